@@ -132,7 +132,7 @@ class EmbeddedMember:
         process too leaves the settings of a running member as they are.
 
         Args:
-            folder: gives the name, the peers, and the peer port's address and TLS files.
+            folder: gives the name, the peers, the peer port's address and TLS files, and `--fail-closed`.
             data_dir: the directory of the member's data.
             remote_clients: also open the folder's client port, for machines with credentials from `raftctl cluster`.
             options: the other keyword arguments of the constructor. `peers` replaces the folder's list.

@@ -73,7 +73,7 @@ def read_folder(
     tls = PeerTls(ca=config.peer_trusted_ca_file, certificate=config.peer_cert_file, key=config.peer_key_file)
     if not tls.ca:
         raise ValueError(f"raftkv.yaml in {folder} has no peer-trusted-ca-file: use a folder from `raftctl cluster`")
-    flags = {flag: _text(config, flag) for flag in ("initial-cluster-state", "peer-crl-file")}
+    flags = {flag: _text(config, flag) for flag in ("initial-cluster-state", "peer-crl-file", "fail-closed")}
     if len(config.initial_cluster) > 1:
         flags["listen-peer-urls"] = _text(config, "listen-peer-urls")
     remote = None

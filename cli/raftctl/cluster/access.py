@@ -9,6 +9,7 @@ from raftctl.cluster.inventory import ROOT
 from raftctl.failure import Failure, warn
 from raftkv import errors
 from raftkv.client import Client, Permission
+from raftkv.client._core.endpoints import HTTPS
 from raftkv.pb import auth_pb2
 from raftkv.protocol.prefix import prefix_end
 
@@ -25,10 +26,15 @@ def require_authentication(client: Client, *, fails_closed: bool) -> bool:
     Members that fail closed serve no application while it is off. Other members give every certificate full access.
 
     Raises:
-        Failure: it is off, and members that do not fail closed have keys, whose clients might be locked out.
+        Failure: it is off, and enabling it might lock out this client, or those of members that do not fail closed.
     """
     if client.auth.status().enabled:
         return False
+    if plain := [one for one in client.endpoints if not one.startswith(HTTPS)]:
+        raise Failure(
+            f"{plain[0]} takes no certificate, so enabling authentication would lock root out: leave out --endpoints, "
+            "or give a client port with TLS. An embedded member opens one with remote_clients=True"
+        )
     if client.count():
         if not fails_closed:
             raise Failure(

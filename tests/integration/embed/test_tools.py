@@ -141,3 +141,21 @@ def test_the_cas_are_replaced_with_reports_from_copies_without_a_client_port(cop
     inventory.write_text(json.dumps(fields))
     done = manage(copies.folders, "rotate-ca", "finish", f"--endpoints={copies.endpoint}")
     assert (done.status, done.stderr) == (0, "")
+
+
+def test_a_member_from_a_folder_fails_closed(root):
+    folders, grant = prepare(root / "folders", on_loopback("a")), ("grant", "shop", "--prefix=/shop/")
+    embedded = EmbeddedMember.from_folder(folders / "members/a", root / "a", remote_clients=True, grace=0)
+    with embedded as own, Client(credentials=folders / "users/root", timeout=CALL_SECONDS) as admin:
+        own.put("/payroll/ann", "1")
+        assert "would lock root out" in manage(folders, *grant, f"--endpoints={embedded.endpoint}").stderr
+        assert not own.auth.status().enabled
+        assert manage(folders, *grant).status == 0
+        admin.auth.disable()
+        shop = Client(credentials=folders / "users/shop", timeout=CALL_SECONDS)
+        with shop, pytest.raises(errors.AuthenticationOff):
+            shop.put("/payroll/ann", "2")
+        assert own.get("/payroll/ann").value == b"1"
+        done = manage(folders, "revoke", "shop")
+        assert (done.status, done.stderr) == (0, "")
+        until((root / "a/revoked/client").exists, "the member has recorded the revocation")
