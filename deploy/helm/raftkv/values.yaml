@@ -44,9 +44,10 @@ tls:
     # Give pod N its own key, from the Secret `secretName`-N. A pod gets a new key only when it is replaced.
     perPod: false
     # Admit only clients with a certificate from ca.crt.
+    # With perPod, as for the folders of `raftctl cluster`, members also get --fail-closed. To turn that off for other
+    # certificates, put --fail-closed=false into extraArgs.
     requireCertificates: true
-    # Refuse the certificates that the key crl.pem lists. With perPod, as for the folders of `raftctl cluster`, members
-    # also get --fail-closed. To turn that off for other certificates, put --fail-closed=false into extraArgs.
+    # Refuse the certificates that the key crl.pem lists.
     revocationList: false
   peer:
     # Members always require certificates from each other.

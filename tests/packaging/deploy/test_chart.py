@@ -139,6 +139,7 @@ def test_secrets_from_elsewhere_need_no_revocation_list() -> None:
     config = settings(render(allowPlaintext=False, tls={"client": {"secretName": "a"}, "peer": {"secretName": "b"}}))
     assert (config.client_crl_file, config.peer_crl_file, config.fail_closed) == ("", "", False)
     assert (config.key_file, config.peer_cert_file) == ("/tls/client/tls.key", "/tls/peer/tls.crt")
+    assert settings(render(tls={"client": {"secretName": "a", "perPod": True}})).fail_closed
     config = settings(render(tls=TLS))
     assert config.fail_closed
     assert config.client_crl_file == "/tls/client/raftkv-0/crl.pem"

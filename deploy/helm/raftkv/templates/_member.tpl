@@ -30,10 +30,10 @@
 - --client-cert-auth=true
 {{- if .Values.tls.client.revocationList }}
 - --client-crl-file={{ $files.client.folder }}/crl.pem
+{{- end }}
 {{- if .Values.tls.client.perPod }}
 # These are the folders of `raftctl cluster`.
 - --fail-closed=true
-{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
