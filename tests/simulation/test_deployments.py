@@ -35,8 +35,8 @@ from tests.support.paths import ROOT
 CHART = ROOT / "deploy/helm/raftkv"
 LOCAL = re.compile(r"name|data_dir|.*_urls|initial_cluster(_token)?|log_.*|sources|first_start_problems|warnings")
 """Fields of `Config` that name a machine or a cluster, or do not affect what a member does."""
-TLS = re.compile(r".*_file|.*client_cert_auth")
-"""Fields of `Config` for TLS, which the simulated network does not have."""
+TLS = re.compile(r".*_file|.*client_cert_auth|fail_closed")
+"""Fields of `Config` for TLS and its certificates, which the simulated network does not have."""
 NO_FILE = f"--config-file={os.devnull}"
 
 
