@@ -171,8 +171,8 @@ def grant(name: str, *, path: Path, prefixes: tuple[str, ...], read_only: bool, 
     """Give an application a user, a role and credentials.
 
     The cluster must run. The command enables authentication, without which members from these folders serve no
-    application. Repeating the command adds prefixes, and keeps the credentials. It never takes a right away, but names
-    each further right that the user has.
+    application. Repeating the command adds prefixes, and keeps the credentials. It sets the access to the given
+    prefixes, and names each further right that the user has.
 
     \b
     Examples:

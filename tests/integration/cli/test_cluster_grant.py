@@ -50,6 +50,7 @@ def test_a_grant_enables_authentication_and_names_every_further_right(tmp_path: 
         root.put("/ops/a", "1")
         assert b"Enabled authentication" in manage(tmp_path, "grant", "ops", "--root").stdout
         assert manage(tmp_path, "grant", "ops", "--prefix=/wide/").status == 0
+        assert manage(tmp_path, "grant", "ops", "--prefix=/ops/").status == 0
         narrow = ("grant", "ops", "--prefix=/ops/", "--read-only")
         warnings = manage(tmp_path, *narrow).stderr
         assert "ops also has the role root" in warnings
