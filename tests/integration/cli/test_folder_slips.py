@@ -8,11 +8,14 @@ import contextlib
 import re
 import shutil
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from raftctl.cluster.authority import CA_DAYS
+from raftkv import errors
+from raftkv.client import Put
 from raftkv.testing import until
 from tests.integration.cli.secure_site import KEY, VALUE, Site, founded
 from tests.support.processes import START_SECONDS
@@ -101,7 +104,9 @@ def restore_only_the_cas(site: Site) -> None:
     site.follow(site.refused("renew"))
     site.copy()
     site.restart("a")
-    assert (site.machine("a") / "raftkv.local.yaml").read_text() == "max-txn-ops: 7"
+    site.check_serving()
+    with site.client("root", "a") as root, pytest.raises(errors.TooManyOps):
+        root.txn(then=[Put(f"/other/{number}", "") for number in range(8)])
 
 
 def revoke_what_other_copies_have_renewed(site: Site) -> None:
@@ -312,6 +317,24 @@ def move_a_member_and_restore(site: Site) -> None:
     restore(site, save(site))
 
 
+def move_a_member_with_one_command(site: Site) -> None:
+    address = site.new_address("c")
+    with ThreadPoolExecutor() as pool:
+        moving = pool.submit(site.run, "move", address, f"--timeout={START_SECONDS}s")
+        config = site.directory / "members/c/raftkv.yaml"
+        until(lambda: address.removeprefix("c=") in config.read_text(), "the folder is written", START_SECONDS)
+        site.stop("c")
+        site.copy("c")
+        site.start("c")
+        moving.result()
+    site.copy()
+
+
+def narrow_a_grant_of_root(site: Site) -> None:
+    site.run("grant", "reports", "--root")
+    site.follow(site.run("grant", "reports", "--prefix=/shop/", "--read-only"))
+
+
 def save_a_snapshot_while_the_first_member_is_down(site: Site) -> None:
     site.stop("a")
     file = save(site)
@@ -355,6 +378,8 @@ SLIPS = [
     row(remove_a_member_without_revoking_it_and_restore),
     row(add_a_member_in_another_copy_and_restore),
     row(move_a_member_and_restore),
+    row(move_a_member_with_one_command),
+    row(narrow_a_grant_of_root),
     row(save_a_snapshot_while_the_first_member_is_down),
 ]
 
