@@ -37,16 +37,20 @@ class MemberTls:
             self._check()
 
     def stop(self) -> None:
-        """End `start`."""
+        """Record the lists a last time, and end `start`."""
         if self._timer is not None:
             self._timer.cancel()
+            self._reload()
 
     def _check(self) -> None:
         # A list must be seen even if no client connects before an older one replaces it.
-        for revocations in self._revocations.values():
-            revocations.reload()
+        self._reload()
         if self._revocations:
             self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check)
+
+    def _reload(self) -> None:
+        for revocations in self._revocations.values():
+            revocations.reload()
 
     def listener(self, port: Port, url: str) -> ListenerTls | None:
         """Return the TLS of a listener; None for an http URL. Raise ValueError if its files cannot be loaded."""
@@ -69,7 +73,8 @@ class MemberTls:
         is_used = any(listener_tls(config, one, url) for _, one, url in listen_urls(config) if one == port)
         if file and is_used and port not in self._revocations:
             record = Path(config.data_dir).absolute() / REVOKED / port if config.fail_closed else None
-            self._revocations[port] = Revocations(Path(file), record)
+            # A copy brings both lists. Once one port shows its effect, a crash must not lose the other's list.
+            self._revocations[port] = Revocations(Path(file), record, self._reload)
         return self._revocations.get(port)
 
     def report(self, *, auth_enabled: bool | None, refused_calls: int) -> TlsReport:

@@ -16,6 +16,7 @@ import ssl
 import sys
 import warnings
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -48,13 +49,19 @@ _Lists = dict[tuple[str, int], set[_Serial]]
 class Revocations:
     """The lists in one file, and the open connections that they have admitted."""
 
-    def __init__(self, path: Path, record: Path | None = None) -> None:
-        """Load one list in DER, or any number of them in PEM. `record` is the file that keeps all entries ever seen.
+    def __init__(self, path: Path, record: Path | None = None, reloaded: Callable[[], None] = lambda: None) -> None:
+        """Load the lists.
+
+        Args:
+            path: one list in DER, or any number of them in PEM.
+            record: the file that keeps all entries ever seen; None: a list replaces the previous one.
+            reloaded: called after a changed file has been loaded.
 
         Raises:
             ValueError: the lists are missing or invalid, or the record cannot be read.
         """
         self._path = path
+        self._reloaded = reloaded
         self._stamp = stamp(path)
         self._record = None if record is None else _Record(record)
         self._lists: _Lists = {}
@@ -114,6 +121,7 @@ class Revocations:
             return
         self._stamp, self._problem = found, ""
         self._accept(lists)
+        self._reloaded()
         ended = [one for one, chain in self._chains.items() if self._refusal(chain) and not one.is_closing()]
         logger.info("reloaded the revocation list %s, which closes %d connections", self._path, len(ended))
         for transport in ended:
