@@ -435,6 +435,9 @@ def test_a_draft_is_not_discarded_without_asking(page: Page, client: Client, url
 def test_every_page_names_the_cluster_and_the_user_and_read_only_refuses_writes(page: Page, tmp_path: Path) -> None:
     with sole_member(tmp_path, f"--backup-url=file://{tmp_path}/archive") as root:
         root.put("a", "1")
+        with pytest.raises(TimeoutError):
+            root.schedule("report", cron="0 3 29 2 *").claim(timeout=0)
+        before = root.admin.status().revision
         credentials = f"--credentials={tmp_path}/users/root"
         with console(root.endpoints[0], credentials, "--read-only") as url:
             page.goto(url)
@@ -451,8 +454,12 @@ def test_every_page_names_the_cluster_and_the_user_and_read_only_refuses_writes(
             expect(named(page, "group", "Value")).to_have_text("1")
             expect(page.get_by_role("button", name=re.compile("^(Edit|Delete|New key)$"))).to_have_count(0)
             assert page.evaluate("document.documentElement.scrollHeight <= innerHeight")
-            revision = root.get("a").revision
-            for call, more in (("save", {"text": "2"}), ("delete", {})):
-                response = page.request.post(f"{url}api/{call}", data={"key": "a", "revision": revision} | more)
+            page.goto(url + "#queues")
+            expect(named(page, "region", "Schedules").get_by_role("cell").first).to_contain_text("report")
+            expect(page.get_by_role("button", name=re.compile("^(Run now|Remove)$"))).to_have_count(0)
+            key, schedule = {"key": "a", "revision": root.get("a").revision}, {"name": "report"}
+            writes = {"save": key | {"text": "2"}, "delete": key, "run_schedule": schedule, "remove_schedule": schedule}
+            for call, arguments in writes.items():
+                response = page.request.post(f"{url}api/{call}", data=arguments)
                 assert (response.status, response.text()) == (403, "This console was started with --read-only.")
-        assert root.get("a").value == b"1"
+        assert root.admin.status().revision == before
