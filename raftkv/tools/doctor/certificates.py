@@ -18,7 +18,7 @@ EXPIRY_SHARE = 0.2
 _CA = "CA certificate"
 _CLIENT = "this client"
 _CAUSES = ("certificate", "missed-copy", "old-directory", "revoked-member")
-_EFFECTS = ("down", "unreachable", "isolated", "not-serving", "starting", "lagging")
+_EFFECTS = ("down", "unresponsive", "unreachable", "isolated", "not-serving", "starting", "lagging")
 """Codes of the findings that a member has if its handshakes fail."""
 
 

@@ -108,6 +108,9 @@ def judge(facts: Facts) -> Report:
 def _member(facts: Facts, one: MemberFacts, problems: Sequence[Finding]) -> MemberReport:
     seen = one.seen
     worst = next((problem for problem in problems if one.name in problem.members), None)
+    if worst is None and problems and (facts.refused or not seen.responds):
+        # It refuses this client, so it is neither known to be healthy nor affected by another member's problem.
+        worst = next((problem for problem in problems if not problem.members), problems[0])
     if worst is None and not availability.has_quorum(facts):
         worst = problems[0]
     role = "leader" if one is facts.leader else "follower" if seen.responds and seen.knows_leader else ""

@@ -8,16 +8,19 @@ import pytest
 
 from raftkv.backup.archiver import Problem
 from raftkv.client import Member, Status
+from raftkv.client._core.causes import NO_RESPONSE
 from raftkv.client._core.cluster import KeyHash
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.tls_report import CertificateInfo
 from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, ReadProbe, Sample
+from raftkv.tools.doctor.folders import OwnFiles
 from raftkv.tools.doctor.histories import separate_strangers
 from raftkv.tools.doctor.network import PINGS
 from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.rules import judge
+from raftkv.tools.doctor.tls_reports import Answer
 from tests.support.paths import ROOT
 from tests.support.remedies import remedies_in
 from tests.unit.tools.doctor.followed import CODES, followed
@@ -591,6 +594,26 @@ def test_certificates(world: World, lifetime: float, left: float, found: list[st
     info = CertificateInfo(1, "m2", "CA", "", ends - lifetime * DAY, ends)
     world.seen[2].certificates = [Certificate("peer certificate", "https://m2:2380", info)]
     assert world.found() == [f"{severity} certificate m2" for severity in found]
+
+
+@pytest.mark.parametrize("error", ["connection refused", NO_RESPONSE])
+def test_a_member_with_an_expired_certificate_is_never_to_be_removed(world: World, error: str) -> None:
+    world.kill(3, error)
+    info = CertificateInfo(1, "m3", "CA", "", NOW - 365 * DAY, NOW - DAY)
+    world.seen[3].certificates = [Certificate("peer certificate", "https://m3:2380", info)]
+    assert world.found() == ["critical certificate m3"]
+
+
+def test_a_member_that_refuses_the_client_is_not_called_healthy(world: World) -> None:
+    own, shown = (
+        CertificateInfo(serial, name, "raftkv 0123abcd client CA 1", "", NOW - DAY, NOW + 365 * DAY)
+        for serial, name in enumerate(("root", "member:m3"))
+    )
+    world.others["own"] = OwnFiles("root/tls.crt", (own,))
+    world.hide(3, "the server closed the connection")
+    world.seen[3].tls = Answer(presented=shown)
+    assert world.found() == ["warning missed-copy"]
+    assert [one.state for one in judge(world.facts()).members] == ["healthy", "healthy", "missed-copy"]
 
 
 def test_what_was_not_examined_is_said(world: World) -> None:
