@@ -6,10 +6,11 @@ import contextvars
 import functools
 import inspect
 import signal
-import threading
 import time
+import traceback
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
+from threading import current_thread, main_thread
 from typing import Any, Generic, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -20,6 +21,8 @@ sleep = asyncio.sleep
 run_blocking = asyncio.to_thread
 
 _MAX_WAIT_SECONDS = 3600.0
+_IN_JOB = contextvars.ContextVar("raftkv_in_job", default=False)
+"""Whether an `Executor` has created the current task or one of its ancestors."""
 
 
 def current_owner() -> object:
@@ -117,6 +120,9 @@ class Executor:
                 error = raised
             done(error)
 
+        loop = asyncio.get_running_loop()
+        if not isinstance(factory := loop.get_task_factory(), _TaskFactory):
+            loop.set_task_factory(_TaskFactory(factory))
         self._task = asyncio.create_task(_catch(function), name=self._name)
         self._task.add_done_callback(report)
 
@@ -129,19 +135,55 @@ class Executor:
 
 async def _catch(function: Callable[[], object]) -> BaseException | None:
     """Return the exception of a function. If SystemExit left its task, it would stop the event loop."""
+    _IN_JOB.set(True)
     try:
         if inspect.isawaitable(result := function()):
             await result
     except BaseException as error:
-        # Without a handler such as that of `asyncio.run`, Ctrl-C raises its exception in whichever task is running.
-        if (
-            isinstance(error, KeyboardInterrupt)
-            and threading.current_thread() is threading.main_thread()
-            and signal.getsignal(signal.SIGINT) is signal.default_int_handler
-        ):
+        if _is_from_signal(error):
             raise
         return error
     return None
+
+
+def _is_from_signal(error: BaseException) -> bool:
+    """Return whether a signal handler wants to end the program. It raises that in whichever task is running."""
+    if not isinstance(error, SystemExit | KeyboardInterrupt) or current_thread() is not main_thread():
+        return False
+    if isinstance(error, KeyboardInterrupt) and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        # This handler is written in C, so it leaves no frame.
+        return True
+    handlers = map(signal.getsignal, signal.valid_signals())
+    # The handler of `asyncio.run` is a `functools.partial`.
+    codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers}
+    return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
+class _TaskFactory:
+    """Keeps the subtasks of jobs from stopping the event loop. All tasks still come from the `previous` factory."""
+
+    def __init__(self, previous: Callable[..., asyncio.Future[Any]] | None) -> None:
+        self._previous = previous
+
+    def __call__(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Future[Any]:
+        context = options.get("context")
+        guarded = (_IN_JOB.get() if context is None else context.get(_IN_JOB)) and inspect.iscoroutine(coroutine)
+        main = _without_exit(coroutine) if guarded else coroutine
+        task = self._previous(loop, main, **options) if self._previous else asyncio.Task(main, loop=loop, **options)
+        if guarded:
+            # If the task is cancelled before its first step, nothing awaits the coroutine, and Python would warn.
+            task.add_done_callback(lambda _: coroutine.close())
+        return task
+
+
+async def _without_exit(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Await a coroutine, and replace the exceptions with which asyncio would stop the event loop."""
+    try:
+        return await coroutine
+    except (SystemExit, KeyboardInterrupt) as error:
+        if _is_from_signal(error):
+            raise
+        raise RuntimeError(f"a subtask of the job raised {error!r}") from error
 
 
 class Opening(Coroutine[Any, Any, C], Generic[C]):

@@ -16,7 +16,7 @@ jobs. An ID begins with such a revision as well.
 
 A reservation ends with its lease, so the cluster measures the time. If there are fewer owners than reserved jobs, a
 delay is over or a worker has failed. The next worker to claim moves that job on. The clock of a worker decides only
-whether the backoff after a dead worker has passed already.
+whether the backoff or the time limit of a dead worker's attempt has passed already.
 """
 
 import json
@@ -38,6 +38,9 @@ JobState = Literal["waiting", "delayed", "running", "dead"]
 FOLDERS: dict[JobState, str] = {"waiting": "waiting/", "delayed": "reserved/", "running": "reserved/", "dead": "dead/"}
 """The prefix of the records of each state."""
 MAX_ERROR_CHARACTERS = 1000
+RECONNECT_SECONDS = 10
+"""Minimum delay of a job whose lease has ended and whose time limit has passed. If its worker was only cut off, it can
+reconnect in this time and give the job up."""
 
 log = logging.getLogger("raftkv.client")
 
@@ -52,6 +55,8 @@ class Record:
     owner: str = ""
     time: float = 0
     """When the last attempt began or, if it has failed, ended: seconds since 1970 on the clock of a worker."""
+    limit: float = 0
+    """Seconds after which a running job is given up; 0: it has no time limit, or is retried after that."""
 
     def encode(self, **more: str) -> bytes:
         """Return the record as JSON, with any further fields."""
@@ -63,7 +68,8 @@ class Record:
         try:
             fields = json.loads(stored)
             error, owner = str(fields["error"]), str(fields["owner"])
-            return cls(fields["state"], int(fields["attempts"]), error, owner, float(fields["time"]))
+            began, limit = float(fields["time"]), float(fields.get("limit", 0))
+            return cls(fields["state"], int(fields["attempts"]), error, owner, began, limit)
         except (ValueError, TypeError, KeyError):
             return cls()
 
@@ -181,9 +187,12 @@ class QueueSpec(Generic[V]):
 
     def abandoned(self, running: Record) -> tuple[Record, int]:
         """Return the result of `failed` for a job whose worker has died."""
+        elapsed, backoff = self.now() - running.time, self.retries.delay(running.attempts)
         # That may be long ago. A script that does not wait would only start the backoff, and run nothing.
-        over = self.now() - running.time >= self.retries.delay(running.attempts)
-        return self.failed(running.attempts, running.abandoned, 0 if over else None)
+        delay = 0 if elapsed >= backoff else backoff
+        if 0 < running.limit <= elapsed:
+            delay = max(delay, RECONNECT_SECONDS)
+        return self.failed(running.attempts, running.abandoned, delay)
 
     def log_failure(self, job: str, attempt: int, error: str, cause: BaseException | None = None) -> None:
         """Log that an attempt has failed.

@@ -1,6 +1,8 @@
 """The worker of queues and schedules, with both clients. test_schedule.py has what concerns only schedules."""
 
 import asyncio
+import contextlib
+import signal
 import sys
 import threading
 import time
@@ -80,6 +82,19 @@ async def cancel_itself(job):
     await asyncio.sleep(LONG)
 
 
+async def fail(error):
+    raise error
+
+
+async def exit_in_a_subtask(job):
+    await asyncio.gather(asyncio.wait_for(fail(SystemExit(0)), LONG))
+
+
+async def release_when_cancelled(job):
+    async with job:
+        await asyncio.sleep(LONG)
+
+
 async def block_the_loop_and_write(job):
     time.sleep(0.2)
     await job.complete()
@@ -90,6 +105,8 @@ async def block_the_loop_and_write(job):
     [
         (cancelled_subtask, None, "CancelledError"),
         (cancel_itself, None, "CancelledError"),
+        (exit_in_a_subtask, None, "a subtask of the job raised SystemExit(0)"),
+        (release_when_cancelled, 0.1, "time limit"),
         (block_the_loop_and_write, 0.1, "time limit"),
     ],
 )
@@ -103,6 +120,38 @@ async def test_an_async_job_can_neither_cancel_nor_outrun_its_worker(live, prefi
             for _ in range(2):
                 await queue.put("a")
                 assert error in (await deaths.next(CALL_SECONDS)).item.value.decode()
+
+
+def test_only_a_signal_lets_a_subtask_end_the_program(live, prefix):
+    created = []
+
+    def factory(loop, coroutine, **options):
+        created.append(task := asyncio.Task(coroutine, loop=loop, **options))
+        return task
+
+    async def subtask(job):
+        assert asyncio.current_task() in created
+        if job.value == b"signal":
+            signal.raise_signal(signal.SIGTERM)
+        raise KeyboardInterrupt
+
+    async def main():
+        asyncio.get_running_loop().set_task_factory(factory)
+        async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+            queue = client.queue(prefix, max_attempts=1)
+            for value in ("raise", "signal"):
+                await queue.put(value)
+            await queue.start(lambda job: asyncio.create_task(subtask(job)), ttl=LONG)
+            await asyncio.sleep(CALL_SECONDS)
+
+    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+    try:
+        with pytest.raises(SystemExit, match="7"), asyncio.Runner() as runner:
+            runner.run(main())
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    with Client(live, timeout=CALL_SECONDS) as client:
+        assert dead(client.queue(prefix))[0] == (1, "RuntimeError: a subtask of the job raised KeyboardInterrupt()")
 
 
 def test_the_end_of_the_event_loop_stops_a_worker_and_its_job(live, prefix, caplog):
@@ -137,6 +186,33 @@ def test_a_time_limit_fails_the_attempt_and_its_writes(client, keys, queue, capl
         until(lambda: caplog.text.count("has ended after its time limit") == attempts)
     else:
         assert (hang.cancelled, "still runs" in caplog.text) == (attempts, False)
+
+
+@pytest.mark.parametrize("noticed", [False, True])
+def test_a_time_limit_that_passes_in_an_outage_causes_no_retry(
+    connect, live, keys, prefix, queue, caplog, monkeypatch, noticed
+):
+    monkeypatch.setattr("raftkv.client._core.jobs.RECONNECT_SECONDS", LONG)
+    queue.put("a")
+    with Interceptor(live) as proxy, contextlib.ExitStack() as outage:
+        client = connect(proxy.endpoint)
+        remote = client.namespace(prefix).queue("q", backoff=0)
+        hang = Hang(client)
+
+        def work(job):
+            outage.enter_context(proxy.outage())
+            return hang.function(job)
+
+        with remote.start(work, ttl=LONG, time_limit=0.1), hang:
+            until(lambda: hang.jobs and "time limit" in caplog.text)
+            keys.revoke_lease(hang.jobs[0].lease.id)
+            if noticed:
+                with pytest.raises(TimeoutError):
+                    queue.claim(timeout=0)
+            outage.close()
+            until(lambda: "gave up" in caplog.text)
+    assert (dead(queue), len(hang.jobs)) == ([(1, "it exceeded its time limit of 0.1 s")], 1)
+    assert keys.count(prefix="q.raftkv-queue/owners/") == queue.count() == 0
 
 
 def test_a_blocking_job_can_wait_for_its_time_limit(live, prefix):
@@ -233,6 +309,25 @@ def test_an_idle_worker_sends_nothing_and_ends_at_once(connect, live, keys, pref
         assert time.monotonic() - began < CALL_SECONDS
         assert proxy.calls["Txn"] == requests
     assert keys.count(".raftkv-queue/") == 0
+
+
+@pytest.mark.parametrize("recipe", ["queue", "schedule"])
+def test_a_long_outage_is_logged_once(connect, live, keys, prefix, caplog, monkeypatch, recipe):
+    for side in ("_sync", "_async"):
+        monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.OUTAGE_SECONDS", 0)
+    with Interceptor(live) as proxy, contextlib.ExitStack() as outage:
+        client = connect(proxy.endpoint, timeout=1)
+        source = client.queue(prefix + "q") if recipe == "queue" else client.schedule(prefix, every=1)
+        if recipe == "queue":
+            outage.enter_context(proxy.outage())
+        with source.start(for_client(client, lambda job: None), ttl=LONG):
+            until(lambda: recipe == "queue" or source.status())
+            outage.enter_context(proxy.outage())
+            until(lambda: "until the cluster responds" in caplog.text)
+            requests = proxy.calls.total()
+            until(lambda: proxy.calls.total() > requests + 3)
+            assert caplog.text.count("until the cluster responds") == 1
+            outage.close()
 
 
 def test_the_job_of_a_dead_worker_is_logged(keys, queue, caplog):

@@ -306,7 +306,9 @@ class AsyncSchedule(Generic[V]):
         """Wait for a run and claim it."""
         while True:
             with contextlib.suppress(errors.Compacted):
-                if run := await self._session.repeat(lambda _: self._step(ttl, deadline, waiter), deadline):
+                if run := await self._session.repeat(
+                    lambda _: waiter.log_outage(self._spec, lambda: self._step(ttl, deadline, waiter)), deadline
+                ):
                     return run
 
     async def _step(self, ttl: int, deadline: Deadline, waiter: AsyncWaiter) -> AsyncRun[V] | None:

@@ -59,7 +59,9 @@ class Claim:
     def run(self, kind: type[A], deadline: Deadline) -> A:
         """Return a claimed job as an instance of `kind`. `Queue.claim` lists the errors."""
         try:
-            return self._session.repeat(lambda _: self._claim(kind, deadline), deadline)
+            return self._session.repeat(
+                lambda _: self._waiter.log_outage(self._spec, lambda: self._claim(kind, deadline)), deadline
+            )
         finally:
             self._place.leave(deadline.request_seconds(self._session.timeout))
 
@@ -124,7 +126,8 @@ class Claim:
             for waiting in reversed(candidates):
                 job, record = job_id(waiting.key), Record.decode(waiting.value)
                 read = Get(f"jobs/{job}")
-                record = Record("running", record.attempts + 1, record.error, this_process(), self._spec.now())
+                now, limit = self._spec.now(), self._waiter.final_limit
+                record = Record("running", record.attempts + 1, record.error, this_process(), now, limit)
                 then = [read, Delete(waiting.key), Delete(self._place.key), *record.writes(job, lease=lease.id)]
                 attempts = [Txn(when=[Key(waiting.key).revision == waiting.revision], then=then, otherwise=attempts)]
                 claims.append((job, record, read))

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from raftkv import errors
 from raftkv.client import rpcs
+from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client._core.jobs import JobInfo, QueueSpec, Record, delay_seconds
 from raftkv.client._core.operations import Delete, Get, Operation, Put, Txn
@@ -57,6 +58,8 @@ class Attempt(Holder[V]):
         self._info = job
         self._limit = Deadline(None)
         """The time limit, which a worker sets."""
+        self._limit_error = ""
+        """The error with which the job is given up after that limit; empty if it is retried, or released in time."""
         self._decided = False
         """Whether a method was called to end the claim. Even if it failed or never ran, the block must not complete."""
         self._unanswered = False
@@ -163,6 +166,11 @@ class Attempt(Holder[V]):
 
     def _fail(self, record: Record, delay: int, timeout: float | None) -> None:
         """End the claim, and store the job's new record."""
+        if self._limit.remaining:
+            self._limit_error = ""
+        elif self._limit_error:
+            # A function that releases its job when it is cancelled has not asked for a retry after the time limit.
+            record, delay = self._spec.failed(self.attempt, self._limit_error, final=True)
         try:
             if not super().lost:
                 # Revoking the lease would end the attempt too, but would record neither the error nor the delay.
@@ -192,14 +200,35 @@ class Attempt(Holder[V]):
         if response.succeeded or any(kv.value == record.encode() for kv in response.responses[0].response_range.kvs):
             self._spec.log_decision(self.id, record, delay)
 
+    def _give_up(self, record: Record) -> None:
+        """Store a dead record even if the lease has ended, unless the job has gone on. This may be repeated."""
+        keys, reserved = Keyspace(self._session, self._queue), f"reserved/{self.id}"
+        writes: list[Operation[bytes]] = [Delete(reserved), Delete(prefix=f"owners/{self.id}/")]
+        writes += [*record.writes(self.id), *self._spec.outcome(self.id, record)]
+        while True:
+            # A forked child must not act for its parent.
+            self._connections.check()
+            found = keys.txn(then=[current := Get(reserved), dead := Get(f"dead/{self.id}")])
+            if (item := found[dead]) is not None and item.value == record.encode():
+                break
+            if (item := found[current]) is None or Record.decode(item.value).attempts != self.attempt:
+                return
+            if keys.txn(when=[Key(reserved).revision == item.revision], then=writes):
+                break
+        self._deleted = True
+        self._spec.log_decision(self.id, record, 0)
+
     def _lost_error(self) -> Lost:
         if self._limit.remaining:
             return super()._lost_error()
         return JobLost(f"{self._spec.describe(self.id)} is not held: its time limit has passed")
 
-    def _set_limit(self, seconds: float | None) -> Deadline:
-        """Let the claim count as lost after this many seconds from now; None: never. Workers call this."""
-        self._limit = Deadline(seconds)
+    def _set_limit(self, seconds: float | None, error: str = "") -> Deadline:
+        """Let the claim count as lost after this many seconds from now; None: never. Workers call this.
+
+        With an `error`, the job is not retried after that.
+        """
+        self._limit, self._limit_error = Deadline(seconds), error
         return self._limit
 
     def _seconds_until_late(self) -> float:

@@ -302,7 +302,9 @@ class Schedule(Generic[V]):
         """Wait for a run and claim it."""
         while True:
             with contextlib.suppress(errors.Compacted):
-                if run := self._session.repeat(lambda _: self._step(ttl, deadline, waiter), deadline):
+                if run := self._session.repeat(
+                    lambda _: waiter.log_outage(self._spec, lambda: self._step(ttl, deadline, waiter)), deadline
+                ):
                     return run
 
     def _step(self, ttl: int, deadline: Deadline, waiter: Waiter) -> Run[V] | None:

@@ -10,9 +10,10 @@ import inspect
 import logging
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from raftkv.client._core.deadline import Deadline, in_seconds
+from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.jobs import QueueSpec
 from raftkv.client._sync.connections import CLOSED
 from raftkv.client._sync.recipes.job import Attempt, error_text
@@ -20,10 +21,14 @@ from raftkv.client._sync.recipes.keeper import Keeper
 from raftkv.client._sync.runtime import Executor, Signal, current_owner
 from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
-from raftkv.client.errors import ClientError
+from raftkv.client.errors import ClientError, is_transient
+
+T = TypeVar("T")
 
 REFUSED_SECONDS = 5.0
 """Pause of a worker after the cluster has refused a request."""
+OUTAGE_SECONDS = 30.0
+"""Time for which the requests of a claim fail before that is logged. A failover is shorter."""
 _STOPPED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
@@ -46,16 +51,39 @@ class Work:
             raise ValueError(f"time_limit must be None, or seconds or a timedelta above 0, not {time_limit!r}")
         self.function = function
         self.seconds = seconds
-        self.retry_after_limit = retry_after_limit
+        self.final_limit = 0 if retry_after_limit else seconds or 0
+        """Seconds after which a job is given up; 0: never."""
+
+    @property
+    def limit_error(self) -> str:
+        """The error of an attempt that has exceeded the time limit."""
+        return f"it exceeded its time limit of {self.seconds:g} s"
 
 
 class Waiter:
     """Waits for a watch until another thread interrupts it, so that an idle worker need not poll for its end."""
 
-    def __init__(self, check: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, check: Callable[[], None] = lambda: None, final_limit: float = 0) -> None:
         self.check = check
         """The function that checks whether the worker has ended, as `Keeper.check` does."""
+        self.final_limit = final_limit
+        """The worker's `Work.final_limit`, which each claim records."""
         self._watch: Watch[Any] | None = None
+        self._outage: Deadline | None = None
+        """When to log the current outage, if there is one."""
+
+    def log_outage(self, queue: QueueSpec[Any], step: Callable[[], T]) -> T:
+        """Return the result of a step that is repeated until the cluster responds. Log a long outage once."""
+        try:
+            result = step()
+        except ClientError as error:
+            self._outage = self._outage or Deadline(OUTAGE_SECONDS)
+            if is_transient(error) and not self._outage.remaining:
+                log.warning("nothing of %s runs here until the cluster responds: %s", queue, error)
+                self._outage = Deadline(None)
+            raise
+        self._outage = None
+        return result
 
     def wait(self, watch: Watch[Any], seconds: float) -> bool:
         """Return the result of `watch.wait`.
@@ -63,7 +91,7 @@ class Waiter:
         Raises:
             Closed: the worker has ended.
         """
-        self._watch = watch
+        self._watch, self._outage = watch, None
         self.check()
         return watch.wait(seconds)
 
@@ -109,7 +137,7 @@ class _Loop(Keeper):
 
     def __init__(self, session: Session, queue: QueueSpec[Any], claim: Claimer, work: Work) -> None:
         super().__init__(session, f"the worker of {queue}")
-        self.waiter = Waiter(self.check)
+        self.waiter = Waiter(self.check, work.final_limit)
         self.caller: object = None
         """The thread of the latest call of the function."""
         self._queue = queue
@@ -140,7 +168,7 @@ class _Loop(Keeper):
 
     def _attempt(self, job: Attempt[Any]) -> None:
         """Call the function, and end the claim."""
-        limit = job._set_limit(self._work.seconds)
+        limit = job._set_limit(self._work.seconds, self._work.limit_error if self._work.final_limit else "")
         call = _Call(self._queue.describe(job.id), limit)
 
         def run() -> object:
@@ -161,14 +189,32 @@ class _Loop(Keeper):
             job.release(error=error_text(call.error))
 
     def _time_out(self, job: Attempt[Any], call: _Call) -> None:
-        error = f"it exceeded its time limit of {self._work.seconds:g} s"
+        error = self._work.limit_error
         self._log_failure(job, error)
         self._executor.abandon()
         if not call.wait(Executor.GRACE_SECONDS):
             call.overrunning = True
             name = self._queue.describe(job.id)
             log.warning("%s still runs after its time limit, and cannot be stopped; its fenced writes fail", name)
-        (job.release(error=error) if self._work.retry_after_limit else job.reject(error))
+        if job._limit_error:
+            self._give_up(job, error)
+        with contextlib.suppress(ClientError):
+            job.release(error=error)
+
+    def _give_up(self, job: Attempt[Any], error: str) -> None:
+        """Make the job dead, however long the cluster is unreachable. The end of its lease would cause a retry."""
+        record, _ = self._queue.failed(job.attempt, error, final=True)
+        while True:
+            try:
+                job._give_up(record)
+                return
+            except ClientError as failure:
+                if self.ended:
+                    raise
+                if not (transient := is_transient(failure)):
+                    log.warning("%s cannot give up %s: %s", self.name, self._queue.describe(job.id), failure)
+            pause = Deadline(PAUSE_SECONDS if transient else REFUSED_SECONDS)
+            self.changed.wait_for(lambda: self.ended, pause.at)
 
     def _log_failure(self, job: Attempt[Any], error: str, cause: BaseException | None = None) -> None:
         if job._released:
