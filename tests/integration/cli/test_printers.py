@@ -1,10 +1,10 @@
 """Printing the responses of a newer server."""
 
+import subprocess
 import sys
 
 import pytest
 
-from raftctl import watch
 from raftctl.access import role_lines
 from raftctl.maintenance import alarm_text
 from raftctl.printers.formats import make_printer
@@ -34,7 +34,12 @@ def test_unknown_enum_values_are_printed_as_numbers(form: str, capfdbinary: pyte
         assert printed == b"7\nk\n\nmemberID:1 alarm:8\nRole r\nKV Read:\nKV Write:\n"
 
 
-def test_a_watch_command_gets_the_number_of_an_unknown_event_type(capfd: pytest.CaptureFixture[str]) -> None:
-    event = kv_pb2.Event(type=7)  # type: ignore[arg-type]
-    watch._run(["printenv", "ETCD_WATCH_EVENT_TYPE"], rpc_pb2.WatchResponse(), event)
-    assert capfd.readouterr().out == '"7"\n'
+def test_a_watch_command_gets_the_number_of_an_unknown_event_type() -> None:
+    # A supervisor adopts orphans, so it must not run in pytest's process.
+    program = """
+from raftctl import supervisor, watch
+from raftkv.pb import kv_pb2, rpc_pb2
+command = ["printenv", "ETCD_WATCH_EVENT_TYPE"]
+watch._run(supervisor.Supervisor(), command, None, rpc_pb2.WatchResponse(), kv_pb2.Event(type=7))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], timeout=60) == b'"7"\n'
