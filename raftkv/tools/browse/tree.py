@@ -59,7 +59,7 @@ async def all_children(client: AsyncClient, prefix: bytes, revision: int = 0) ->
         if not page.next:
             return
         # etcd counts all remaining keys for each page, so many keys need large pages. Large folders need small ones,
-        # because the keys inside a folder are read in vain. Their pages end by time, with few children.
+        # because the keys inside a folder are read but not used. Such pages reach the time limit with few children.
         start, page_keys = page.next, min(max(2 * len(page.children), PAGE_KEYS), MAX_PAGE_KEYS)
 
 
