@@ -12,7 +12,10 @@ The interface:
 
 The subpackages, each of which imports only those below it:
     integrity           detects damaged or diverged data, and starts repairs
-    requests            serves reads, logins, lease renewals and membership changes
+    reads               serves ranges and read-only transactions
+    leases              renews and expires leases
+    members             adds, replaces and removes members
+    auth                logs users in, and checks writes before they are proposed
     driver              drives the Raft node: the Ready loop, the log writer and the applier
     persistence         flushes and compacts the store, transfers snapshots, and enforces the quota
     state               the state that follows from the log: keys, leases, users, members and alarms

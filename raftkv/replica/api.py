@@ -6,19 +6,19 @@ services from importing `Replica`, its wiring, the Ready loop, the log writer, t
 
 from typing import NamedTuple, Protocol
 
+from raftkv.replica.auth.authentication import Authenticator
+from raftkv.replica.auth.proposal_check import ProposalCheck
 from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.driver.leadership import Leadership
+from raftkv.replica.driver.status import MemberStatus
+from raftkv.replica.leases.leases import LeaseManager
+from raftkv.replica.leases.renewal_access import RenewalAccess
+from raftkv.replica.members.member_changes import MemberChanges
+from raftkv.replica.members.reconciler import Reconciler
+from raftkv.replica.members.standing import Standing
 from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.quota import Quota
-from raftkv.replica.requests.admission import Admission
-from raftkv.replica.requests.authentication import Authenticator
-from raftkv.replica.requests.key_reader import KeyReader
-from raftkv.replica.requests.leases import LeaseManager
-from raftkv.replica.requests.member_changes import MemberChanges
-from raftkv.replica.requests.reconciler import Reconciler
-from raftkv.replica.requests.renewal_access import RenewalAccess
-from raftkv.replica.requests.standing import Standing
-from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.reads.key_reader import KeyReader
 from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.alarms import Alarms
@@ -69,7 +69,7 @@ class ReplicaApi(NamedTuple):
 
     consensus: Consensus
     """Proposes writes, and makes reads linearizable."""
-    admission: Admission
+    proposal_check: ProposalCheck
     """Checks the writes of clients before they are proposed."""
     state: StateView
     """Keys, leases, users, members and alarms, as applied here."""

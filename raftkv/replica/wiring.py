@@ -16,10 +16,15 @@ from typing import NamedTuple
 from raftkv.raft import InstallSnapshot, NodeId, RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import ArchiveSource
+from raftkv.replica.auth.authentication import Authenticator
+from raftkv.replica.auth.password_checker import PasswordChecker
+from raftkv.replica.auth.proposal_check import ProposalCheck
 from raftkv.replica.driver.applier import Applier
+from raftkv.replica.driver.availability import Availability
 from raftkv.replica.driver.commit_lag import CommitLag
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.driver.forwarding import Forwarder
 from raftkv.replica.driver.founding import Founding
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.inbox import Inbox
@@ -33,6 +38,7 @@ from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.driver.ready_loop import ReadyLoop
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
+from raftkv.replica.driver.status import MemberStatus
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
 from raftkv.replica.environment import LOG_WINDOWS, Environment, ReplicaOptions
@@ -42,6 +48,13 @@ from raftkv.replica.integrity.scrubber import Scrubber
 from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.integrity.vote_exchange import VoteExchange
+from raftkv.replica.leases.leases import LeaseManager
+from raftkv.replica.leases.renewal_access import RenewalAccess
+from raftkv.replica.members.member_changes import MemberChanges
+from raftkv.replica.members.probes import Prober
+from raftkv.replica.members.reconciler import Reconciler
+from raftkv.replica.members.rolling_restart import RollingRestart
+from raftkv.replica.members.standing import Standing
 from raftkv.replica.persistence.catch_up import EntryFetcher, RetiredLog
 from raftkv.replica.persistence.compaction import CompactionTask
 from raftkv.replica.persistence.disk_space import SNAPSHOT, DiskSpace
@@ -51,20 +64,7 @@ from raftkv.replica.persistence.quota import Quota, index_bytes
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.persistence.snapshot_files import SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
-from raftkv.replica.requests.admission import Admission
-from raftkv.replica.requests.authentication import Authenticator
-from raftkv.replica.requests.availability import Availability
-from raftkv.replica.requests.forwarding import Forwarder
-from raftkv.replica.requests.key_reader import KeyReader
-from raftkv.replica.requests.leases import LeaseManager
-from raftkv.replica.requests.member_changes import MemberChanges
-from raftkv.replica.requests.password_checker import PasswordChecker
-from raftkv.replica.requests.probes import Prober
-from raftkv.replica.requests.reconciler import Reconciler
-from raftkv.replica.requests.renewal_access import RenewalAccess
-from raftkv.replica.requests.rolling_restart import RollingRestart
-from raftkv.replica.requests.standing import Standing
-from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.reads.key_reader import KeyReader
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.conditions import Conditions
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
@@ -164,7 +164,7 @@ def connect(
 
     api = ReplicaApi(
         consensus=core.consensus,
-        admission=Admission(core.state, core.consensus, persistence.quota, runtime.scheduler),
+        proposal_check=ProposalCheck(core.state, core.consensus, persistence.quota, runtime.scheduler),
         state=core.state,
         status=requests.status,
         reader=requests.reader,
@@ -377,7 +377,7 @@ class _Requests(NamedTuple):
 
 
 def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: HeaderEncoder) -> _Requests:
-    """Build `requests/`, and the scrubber, with which a membership change checks the store."""
+    """Build the components that serve requests, and the scrubber, with which a membership change checks the store."""
     node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
     status = MemberStatus(node, state.store, headers, inputs.conf_changes, runtime.disk, runtime.fail_stop)
     reader = KeyReader(

@@ -16,8 +16,8 @@ from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, HardState, RaftConfig, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import CATCH_UP_ENTRIES, LOG_WINDOWS, Environment, ReplicaOptions
+from raftkv.replica.members.replacement import ReplacementRefused, has_healthy_majority
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.replacement import ReplacementRefused, has_healthy_majority
 from raftkv.replica.state.membership import Membership, added_voter
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.api.messages import decode

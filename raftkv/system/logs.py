@@ -16,7 +16,7 @@ _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING
 _NAMES = {level: name for name, level in _LEVELS.items()} | {logging.CRITICAL: "fatal"}
 _STDERR = ("default", "stderr", "systemd/journal")
 """etcd's names of outputs that mean stderr here. systemd connects it to the journal."""
-_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.replica.requests.authentication", "asyncio")
+_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.replica.auth.authentication", "asyncio")
 """Prefixes of the loggers whose code runs for callers without credentials."""
 BURST_LINES = 50
 """Lines that one statement of such a logger may write at once."""

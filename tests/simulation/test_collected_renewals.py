@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.replica.requests.renewals import RenewalBatcher
+from raftkv.replica.leases.renewals import RenewalBatcher
 from raftkv.tools.simulation.faults import KINDS
 from raftkv.tools.simulation.options import draw
 from raftkv.tools.simulation.run import run

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.replica.driver import proposals, ready_loop
-from raftkv.replica.requests.availability import Outage
+from raftkv.replica.driver.availability import Outage
 from raftkv.tools.simulation import transport
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.network import Bottleneck

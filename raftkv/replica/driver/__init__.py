@@ -20,9 +20,14 @@ The other inputs of Raft:
 
 Leadership and the log:
     leadership          waits for a leader, and transfers leadership
+    forwarding          runs a request at the leader
     stalled_leader      transfers leadership if the leader's disk stalls
     commit_lag          notices when entries take long to be committed
     founding            agrees with the other founders on the history ID, and records it in the log
     log_retention       decides how much of the log is kept
     log_recovery        tells the operator that this member may have lost acknowledged entries
+
+The member's condition:
+    status              a read-only view for the services and health checks
+    availability        decides when to drain clients to other members
 """

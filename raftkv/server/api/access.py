@@ -205,6 +205,6 @@ async def propose_as_caller(
     context.writes = True
     while True:
         try:
-            return await replica.admission.propose(operation, request, context.caller, cost_bytes)
+            return await replica.proposal_check.propose(operation, request, context.caller, cost_bytes)
         except errors.AuthOldRevision:
             await reauthenticate(replica, context)

@@ -7,7 +7,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import LOGIN_SUFFIX
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.requests.password_checker import Origin
+from raftkv.replica.auth.password_checker import Origin
 from raftkv.server.api.access import authenticate, caller
 from raftkv.server.api.drain import requires_leader
 from raftkv.server.api.messages import RequestLimits, decode, encode
@@ -46,7 +46,7 @@ class AuthService:
         if len(request) > self._max_request_bytes:
             raise errors.RequestTooLarge
         context.writes = True
-        return self._replica.admission.propose(operation, request, context.caller)
+        return self._replica.proposal_check.propose(operation, request, context.caller)
 
     auth_enable = _change("auth_enable")
     auth_disable = _change("auth_disable")

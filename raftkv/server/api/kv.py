@@ -135,7 +135,7 @@ class KVService:
         return self._submit_if_fits(proposal, request_bytes, cost_bytes)
 
     async def _submit_if_permitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
-        await self._replica.admission.check(proposal)
+        await self._replica.proposal_check.check(proposal)
         return await self._submit_if_fits(proposal, request_bytes, cost_bytes)
 
     def _submit_if_fits(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> Awaitable[list[bytes]]:

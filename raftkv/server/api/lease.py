@@ -45,12 +45,12 @@ class LeaseService:
         wanted.ID = wanted.ID or self._leases.unused_id()
         context.writes = True
         grant = wanted.SerializeToString()
-        return await self._replica.admission.propose("lease_grant", grant, context.caller, validate.LEASE_BYTES)
+        return await self._replica.proposal_check.propose("lease_grant", grant, context.caller, validate.LEASE_BYTES)
 
     async def lease_revoke(self, request: bytes, context: Context) -> list[bytes]:
         """Revoke a lease and delete its keys."""
         context.writes = True
-        return await self._replica.admission.propose("lease_revoke", request, context.caller)
+        return await self._replica.proposal_check.propose("lease_revoke", request, context.caller)
 
     def lease_keep_alive(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed."""

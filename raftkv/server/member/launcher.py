@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.raft import NodeId
+from raftkv.replica.members.standing import Fact
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.standing import Fact
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import Identity

@@ -15,8 +15,8 @@ from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import EntryKind, NodeId, Role
+from raftkv.replica.members.standing import Fact, url_hash
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.standing import Fact, url_hash
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.member.host import Host
 from raftkv.server.recovery import markers

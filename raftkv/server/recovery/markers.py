@@ -23,7 +23,7 @@ import re
 from collections.abc import Iterable
 
 from raftkv.raft import ConflictingHistories, LostEntries
-from raftkv.replica.requests.standing import Fact
+from raftkv.replica.members.standing import Fact
 from raftkv.replica.runtime.failures import StateDiffers, replacement
 from raftkv.server.datadir.data_dir import FORCE_USED, TOOK_PART, DataDir
 from raftkv.server.datadir.identity import DataLost, Identity

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from raftkv.pb.peer_pb2 import KnownMembers, RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
-from raftkv.replica.requests.replacement import listed_at
+from raftkv.replica.members.replacement import listed_at
 from raftkv.replica.runtime.failures import AUTO_REJOIN_HINT, explain_conflict
 from raftkv.server.assembly import replica_options
 from raftkv.server.config import Config

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from raftkv.pb.peer_pb2 import Description, KnownMembers
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import NodeId
-from raftkv.replica.requests.replacement import listed_at
+from raftkv.replica.members.replacement import listed_at
 from raftkv.server.assembly import replica_options
 from raftkv.server.config import Config
 from raftkv.server.datadir.host_names import LookUp, counterparts

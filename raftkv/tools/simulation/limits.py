@@ -6,7 +6,7 @@ from types import ModuleType
 
 from raftkv.replica.driver import fan_out, reads
 from raftkv.replica.persistence import flush
-from raftkv.replica.requests import shared_ranges
+from raftkv.replica.reads import shared_ranges
 from raftkv.store.engine import compression, deltas, grouping, history, reclaim, segment_file
 from raftkv.store.mvcc import index
 from raftkv.store.wal import log

@@ -19,9 +19,9 @@ from typing import Protocol, TypeVar
 from raftkv.backup.archive import Bucket
 from raftkv.pb import peer_pb2
 from raftkv.raft import LostEntries, Message, NodeId, RaftConfig
+from raftkv.replica.driver.availability import Outage
 from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.availability import Outage
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.state.membership import Membership
 from raftkv.server.assembly import (

@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable, Sequence
 
 from raftkv.pb import rpc_pb2
+from raftkv.replica.leases.renewals import MAX_BATCHES
 from raftkv.replica.persistence.flush import FLUSH_SECONDS
-from raftkv.replica.requests.renewals import MAX_BATCHES
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Process

@@ -14,7 +14,7 @@ from raftkv.raft.read_only import Read, ReadRounds
 from raftkv.raft.succession import Succession
 from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
-from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.members.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
 from raftkv.transport.peer.addresses import AddressBook
 from tests.simulation.mutants.registry import replaces, searched, staged

@@ -7,9 +7,9 @@ from unittest.mock import patch
 from raftkv.backup.archiver import timelines
 from raftkv.pb.peer_pb2 import RestartState
 from raftkv.replica.driver.founding import Founding
-from raftkv.replica.requests import reconcile_plan
-from raftkv.replica.requests.probes import Presence
-from raftkv.replica.requests.rolling_restart import RollingRestart
+from raftkv.replica.members import reconcile_plan
+from raftkv.replica.members.probes import Presence
+from raftkv.replica.members.rolling_restart import RollingRestart
 from raftkv.server.datadir.identity import Identity, founded_with
 from raftkv.server.member import starter
 from raftkv.server.member.yielding import Yielding

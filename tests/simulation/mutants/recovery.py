@@ -14,10 +14,10 @@ from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import Scrubber
 from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.integrity.value_fetcher import ValueFetcher
+from raftkv.replica.members import replacement
+from raftkv.replica.members.member_changes import MemberChanges
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM
-from raftkv.replica.requests import replacement
-from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state import changes
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.known_peers import KnownPeers

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv.replica.requests.leases import LeaseManager
+from raftkv.replica.leases.leases import LeaseManager
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.api.lock_queue import QueuePlace
 from raftkv.store.lease import Lessor

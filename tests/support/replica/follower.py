@@ -28,10 +28,10 @@ from raftkv.replica.driver.log_retention import LogRetention
 from raftkv.replica.driver.log_writer import LogWriter
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
+from raftkv.replica.driver.status import MemberStatus
 from raftkv.replica.driver.watches import Watches
 from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.quota import Quota
-from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor, WriteTimer
 from raftkv.replica.runtime.fail_stop import FailStop

@@ -23,8 +23,8 @@ from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, RaftConfig, 
 from raftkv.replica.driver.applier import OVERLOADED_SECONDS
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
+from raftkv.replica.leases.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService

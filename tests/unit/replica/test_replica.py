@@ -23,8 +23,8 @@ from raftkv.raft import (
     RequestVoteResponse,
     Role,
 )
+from raftkv.replica.leases.leases import EXPIRY_BATCH_KEYS
 from raftkv.replica.persistence.compaction import CompactionTask
-from raftkv.replica.requests.leases import EXPIRY_BATCH_KEYS
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store

@@ -9,7 +9,7 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import StatusError
-from raftkv.replica.requests.availability import Outage
+from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.access import RULES
 from raftkv.server.api.drain import KEEP_ALIVE, MAX_RETURNS, WATCH, ClientDrain
 from raftkv.server.api.local_calls import STATUS, is_local

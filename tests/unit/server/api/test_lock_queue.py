@@ -14,10 +14,10 @@ from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.api import ReplicaApi
+from raftkv.replica.auth.proposal_check import ProposalCheck
 from raftkv.replica.driver import proposals as p
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.responder import Responder
-from raftkv.replica.requests.admission import Admission
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET, ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -66,7 +66,7 @@ class Member:
         self.leases = SimpleNamespace(min_ttl_seconds=2, unused_id=lambda: 1)
         self.consensus = self.status = self.quota = self
         self.prepare = self.proposals.prepare
-        self.admission = Admission(self.state, self, self, self.scheduler)
+        self.proposal_check = ProposalCheck(self.state, self, self, self.scheduler)
 
     def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
         return self.submit(self.prepare(operation, request, caller))

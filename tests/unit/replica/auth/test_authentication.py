@@ -11,9 +11,9 @@ import pytest
 from raftkv import errors
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
-from raftkv.replica.requests import authentication as module
-from raftkv.replica.requests.authentication import Authenticator
-from raftkv.replica.requests.password_checker import Origin, PasswordChecker
+from raftkv.replica.auth import authentication as module
+from raftkv.replica.auth.authentication import Authenticator
+from raftkv.replica.auth.password_checker import Origin, PasswordChecker
 from raftkv.replica.state.state_machine import apply_login
 from raftkv.store.auth import AuthStore, Caller, passwords
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens

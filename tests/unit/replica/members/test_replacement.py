@@ -18,7 +18,7 @@ from raftkv.raft import (
     Role,
 )
 from raftkv.raft.config import DiskStatus
-from raftkv.replica.requests.replacement import ReplacementRefused, choose
+from raftkv.replica.members.replacement import ReplacementRefused, choose
 from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
 from tests.support.store_steps import open_backend

@@ -20,8 +20,8 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.urls import url_problem
 from raftkv.raft import NOBODY, NodeId, ProposalDropped, RaftNode, Role
 from raftkv.replica.driver.conf_changes import ConfChanges
-from raftkv.replica.requests import replacement
-from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.driver.forwarding import Forwarder
+from raftkv.replica.members import replacement
 from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
 from raftkv.system.failpoints import failpoint

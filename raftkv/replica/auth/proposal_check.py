@@ -31,7 +31,7 @@ REFILL_SECONDS = 60.0
 """Time in which a user regains that allowance."""
 
 
-class Admission:
+class ProposalCheck:
     """Decides whether a client's request is proposed."""
 
     def __init__(self, state: ReplicatedState, consensus: Consensus, quota: Quota, scheduler: ReadScheduler) -> None:

@@ -10,7 +10,7 @@ import random
 
 from raftkv.pb.peer_pb2 import RestartState
 from raftkv.raft import NodeId, RaftNode
-from raftkv.replica.requests.probes import CALL_SECONDS, READ_SECONDS, Prober
+from raftkv.replica.members.probes import CALL_SECONDS, READ_SECONDS, Prober
 from raftkv.replica.runtime.protocols import Until
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 

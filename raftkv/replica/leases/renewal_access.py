@@ -9,8 +9,8 @@ from functools import partial
 
 from raftkv import errors
 from raftkv.pb import peer_pb2
-from raftkv.replica.requests.authentication import TOKEN_NAMES, Authenticator
-from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.auth.authentication import TOKEN_NAMES, Authenticator
+from raftkv.replica.driver.forwarding import Forwarder
 from raftkv.replica.runtime.protocols import Linearizable
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.auth import AuthStore

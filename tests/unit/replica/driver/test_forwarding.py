@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from raftkv import errors
-from raftkv.replica.requests.forwarding import Forwarder
+from raftkv.replica.driver.forwarding import Forwarder
 from raftkv.transport.peer.client import NoAnswer
 from tests.support.replica.conditions import poll_until
 

@@ -20,7 +20,7 @@ from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
-from raftkv.replica.requests.probes import Finding, Presence
+from raftkv.replica.members.probes import Finding, Presence
 
 ADD, PROMOTE, UPDATE, REMOVE = ReconcileStep.ADD, ReconcileStep.PROMOTE, ReconcileStep.UPDATE, ReconcileStep.REMOVE
 

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from raftkv.pb.members_pb2 import ReconcileStep
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol.status import StatusError
-from raftkv.replica.requests import reconcile_plan as plan
-from raftkv.replica.requests.probes import Finding, Presence
-from raftkv.replica.requests.reconcile_plan import ADD, PROMOTE, REMOVE, UPDATE, Refusal
+from raftkv.replica.members import reconcile_plan as plan
+from raftkv.replica.members.probes import Finding, Presence
+from raftkv.replica.members.reconcile_plan import ADD, PROMOTE, REMOVE, UPDATE, Refusal
 
 NAMES = "abcdefg"
 ABSENT, CONNECTED, DETACHED, OUTDATED, FOREIGN = Presence

@@ -8,7 +8,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import (
     ReadState,
 )
-from raftkv.replica.requests.key_reader import KeyReader
+from raftkv.replica.reads.key_reader import KeyReader
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import Timings
 from tests.support.replica.alone import apply, settle

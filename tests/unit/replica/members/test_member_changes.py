@@ -9,8 +9,8 @@ from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, RaftNode
 from raftkv.replica.driver.conf_changes import ConfChanges
-from raftkv.replica.requests.forwarding import Forwarder
-from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.driver.forwarding import Forwarder
+from raftkv.replica.members.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.cooperative import finish

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb.peer_pb2 import Description, ProbeRequest, ProbeResponse
-from raftkv.replica.requests.probes import Presence, Prober
+from raftkv.replica.members.probes import Presence, Prober
 from raftkv.transport.peer.client import NoAnswer
 
 

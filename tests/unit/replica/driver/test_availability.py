@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.raft import Message, RequestVoteResponse
-from raftkv.replica.requests.availability import Availability, Outage
+from raftkv.replica.driver.availability import Availability, Outage
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from tests.unit.raft.group import Group
 

@@ -9,9 +9,9 @@ from raftkv.pb.members_pb2 import ReconcileRequest
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import Role
 from raftkv.raft.config import DiskStatus
-from raftkv.replica.requests.forwarding import Forwarder
-from raftkv.replica.requests.probes import Finding, Presence
-from raftkv.replica.requests.reconciler import Reconciler
+from raftkv.replica.driver.forwarding import Forwarder
+from raftkv.replica.members.probes import Finding, Presence
+from raftkv.replica.members.reconciler import Reconciler
 from tests.support.replica.conditions import poll_until
 
 DETACHED = Finding(Presence.DETACHED, "url", "cannot read")

@@ -18,7 +18,7 @@ from raftkv import errors
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.requests.password_checker import Origin, PasswordChecker
+from raftkv.replica.auth.password_checker import Origin, PasswordChecker
 from raftkv.replica.runtime.protocols import Linearizable, Proposer
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens

@@ -20,8 +20,8 @@ from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import NodeId, Role
-from raftkv.replica.requests.forwarding import Forwarder
-from raftkv.replica.requests.renewals import COLLECT_SECONDS, NEEDS_LOG, RenewalBatcher
+from raftkv.replica.driver.forwarding import Forwarder
+from raftkv.replica.leases.renewals import COLLECT_SECONDS, NEEDS_LOG, RenewalBatcher
 from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store import cooperative

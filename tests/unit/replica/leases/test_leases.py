@@ -10,13 +10,13 @@ from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.raft import Entry, EntryKind, Role
+from raftkv.replica.driver.forwarding import Forwarder
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.environment import ReplicaOptions
-from raftkv.replica.requests.forwarding import Forwarder
-from raftkv.replica.requests.leases import EXPIRY_BATCH_KEYS, LeaseManager
-from raftkv.replica.requests.renewals import COLLECT_SECONDS, MAX_BATCHES
+from raftkv.replica.leases.leases import EXPIRY_BATCH_KEYS, LeaseManager
+from raftkv.replica.leases.renewals import COLLECT_SECONDS, MAX_BATCHES
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState

@@ -13,8 +13,8 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedMessage
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.replica.requests import shared_ranges
-from raftkv.replica.requests.shared_ranges import IDLE_SECONDS, RangeCall, SharedRanges
+from raftkv.replica.reads import shared_ranges
+from raftkv.replica.reads.shared_ranges import IDLE_SECONDS, RangeCall, SharedRanges
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store

@@ -12,8 +12,8 @@ from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.consensus import Consensus
-from raftkv.replica.requests.shared_ranges import RangeCall, SharedRanges
-from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.driver.status import MemberStatus
+from raftkv.replica.reads.shared_ranges import RangeCall, SharedRanges
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.state.state_machine import ReplicatedState

@@ -13,10 +13,10 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse, ReconcileStep
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, RaftNode, Role
-from raftkv.replica.requests import reconcile_plan as plan
-from raftkv.replica.requests.forwarding import Forwarder
-from raftkv.replica.requests.member_changes import MemberChanges
-from raftkv.replica.requests.probes import Finding, Presence, Prober
+from raftkv.replica.driver.forwarding import Forwarder
+from raftkv.replica.members import reconcile_plan as plan
+from raftkv.replica.members.member_changes import MemberChanges
+from raftkv.replica.members.probes import Finding, Presence, Prober
 from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
 from raftkv.transport.peer.client import PeerClient
