@@ -69,8 +69,8 @@ def _collect_garbage() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def pure_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel in plain Python, for `tests.support.installation.install`."""
-    from tests.support.installation import build_pure_wheel
+    """The wheel in plain Python, for `tests.support.programs.installation.install`."""
+    from tests.support.programs.installation import build_pure_wheel
 
     return build_pure_wheel(tmp_path_factory.mktemp("wheel"))
 
@@ -150,7 +150,7 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
     if listener not in logging.getLogger().handlers:
         logging.getLogger().addHandler(listener)
     if item.get_closest_marker("etcd"):
-        from tests.support.etcd_programs import missing
+        from tests.support.programs.etcd_programs import missing
 
         if reason := missing():
             pytest.skip(reason)

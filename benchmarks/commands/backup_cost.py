@@ -21,8 +21,8 @@ from benchmarks.argument_types import at_least, count
 from raftkv.backup.archive import Catalog, open_bucket
 from raftkv.testing import MemberGroup, until
 from tests.support.load.errors import CheckFailed
-from tests.support.s3_proxy import KINDS, S3Request, s3_proxy
-from tests.support.s3_server import WEED, s3_server
+from tests.support.programs.s3_proxy import KINDS, S3Request, s3_proxy
+from tests.support.programs.s3_server import WEED, s3_server
 
 EXAMPLES = ("--intervals 500ms 10s", "--rates 100 --members 5")
 MONTH_SECONDS = 30 * 24 * 3600

@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from tests.support.load.idle_workers import MAX_REQUESTS, requests_per_job
-from tests.support.servers import serve
+from tests.support.programs.servers import serve
 
 EXAMPLES = ("--workers 1 100", "--server etcd")
 

@@ -16,10 +16,10 @@ from benchmarks.comparison import Report, add_json_flag, run
 from benchmarks.servers import engines
 from benchmarks.servers.contenders import ETCD, FORMS
 from tests.support.certificates import Authority
-from tests.support.kubernetes import ADMINISTRATOR, ApiServer
 from tests.support.load.tls import certificates
-from tests.support.processes import CALL_SECONDS
-from tests.support.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
+from tests.support.programs.kubernetes import ADMINISTRATOR, ApiServer
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 
 EXAMPLES = ("--members 3",)
 CLIENTS, OBJECTS, ROUNDS = 8, 3000, 3

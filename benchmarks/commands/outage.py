@@ -17,11 +17,11 @@ from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import tls_flags
 from raftkv.client._core.tls import ClientTls
 from raftkv.testing import Cluster
+from tests.support.faults.syncs import NotPermitted
 from tests.support.load import go_client
 from tests.support.load.outage import CUT_OFF, DEFAULT_TIMEOUTS, STALLED, measure
 from tests.support.load.steady_puts import STEADY
 from tests.support.load.tls import certificates
-from tests.support.syncs import NotPermitted
 
 EXAMPLES = ("--seconds 10", "--leader --json")
 

@@ -10,8 +10,8 @@ from matplotlib.figure import Figure
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.storage import STORAGE
 from benchmarks.servers.contenders import ETCD
-from tests.support.etcd_build import VERSION
 from tests.support.load.plots import NO_METADATA, STYLES, decorate, reproducible
+from tests.support.programs.etcd_build import VERSION
 
 WORSE_COLOUR, BETTER_COLOUR = STYLES[0][0], STYLES[1][0]
 

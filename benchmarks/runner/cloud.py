@@ -8,10 +8,10 @@ import tempfile
 from pathlib import Path
 
 from benchmarks.servers.contenders import Contender
-from tests.support.etcd_build import build_program
 from tests.support.load import go_client
 from tests.support.load.errors import CheckFailed
 from tests.support.paths import ROOT
+from tests.support.programs.etcd_build import build_program
 
 SOURCES = ROOT / "benchmarks" / "generators" / "cloud"
 OBJECTS = ROOT / "tests" / "unit" / "raftctl" / "kubernetes" / "data" / "cluster.json"

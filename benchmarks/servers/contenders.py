@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv.testing import Program
-from tests.support import etcd_build
 from tests.support.paths import ROOT
+from tests.support.programs import etcd_build
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from tests.support.load import fleet, go_client
 from tests.support.load.fleet import Fleet, Result, Workload
 from tests.support.load.machine import describe
 from tests.support.paths import ROOT
-from tests.support.processes import Process
+from tests.support.programs.processes import Process
 
 OUTPUT = Path(os.environ.get("TEST_SOAK_OUTPUT", ROOT / "build" / "soak"))
 PAUSE_MS_MAX = 1000

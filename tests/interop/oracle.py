@@ -12,7 +12,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
 from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import Store, validate
-from tests.support.etcd_programs import etcd_cluster
+from tests.support.programs.etcd_programs import etcd_cluster
 
 Response = pb.RangeResponse | pb.TxnResponse | pb.CompactionResponse
 METHODS: dict[type[Message], rpcs.Rpc[Any, Any]] = {

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 import aetcd
 import pytest
 
-from tests.support.processes import Cluster, cluster
+from tests.support.programs.processes import Cluster, cluster
 
 
 async def put_and_get(clients: list[aetcd.Client]) -> None:

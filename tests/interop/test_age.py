@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities, zstd
-from tests.support.blocks import chunks, framed
+from tests.support.builders.blocks import chunks, framed
 
 
 @pytest.mark.skipif(not shutil.which("age"), reason="needs age")

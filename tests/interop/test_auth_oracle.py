@@ -13,9 +13,9 @@ import pytest
 from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
-from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
-from tests.support.etcd_programs import required
-from tests.support.servers import serve
+from tests.support.builders.auth_cases import KEYS, Cases, Permission, Request, allowed
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.servers import serve
 
 pytestmark = required
 

@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 from raftkv.pb import kv_pb2
-from tests.support.etcd_files import write_buckets
-from tests.support.etcd_programs import required, run
+from tests.support.builders.etcd_files import write_buckets
+from tests.support.programs.etcd_programs import required, run
 
 
 @required

@@ -13,9 +13,9 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import MemberGroup, MemberProcess, until
-from tests.support import etcd_programs
-from tests.support.cgroups import CONFINED, confined, memory_group
-from tests.support.processes import STABLE_LEADER, cluster
+from tests.support.faults.cgroups import CONFINED, confined, memory_group
+from tests.support.programs import etcd_programs
+from tests.support.programs.processes import STABLE_LEADER, cluster
 from tests.support.watching import Stream
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(7200), etcd_programs.required]

@@ -11,9 +11,9 @@ import pytest
 import yaml
 
 from raftkv.testing import until
-from tests.support.compose import LONG_TIMEOUTS, Project, built_image, compiled, engine, project, run
 from tests.support.folders import manage
 from tests.support.paths import ROOT
+from tests.support.programs.compose import LONG_TIMEOUTS, Project, built_image, compiled, engine, project, run
 
 __all__ = ["compiled", "engine"]
 """Fixtures, which pytest finds by their names."""

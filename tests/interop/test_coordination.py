@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cli.locking import ETCDCTL, RAFTCTL, running, wait_queued
-from tests.support.etcd_programs import required
-from tests.support.processes import Cluster, cluster
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import Cluster, cluster
 
 pytestmark = required
 TTL = 6

@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.servers import serve
+from tests.support.programs.servers import serve
 
 SUITE = Path(__file__).with_name("etcd3gw_suite.py")
 TESTS = 23

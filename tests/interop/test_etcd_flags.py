@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.server.config.flags import parse
 from raftkv.server.config.settings import ConfigError
-from tests.support.etcd_programs import find, required
+from tests.support.programs.etcd_programs import find, required
 
 
 @pytest.mark.parametrize("program", [pytest.param(find("etcd"), marks=required), shutil.which("etcd")])

@@ -10,10 +10,10 @@ import pytest
 
 from raftkv import ETCD_API_VERSION
 from raftkv.client import Put
-from tests.support.etcd_programs import required
-from tests.support.processes import Cluster, cluster
-from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
-from tests.support.zygote import raftctl
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import Cluster, cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
+from tests.support.programs.zygote import raftctl
 
 pytestmark = required
 

@@ -16,12 +16,12 @@ from raftkv.client.rpcs import HASH_KV
 from raftkv.pb import rpc_pb2
 from raftkv.server.datadir.offline import hash_offline
 from raftkv.store.mvcc import Store
-from tests.support.etcd_programs import required, run, serving
-from tests.support.processes import Cluster, cluster
-from tests.support.raftctl import run as run_program
-from tests.support.restoring import all_keys, restore_flags, restored
-from tests.support.store_steps import open_backend
-from tests.support.zygote import raftctl
+from tests.support.builders.restoring import all_keys, restore_flags, restored
+from tests.support.builders.store_steps import open_backend
+from tests.support.programs.etcd_programs import required, run, serving
+from tests.support.programs.processes import Cluster, cluster
+from tests.support.programs.raftctl import run as run_program
+from tests.support.programs.zygote import raftctl
 
 BUMP = ("--bump-revision", "1000", "--mark-compacted")
 

@@ -14,8 +14,8 @@ from h2.connection import H2Connection
 from h2.events import DataReceived
 
 from tests.interop.masking import masked
-from tests.support.etcd_programs import required
-from tests.support.servers import serve
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.servers import serve
 
 pytestmark = [
     required,

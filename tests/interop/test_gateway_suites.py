@@ -11,9 +11,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.support import etcd_programs
-from tests.support.installation import environment
-from tests.support.servers import serve
+from tests.support.programs import etcd_programs
+from tests.support.programs.installation import environment
+from tests.support.programs.servers import serve
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 

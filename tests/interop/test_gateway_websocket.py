@@ -11,8 +11,8 @@ from wsproto.events import AcceptConnection, CloseConnection, RejectConnection, 
 from raftkv.client import Client
 from tests.interop.masking import masked
 from tests.support import websocket
-from tests.support.etcd_programs import missing
-from tests.support.servers import serve
+from tests.support.programs.etcd_programs import missing
+from tests.support.programs.servers import serve
 
 SECONDS = 90.0
 

@@ -9,8 +9,8 @@ import pytest
 
 from raftkv.client._core.tls import ClientTls
 from tests.support.certificates import Authority
-from tests.support.go_programs import program
-from tests.support.processes import cluster
+from tests.support.programs.go_programs import program
+from tests.support.programs.processes import cluster
 
 VERSION = "v2.2.1+incompatible"
 """Version of the module of h2spec 2.6.0."""

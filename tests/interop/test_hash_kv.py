@@ -10,9 +10,9 @@ from raftkv.client.rpcs import HASH_KV
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc import Store, hash_as_etcd
 from tests.interop.oracle import ask_etcd, ask_store
-from tests.support.etcd_programs import etcd_cluster, required
-from tests.support.processes import CALL_SECONDS
-from tests.support.store_steps import compact, open_backend
+from tests.support.builders.store_steps import compact, open_backend
+from tests.support.programs.etcd_programs import etcd_cluster, required
+from tests.support.programs.processes import CALL_SECONDS
 from tests.unit.store.mvcc.requests import ENDS, Requests
 
 pytestmark = required

@@ -9,11 +9,11 @@ import pytest
 
 from raftkv.client import Client, Refused
 from raftkv.testing import until
-from tests.support.go_programs import program
 from tests.support.mirrors import SECONDS, content, mirror, wait_for
-from tests.support.processes import free_ports
-from tests.support.raftctl import LONG_TIMEOUTS, environment, raftctl
-from tests.support.servers import serve
+from tests.support.programs.go_programs import program
+from tests.support.programs.processes import free_ports
+from tests.support.programs.raftctl import LONG_TIMEOUTS, environment, raftctl
+from tests.support.programs.servers import serve
 
 pytestmark = pytest.mark.soak
 KEYS = [f"/registry/pods/{number:03}" for number in range(200)]

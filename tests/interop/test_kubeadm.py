@@ -8,9 +8,9 @@ import urllib.request
 from pathlib import Path
 
 from tests.support.certificates import Authority
-from tests.support.kubeadm import KUBEADM
-from tests.support.processes import START_SECONDS, free_ports
-from tests.support.raftctl import environment, raftctl
+from tests.support.programs.kubeadm import KUBEADM
+from tests.support.programs.processes import START_SECONDS, free_ports
+from tests.support.programs.raftctl import environment, raftctl
 
 PROBES = ("/readyz", "/livez", "/health?serializable=true")
 """Startup, readiness and liveness probes of kubeadm 1.31 to 1.37, on the port for metrics."""

@@ -18,14 +18,14 @@ import yaml
 from raftctl.kubernetes.compression import decompress
 from raftctl.kubernetes.yaml import dump
 from raftkv.client._core.tls import ClientTls
+from tests.support.builders.restoring import raftctl, restore_flags
 from tests.support.certificates import Authority
-from tests.support.control_plane import ControlPlane
 from tests.support.folders import manage, sole_member
-from tests.support.kubernetes import AMBIGUOUS_TEXTS, PREFIX, ApiServer, Object, Release, newest, packaged
-from tests.support.processes import START_SECONDS, Cluster
-from tests.support.raftctl import LONG_TIMEOUTS
-from tests.support.restoring import raftctl, restore_flags
-from tests.support.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
+from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.kubernetes import AMBIGUOUS_TEXTS, PREFIX, ApiServer, Object, Release, newest, packaged
+from tests.support.programs.processes import START_SECONDS, Cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 
 pytestmark = pytest.mark.timeout(1800)
 """The first soak run on a machine builds the newest server."""

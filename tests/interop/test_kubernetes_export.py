@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from tests.support import zygote
-from tests.support.control_plane import ControlPlane
-from tests.support.etcd_programs import required
-from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import LONG_TIMEOUTS, etcdctl
-from tests.support.sample_registry import PASSWORD, SAMPLE, create_application
-from tests.support.servers import serve
+from tests.support.builders.sample_registry import PASSWORD, SAMPLE, create_application
+from tests.support.programs import zygote
+from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import LONG_TIMEOUTS, etcdctl
+from tests.support.programs.servers import serve
 
 pytestmark = required
 

@@ -10,8 +10,8 @@ import pytest
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import decode, has_unknown_fields, parse
 from raftctl.kubernetes.yaml import dump
-from tests.support.go_programs import module
-from tests.support.kubernetes import VERSION, without_claim_kinds
+from tests.support.programs.go_programs import module
+from tests.support.programs.kubernetes import VERSION, without_claim_kinds
 
 pytestmark = pytest.mark.parametrize("release", ["HEAD", "v1.37.0"])
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from scripts.go import BUILD_FLAGS, go
-from tests.support.go_programs import module
-from tests.support.kubernetes import VERSION
+from tests.support.programs.go_programs import module
+from tests.support.programs.kubernetes import VERSION
 
 SERVER = Path(__file__).parent / "data" / "testserver.go"
 DIFFERENCE = "^TestWatch$/^WatchFromZero$"

@@ -14,11 +14,11 @@ import pytest
 from raftkv.backup.archive import format_time
 from raftkv.client import Client
 from raftkv.testing import until
-from tests.support.control_plane import ControlPlane
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, START_SECONDS
-from tests.support.raftctl import BOUND_SECONDS, environment
-from tests.support.servers import serve
+from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
+from tests.support.programs.raftctl import BOUND_SECONDS, environment
+from tests.support.programs.servers import serve
 
 pytestmark = pytest.mark.soak
 

@@ -8,11 +8,11 @@ import pytest
 
 from raftkv.client import Client, Key, Put, Refused, WatchCompacted
 from raftkv.testing import HostedMember, MemberProcess
-from tests.support import zygote
-from tests.support.etcd_programs import required, run, serving
-from tests.support.processes import CALL_SECONDS, Cluster
-from tests.support.raftctl import LONG_TIMEOUTS
-from tests.support.restoring import changes, history_of, restore_flags, restored
+from tests.support.builders.restoring import changes, history_of, restore_flags, restored
+from tests.support.programs import zygote
+from tests.support.programs.etcd_programs import required, run, serving
+from tests.support.programs.processes import CALL_SECONDS, Cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS
 
 pytestmark = required
 

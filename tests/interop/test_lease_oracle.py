@@ -12,8 +12,8 @@ from google.protobuf.message import Message
 
 from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
-from tests.support.etcd_programs import required
-from tests.support.servers import serve
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.servers import serve
 
 pytestmark = required
 

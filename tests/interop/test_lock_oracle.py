@@ -14,9 +14,9 @@ from google.protobuf.message import Message
 from raftkv.client import AsyncClient
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
-from tests.support.etcd_programs import required
-from tests.support.processes import cluster
-from tests.support.servers import KINDS, serve
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import cluster
+from tests.support.programs.servers import KINDS, serve
 
 LOCK, ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
 TIMEOUT_SECONDS = 120.0

@@ -12,8 +12,8 @@ from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
 from tests.support.membership import FAST
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster
-from tests.support.raftctl import LONG_TIMEOUTS
+from tests.support.programs.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS
 
 pytestmark = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 

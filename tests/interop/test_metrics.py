@@ -16,9 +16,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from raftkv import errors
 from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2
-from tests.support.etcd_programs import required
-from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports
-from tests.support.servers import serve
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports
+from tests.support.programs.servers import serve
 
 SECRET = "hunter2"
 GET, PUT = rpc_pb2.RangeRequest(key=b"a"), rpc_pb2.PutRequest(key=b"a", value=b"1")

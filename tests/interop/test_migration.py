@@ -15,10 +15,10 @@ from raftkv.client import Client, Event, Item, LeaseInfo, Refused, WatchCompacte
 from raftkv.pb import rpc_pb2 as pb
 from tests.interop.oracle import started_etcd_endpoint
 from tests.interop.sample_data import KEYS, LEASES, REVOKED, fill
-from tests.support import etcd_programs, zygote
-from tests.support.processes import Cluster
-from tests.support.raftctl import LONG_TIMEOUTS
-from tests.support.restoring import all_keys, changes, raftctl, restored
+from tests.support.builders.restoring import all_keys, changes, raftctl, restored
+from tests.support.programs import etcd_programs, zygote
+from tests.support.programs.processes import Cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS
 
 pytestmark = [
     etcd_programs.required,

@@ -12,11 +12,11 @@ import pytest
 from raftkv.client import Client
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import MemberGroup, until
-from tests.support import etcd_build, nginx
-from tests.support.etcd_programs import ETCD, required
 from tests.support.guides import Shell, commands
-from tests.support.raftctl import environment
-from tests.support.servers import serve, serve_members
+from tests.support.programs import etcd_build, nginx
+from tests.support.programs.etcd_programs import ETCD, required
+from tests.support.programs.raftctl import environment
+from tests.support.programs.servers import serve, serve_members
 
 SECONDS = 60
 TTL = 600

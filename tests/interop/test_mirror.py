@@ -13,13 +13,13 @@ import pytest
 
 from raftkv.client import Client, ClientTls, Delete, rpcs
 from raftkv.pb import rpc_pb2 as pb
-from tests.support import zygote
+from tests.support.builders.restoring import changes
 from tests.support.certificates import Authority
 from tests.support.mirrors import SECONDS, content, mirror, wait_for
-from tests.support.processes import free_ports
-from tests.support.raftctl import raftctl
-from tests.support.restoring import changes
-from tests.support.servers import ETCD, serve, serve_tls
+from tests.support.programs import zygote
+from tests.support.programs.processes import free_ports
+from tests.support.programs.raftctl import raftctl
+from tests.support.programs.servers import ETCD, serve, serve_tls
 
 PAIRS = [
     pytest.param("etcd", "raftkv", marks=ETCD.marks),

@@ -15,9 +15,9 @@ from raftkv.protocol.status import StatusError
 from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import Store, validate
 from tests.interop.oracle import ask_etcd, ask_store, started_etcd_endpoint
-from tests.support.etcd_programs import required
-from tests.support.processes import CALL_SECONDS
-from tests.support.store_steps import open_backend
+from tests.support.builders.store_steps import open_backend
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import CALL_SECONDS
 from tests.unit.store.mvcc.requests import ENDS, Requests
 
 pytestmark = required

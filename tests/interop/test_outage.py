@@ -6,11 +6,11 @@ import pytest
 
 from raftkv.client._core.tls import ClientTls
 from raftkv.testing import Cluster
+from tests.support.faults.syncs import NotPermitted
 from tests.support.load import go_client
 from tests.support.load.outage import CUT_OFF, DEFAULT_TIMEOUTS, STALLED, measure
 from tests.support.load.steady_puts import STEADY
 from tests.support.load.tls import certificates, member_flags
-from tests.support.syncs import NotPermitted
 
 
 @pytest.mark.soak

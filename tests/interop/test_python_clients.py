@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import OutcomeUnknown
-from tests.support.processes import Cluster, cluster
+from tests.support.programs.processes import Cluster, cluster
 
 PROGRAMS = {"etcd3": "etcd3_session.py", "aetcd": "aetcd_failover.py"}
 TIMEOUT_SECONDS = 240.0

@@ -8,10 +8,10 @@ import pytest
 
 from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
-from tests.support.etcd_programs import required, run
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import serve
-from tests.support.zygote import raftctl
+from tests.support.programs.etcd_programs import required, run
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 
 pytestmark = required
 

@@ -10,8 +10,8 @@ import pytest
 
 from raftkv.client._core.tls import ClientTls
 from tests.support.certificates import Authority, trusting
-from tests.support.etcd_programs import etcd_cluster, required
-from tests.support.processes import CALL_SECONDS, cluster, free_ports
+from tests.support.programs.etcd_programs import etcd_cluster, required
+from tests.support.programs.processes import CALL_SECONDS, cluster, free_ports
 
 pytestmark = required
 

@@ -14,7 +14,7 @@ import pytest
 
 from raftkv.client import Client, ClientError
 from tests.integration.cli.streaming import Running
-from tests.support.processes import START_SECONDS, Cluster, cluster
+from tests.support.programs.processes import START_SECONDS, Cluster, cluster
 
 END = b"end"
 Received = tuple[int, bytes, bytes]

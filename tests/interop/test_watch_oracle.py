@@ -16,8 +16,8 @@ from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc.interval import interval
 from tests.interop.oracle import started_etcd_endpoint
-from tests.support.etcd_programs import required
-from tests.support.processes import cluster
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import cluster
 from tests.support.watching import Stream
 from tests.unit.store.watch.world import History
 

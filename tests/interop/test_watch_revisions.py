@@ -20,8 +20,8 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.watch.hub import SMALL_GROUP
 from raftkv.store.watch.lag import PATIENCE_SECONDS
 from raftkv.testing import MemberGroup
-from tests.support.processes import STABLE_LEADER
-from tests.support.servers import KINDS, serve, serve_members
+from tests.support.programs.processes import STABLE_LEADER
+from tests.support.programs.servers import KINDS, serve, serve_members
 from tests.support.watching import SECONDS, Stream
 
 REVISIONS = 40

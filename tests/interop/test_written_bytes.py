@@ -20,9 +20,9 @@ from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.lease.lessor import ALIGNED_CHECKPOINT_SECONDS, LONGEST_CHECKPOINT_SECONDS
 from raftkv.testing import MemberProcess, until
-from tests.support import etcd_programs
 from tests.support.benchmark_command import needs_h2load
-from tests.support.processes import cluster
+from tests.support.programs import etcd_programs
+from tests.support.programs.processes import cluster
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600), etcd_programs.required]
 

@@ -7,8 +7,8 @@ import os
 import subprocess
 import sys
 
-from tests.support import zygote
 from tests.support.paths import PYTHONPATH
+from tests.support.programs import zygote
 
 BOUND_SECONDS = 1800
 """Time limit of one process. The longest search must fit into it on a busy machine."""

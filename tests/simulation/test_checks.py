@@ -29,7 +29,7 @@ from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
 from raftkv.tools.simulation.run import Simulation
 from raftkv.tools.simulation.stalls import StallTrial
 from tests.simulation.calls import PUT, begin, call, put
-from tests.support.store_steps import apply_put
+from tests.support.builders.store_steps import apply_put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
 Change = Callable[[Simulation], None]

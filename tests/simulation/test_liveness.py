@@ -22,7 +22,7 @@ from raftkv.tools.simulation.options import REPAIRS, Options
 from raftkv.tools.simulation.repair_checks import MARK
 from raftkv.tools.simulation.run import Simulation
 from tests.simulation.calls import call, put
-from tests.support.store_steps import apply_put, open_backend
+from tests.support.builders.store_steps import apply_put, open_backend
 
 
 def started(clients: int) -> Iterator[Simulation]:

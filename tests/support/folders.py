@@ -9,9 +9,9 @@ from raftkv.client import Client
 from raftkv.supervision.program import spawn
 from raftkv.testing import until
 from tests.support.guides import free_port_prefix
-from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import LONG_TIMEOUTS, Result, environment
-from tests.support.zygote import raftctl
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, environment
+from tests.support.programs.zygote import raftctl
 
 
 def manage(directory: Path, *arguments: str) -> Result:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2
-from tests.support.processes import START_SECONDS, Cluster, Process
+from tests.support.programs.processes import START_SECONDS, Cluster, Process
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator
 
 from raftkv.client import Client
-from tests.support.raftctl import environment
+from tests.support.programs.raftctl import environment
 from tests.support.terminal import TERMINAL
 
 SECONDS = 60.0

@@ -15,9 +15,9 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.testing import MemberGroup, MemberProcess, Program, until
 from raftkv.tools.doctor.remedies import Remedy
-from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
-from tests.support.raftctl import Result
-from tests.support.zygote import raftctl
+from tests.support.programs.processes import STABLE_LEADER, Cluster, Process, cluster
+from tests.support.programs.raftctl import Result
+from tests.support.programs.zygote import raftctl
 
 KEY, VALUE = "acknowledged", b"before the trouble"
 _REFUSED_FOR_NOW = "etcdserver: unhealthy cluster|not enough started members|in sync with leader"

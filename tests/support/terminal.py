@@ -9,8 +9,8 @@ import sys
 import tempfile
 from typing import NamedTuple
 
-from tests.support.processes import START_SECONDS
-from tests.support.raftctl import environment
+from tests.support.programs.processes import START_SECONDS
+from tests.support.programs.raftctl import environment
 
 TERMINAL = {"TERM": "xterm", "COLUMNS": "100", "NO_COLOR": "1", "PYTHONIOENCODING": "utf-8"}
 """Variables that make the output independent of the terminal in which the tests run."""

@@ -11,7 +11,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.auth import AuthStore
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from tests.support.processes import Cluster, Process
+from tests.support.programs.processes import Cluster, Process
 
 PASSWORD = "correct horse"
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.archive import Bucket, open_bucket
-from tests.support.s3_server import BUCKET, S3Server, started_server
+from tests.support.programs.s3_server import BUCKET, S3Server, started_server
 
 
 @pytest.fixture(scope="package")

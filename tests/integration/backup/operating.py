@@ -16,9 +16,9 @@ from raftkv.tools.doctor.backup_problems import DIAGNOSES
 from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.archives import keys_of_file, metric, put
 from tests.integration.cluster.http_pages import get
-from tests.support.processes import STABLE_LEADER, Cluster, Process
+from tests.support.programs.processes import STABLE_LEADER, Cluster, Process
+from tests.support.programs.zygote import raftctl
 from tests.support.remedies import finding
-from tests.support.zygote import raftctl
 
 KEY = Identity.generate()
 """The private key of most archives. Members cannot replay an encrypted one, which they would do every second."""

@@ -23,7 +23,7 @@ from raftkv.backup.archive.aws import REFUSED, read_settings
 from tests.support.buckets import clear_aws_settings
 from tests.support.certificates import Authority
 from tests.support.paths import ROOT
-from tests.support.s3_proxy import serving
+from tests.support.programs.s3_proxy import serving
 
 Configure = Callable[..., None]
 KEY = {"ACCESS_KEY_ID": "variable", "SECRET_ACCESS_KEY": "s3cret"}

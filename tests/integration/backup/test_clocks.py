@@ -18,9 +18,9 @@ from tests.integration.backup.operating import (
     wait_checked,
 )
 from tests.integration.cluster.archives import put
-from tests.support.processes import Cluster, wait_log
+from tests.support.faults.wrong_clock import WrongClock
+from tests.support.programs.processes import Cluster, wait_log
 from tests.support.remedies import finding, wait_gone
-from tests.support.wrong_clock import WrongClock
 
 YEAR_SECONDS = 365 * 24 * 3600
 

@@ -21,7 +21,7 @@ from tests.integration.backup.operating import (
     wait_checked,
 )
 from tests.integration.cluster.archives import metric, put, wait_archived
-from tests.support.processes import cluster, wait_log
+from tests.support.programs.processes import cluster, wait_log
 from tests.support.remedies import attempt, quoted, run
 
 DAMAGES: dict[str, Callable[[bytes], bytes]] = {

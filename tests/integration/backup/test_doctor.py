@@ -28,10 +28,10 @@ from tests.integration.backup.operating import (
 )
 from tests.integration.cluster.archives import metric
 from tests.integration.cluster.store_files import flip_bit
-from tests.support.processes import Cluster, cluster, wait_log
+from tests.support.faults.small_disk import mounted
+from tests.support.faults.wrong_clock import WrongClock
+from tests.support.programs.processes import Cluster, cluster, wait_log
 from tests.support.remedies import advised, attempt, check_healthy, doctor, follower, quoted, run, wait_gone, write
-from tests.support.small_disk import mounted
-from tests.support.wrong_clock import WrongClock
 
 soak = pytest.mark.soak
 

@@ -20,9 +20,9 @@ from tests.integration.backup.operating import (
     wait_checked,
 )
 from tests.integration.cluster.archives import metric, point, put, wait_archived, writing
-from tests.support.file_server import mounted
-from tests.support.processes import Cluster, cluster
-from tests.support.s3_server import UNPRIVILEGED, S3Server
+from tests.support.faults.file_server import mounted
+from tests.support.programs.processes import Cluster, cluster
+from tests.support.programs.s3_server import UNPRIVILEGED, S3Server
 
 
 def segments(bucket: Bucket) -> set[str]:

@@ -23,9 +23,9 @@ from tests.integration.backup.operating import (
     wait_checked,
 )
 from tests.integration.cluster.archives import metric, put, wait_archived
-from tests.support.processes import Process, cluster
+from tests.support.programs.processes import Process, cluster
+from tests.support.programs.s3_server import BUCKET, S3Server, started_server
 from tests.support.remedies import quoted, run
-from tests.support.s3_server import BUCKET, S3Server, started_server
 
 
 def exists(bucket: Bucket) -> bool:

@@ -23,9 +23,9 @@ from tests.integration.backup.operating import (
     wait_checked,
 )
 from tests.integration.cluster.archives import put, wait_archived
-from tests.support.processes import Cluster, cluster
+from tests.support.builders.restoring import raftctl, restore_flags
+from tests.support.programs.processes import Cluster, cluster
 from tests.support.remedies import advised, attempt, quoted, run
-from tests.support.restoring import raftctl, restore_flags
 
 
 @pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)

@@ -24,7 +24,7 @@ from tests.integration.backup.operating import (
     restart,
 )
 from tests.integration.cluster.archives import put, wait_archived
-from tests.support.processes import Cluster, cluster
+from tests.support.programs.processes import Cluster, cluster
 from tests.support.remedies import attempt, quoted, run
 
 SECRET = os.urandom(4096)

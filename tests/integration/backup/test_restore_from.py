@@ -34,11 +34,11 @@ from raftkv.testing import Program, until
 from tests.integration.backup import operating
 from tests.integration.cluster.archives import put, wait_archived, writing
 from tests.integration.cluster.store_files import Failpoints, flip_bit, flush, store_of
-from tests.support.lost_cluster import KEY, archive_of_a_lost_cluster, archived, shorten_silences
+from tests.support.builders.lost_cluster import KEY, archive_of_a_lost_cluster, archived, shorten_silences
 from tests.support.paths import ROOT
-from tests.support.processes import Cluster, Process, cluster, wait_log
+from tests.support.programs.processes import Cluster, Process, cluster, wait_log
+from tests.support.programs.zygote import raftctl
 from tests.support.remedies import quoted, refusal, restore_all, run
-from tests.support.zygote import raftctl
 
 START = 5_000_000_000
 INSTALLING = ("restore-decided", "restore-recorded", "restore-moving", "restore-installed")

@@ -9,9 +9,9 @@ from raftkv.backup.archive import ArchiveError, Target, open_bucket
 from tests.integration.cluster.archives import exported_keys, wait_archived
 from tests.support.buckets import check_bucket, clear_aws_settings
 from tests.support.certificates import Authority
-from tests.support.processes import cluster
-from tests.support.s3_proxy import s3_proxy
-from tests.support.s3_server import BUCKET, CREDENTIALS, S3Server
+from tests.support.programs.processes import cluster
+from tests.support.programs.s3_proxy import s3_proxy
+from tests.support.programs.s3_server import BUCKET, CREDENTIALS, S3Server
 
 PAGE = 1000
 """Objects in one response to a listing."""

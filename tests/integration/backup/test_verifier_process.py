@@ -26,12 +26,12 @@ from raftkv.testing import Program, until
 from tests.integration.backup.operating import check_backup_works, flags, logged, problems, wait_checked
 from tests.integration.cluster.archives import metric, put
 from tests.integration.cluster.store_files import Failpoints, flip_bit
-from tests.support.cgroups import CONFINED, memory_group
+from tests.support.faults.cgroups import CONFINED, memory_group
+from tests.support.faults.small_disk import mounted
 from tests.support.paths import PYTHONPATH
-from tests.support.processes import Cluster, Process, cluster, wait_log
+from tests.support.programs.processes import Cluster, Process, cluster, wait_log
+from tests.support.programs.s3_server import CREDENTIALS
 from tests.support.remedies import attempt, check_healthy, doctor, follower, quoted, run, write
-from tests.support.s3_server import CREDENTIALS
-from tests.support.small_disk import mounted
 
 PAUSED = "verification-create=delay(600)"
 """Holds the child when it creates the first file of its store."""

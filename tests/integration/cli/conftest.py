@@ -6,8 +6,8 @@ import pytest
 
 from raftkv.client import Client
 from tests.integration.cli.keys import Keys
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import KINDS, serve
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import KINDS, serve
 
 
 @pytest.fixture(scope="module", params=KINDS)

@@ -3,8 +3,8 @@
 import pytest
 
 from raftkv.client import Client
-from tests.support import zygote
-from tests.support.raftctl import LONG_TIMEOUTS, Result
+from tests.support.programs import zygote
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result
 
 ONLY_RAFTKV = pytest.mark.parametrize("live", ["raftkv"], indirect=True)
 """Marks a test of something that does not depend on the server."""

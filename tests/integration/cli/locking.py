@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterator, Sequence
 
 from raftkv.client import Client
-from tests.support.etcd_programs import find
-from tests.support.raftctl import BOUND_SECONDS, Result, environment
+from tests.support.programs.etcd_programs import find
+from tests.support.programs.raftctl import BOUND_SECONDS, Result, environment
 
 ETCDCTL, RAFTCTL = (find("etcdctl"),), (sys.executable, "-m", "raftctl")
 

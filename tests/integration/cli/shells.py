@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.support.paths import ROOT
-from tests.support.raftctl import BOUND_SECONDS, ETCDCTL, environment
+from tests.support.programs.raftctl import BOUND_SECONDS, ETCDCTL, environment
 
 
 def install(tool: str, directory: Path) -> Path:

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Sequence
 from typing import IO
 
-from tests.support.raftctl import environment
+from tests.support.programs.raftctl import environment
 
 BOUND_SECONDS = 180.0
 RAFTCTL = (sys.executable, "-m", "raftctl")

@@ -13,12 +13,13 @@ import pytest
 
 from raftkv.client import Client
 from tests.integration.cli.output import normal
-from tests.support import secrets, zygote
-from tests.support.etcd_programs import required
-from tests.support.processes import free_ports
-from tests.support.raftctl import LONG_TIMEOUTS, Result, environment, etcdctl, shared_errors
-from tests.support.servers import serve
-from tests.support.zygote import raftctl
+from tests.support import secrets
+from tests.support.programs import zygote
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import free_ports
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, environment, etcdctl, shared_errors
+from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 
 
 class Case(NamedTuple):

@@ -15,12 +15,12 @@ import pytest
 
 from raftctl.main import raftctl as command_line
 from tests.integration.cli.output import normal
-from tests.support import zygote
-from tests.support.etcd_programs import required
-from tests.support.faulty import refusing
-from tests.support.processes import free_ports
-from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
-from tests.support.servers import KINDS, serve
+from tests.support.faults.faulty import refusing
+from tests.support.programs import zygote
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import free_ports
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
+from tests.support.programs.servers import KINDS, serve
 
 pytestmark = required
 

@@ -27,11 +27,11 @@ from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.times import parse_time
 from raftkv.testing import until
 from tests.support import secrets
-from tests.support.processes import Cluster, cluster
-from tests.support.raftctl import Result, run
-from tests.support.restoring import restore_flags
+from tests.support.builders.restoring import restore_flags
+from tests.support.programs.processes import Cluster, cluster
+from tests.support.programs.raftctl import Result, run
+from tests.support.programs.zygote import raftctl
 from tests.support.terminal import FULL_BAR, run_on_terminal
-from tests.support.zygote import raftctl
 
 CONTENTS = {
     1: {},

@@ -17,13 +17,13 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.testing import until
-from tests.support import zygote
-from tests.support.etcd_programs import find, required
-from tests.support.lost_cluster import shorten_silences
+from tests.support.builders.lost_cluster import shorten_silences
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, free_ports
-from tests.support.raftctl import BOUND_SECONDS, environment
-from tests.support.s3_server import CREDENTIALS, s3_server
+from tests.support.programs import zygote
+from tests.support.programs.etcd_programs import find, required
+from tests.support.programs.processes import CALL_SECONDS, free_ports
+from tests.support.programs.raftctl import BOUND_SECONDS, environment
+from tests.support.programs.s3_server import CREDENTIALS, s3_server
 
 PAGES = "".join((ROOT / "docs" / "guides" / name).read_text() for name in ("backup.md", "restore.md"))
 BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

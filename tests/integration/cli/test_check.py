@@ -9,10 +9,10 @@ import pytest
 from raftctl.check import LoadResult, verdicts_of
 from raftkv.client import Client
 from tests.support.certificates import Authority
-from tests.support.etcd_programs import missing
-from tests.support.raftctl import LONG_TIMEOUTS, etcdctl
-from tests.support.servers import KINDS, serve, serve_tls
-from tests.support.zygote import raftctl
+from tests.support.programs.etcd_programs import missing
+from tests.support.programs.raftctl import LONG_TIMEOUTS, etcdctl
+from tests.support.programs.servers import KINDS, serve, serve_tls
+from tests.support.programs.zygote import raftctl
 
 
 @pytest.fixture(scope="module", params=KINDS)

@@ -16,7 +16,7 @@ from raftkv.client import Client
 from raftkv.testing import Ports, layout, until
 from raftkv.testing.addresses import LOOPBACK
 from tests.integration.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
-from tests.support.processes import CALL_SECONDS, consecutive_ports
+from tests.support.programs.processes import CALL_SECONDS, consecutive_ports
 from tests.support.users import PASSWORD, set_up
 
 

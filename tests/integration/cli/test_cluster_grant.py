@@ -8,9 +8,9 @@ import pytest
 from raftkv import errors
 from raftkv.client import Client
 from tests.support.folders import manage, sole_member
-from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import LONG_TIMEOUTS
-from tests.support.zygote import raftctl
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.zygote import raftctl
 
 
 def test_credentials_are_restricted_or_not_issued(tmp_path: Path) -> None:

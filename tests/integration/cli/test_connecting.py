@@ -10,13 +10,13 @@ import pytest
 from raftkv.client import Client
 from tests.integration.cli.locking import running
 from tests.support.certificates import Authority
-from tests.support.etcd_programs import etcd_cluster
-from tests.support.faulty import answer, faulty, refusing
-from tests.support.processes import cluster, free_ports
-from tests.support.raftctl import LONG_TIMEOUTS
-from tests.support.servers import KINDS, serve, serve_tls
-from tests.support.slow_link import slow_link
-from tests.support.zygote import raftctl
+from tests.support.faults.faulty import answer, faulty, refusing
+from tests.support.faults.slow_link import slow_link
+from tests.support.programs.etcd_programs import etcd_cluster
+from tests.support.programs.processes import cluster, free_ports
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.servers import KINDS, serve, serve_tls
+from tests.support.programs.zygote import raftctl
 
 SHORT = "--command-timeout=1s"
 WAITING = {

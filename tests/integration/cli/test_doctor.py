@@ -17,9 +17,9 @@ from raftkv.testing import Cluster, MemberGroup, until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import flip_bit
 from tests.support.certificates import Authority
+from tests.support.programs.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members
+from tests.support.programs.zygote import raftctl
 from tests.support.remedies import advised, doctor, writing
-from tests.support.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members
-from tests.support.zygote import raftctl
 
 # A busy machine must not cause elections, which would be a real problem.
 CALM = ("--heartbeat-interval", "100", "--election-timeout", "2000")

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.testing import Cluster
 from raftkv.tools.doctor.remedies import Remedy
-from tests.support.processes import STABLE_LEADER
+from tests.support.programs.processes import STABLE_LEADER
 from tests.support.remedies import advised, run, wait_gone, writing
 
 

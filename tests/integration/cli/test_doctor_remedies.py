@@ -27,9 +27,13 @@ from raftkv.tools.doctor.gather import HASHED_BYTES
 from raftkv.tools.doctor.remedies import Remedy
 from raftkv.tools.doctor.speed import ELECTIONS
 from tests.integration.cluster.store_files import Failpoints, change, flip_bit, flush, segments, store_of
-from tests.support import etcd_programs, nginx, users
+from tests.support import users
+from tests.support.builders.store_steps import apply_put
 from tests.support.certificates import Authority
-from tests.support.processes import STABLE_LEADER, Cluster, cluster, free_ports, wait_log
+from tests.support.programs import etcd_programs, nginx
+from tests.support.programs.processes import STABLE_LEADER, Cluster, cluster, free_ports, wait_log
+from tests.support.programs.servers import ETCD, serve, serve_members
+from tests.support.programs.zygote import raftctl
 from tests.support.remedies import (
     KEY,
     VALUE,
@@ -47,9 +51,6 @@ from tests.support.remedies import (
     write,
     writing,
 )
-from tests.support.servers import ETCD, serve, serve_members
-from tests.support.store_steps import apply_put
-from tests.support.zygote import raftctl
 
 __all__ = ["one", "three"]
 """Fixtures, which pytest finds by their names."""

@@ -15,10 +15,10 @@ import pytest
 
 from tests.integration.cli.output import normal
 from tests.support.paths import ROOT
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment, run
-from tests.support.servers import serve
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment, run
+from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 from tests.support.terminal import ERASE_LINE, run_on_terminal
-from tests.support.zygote import raftctl
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 WITHOUT_OUTPUT = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)

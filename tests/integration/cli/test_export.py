@@ -15,8 +15,8 @@ from raftctl.failure import Failure
 from raftctl.transfer.lines import Reader
 from raftkv.client import Put
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
-from tests.support.interceptor import Interceptor, Send
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
+from tests.support.faults.interceptor import Interceptor, Send
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
 from tests.support.terminal import FULL_BAR, run_on_terminal
 
 

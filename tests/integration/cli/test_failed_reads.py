@@ -7,9 +7,9 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.pb.rpc_pb2 import RangeResponse
-from tests.support.faulty import Fault, FaultyServer, answer, close, faulty, refusing, silence
-from tests.support.servers import KINDS, serve
-from tests.support.zygote import raftctl as run
+from tests.support.faults.faulty import Fault, FaultyServer, answer, close, faulty, refusing, silence
+from tests.support.programs.servers import KINDS, serve
+from tests.support.programs.zygote import raftctl as run
 
 TIMEOUTS = ("--command-timeout", "170s", "--dial-timeout", "170s")
 OK = ("grpc-status", "0")

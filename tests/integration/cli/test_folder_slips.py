@@ -18,7 +18,7 @@ from raftkv import errors
 from raftkv.client import Put
 from raftkv.testing import until
 from tests.integration.cli.secure_site import KEY, VALUE, Site, founded
-from tests.support.processes import START_SECONDS
+from tests.support.programs.processes import START_SECONDS
 
 Slip = Callable[[Site], None]
 

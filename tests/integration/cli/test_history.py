@@ -12,9 +12,9 @@ import pytest
 from raftkv.client import AsyncClient, Client
 from raftkv.tools.browse.history import History
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
-from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import LONG_TIMEOUTS, environment
-from tests.support.servers import KINDS, serve
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
+from tests.support.programs.servers import KINDS, serve
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -14,9 +14,9 @@ from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
 from tests.integration.cli.streaming import RAFTCTL, Running
 from tests.support.paths import ROOT
-from tests.support.raftctl import run
-from tests.support.servers import serve
-from tests.support.zygote import raftctl
+from tests.support.programs.raftctl import run
+from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 
 OBJECTS = json.loads((ROOT / "tests/unit/raftctl/kubernetes/data/cluster.json").read_text())
 DEPLOYMENT, GADGET = "/registry/deployments/shop/d", "/registry/example.com/gadgets/shop/g"

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.client import Client
-from tests.support.etcd_programs import required
-from tests.support.raftctl import BOUND_SECONDS, environment, etcdctl
-from tests.support.servers import serve
-from tests.support.zygote import raftctl
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.raftctl import BOUND_SECONDS, environment, etcdctl
+from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 
 LEASE = 0x7B00000000001234
 FORMS = ("simple", "json", "fields", "protobuf")

@@ -9,10 +9,10 @@ import pytest
 
 from raftkv.client import Client
 from tests.integration.cli.locking import ETCDCTL, RAFTCTL, running, wait_queued
-from tests.support.etcd_programs import required
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result
-from tests.support.servers import serve
-from tests.support.zygote import raftctl
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result
+from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 
 
 @pytest.fixture(scope="module")

@@ -11,11 +11,11 @@ from pathlib import Path
 from raftkv.client import AsyncClient, Client, Put
 from raftkv.tools.browse import tree
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
-from tests.support import zygote
-from tests.support.interceptor import Interceptor
-from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
-from tests.support.servers import serve
+from tests.support.faults.interceptor import Interceptor
+from tests.support.programs import zygote
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
+from tests.support.programs.servers import serve
 from tests.support.users import CHEAP, PASSWORD, set_up
 
 

@@ -4,10 +4,10 @@ import json
 import re
 from pathlib import Path
 
-from tests.support.etcd_programs import required
-from tests.support.processes import cluster
-from tests.support.raftctl import Result, etcdctl, shared_errors
-from tests.support.zygote import raftctl
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.processes import cluster
+from tests.support.programs.raftctl import Result, etcdctl, shared_errors
+from tests.support.programs.zygote import raftctl
 
 pytestmark = required
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftkv.testing import Program, until
-from tests.support.processes import Cluster
+from tests.support.programs.processes import Cluster
 
 MAX_OWN_MODULES = 390
 LIBRARIES = {

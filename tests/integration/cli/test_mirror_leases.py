@@ -11,8 +11,8 @@ from raftctl.mirror_leases import ENDED_TTL, MirrorLeases
 from raftkv.client import Client, LeaseInfo
 from raftkv.testing import InProcessMember, until
 from tests.support.mirrors import mirror
-from tests.support.raftctl import LONG_TIMEOUTS
-from tests.support.zygote import raftctl
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.zygote import raftctl
 
 TTL = 600
 

@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 
-from tests.support.raftctl import BOUND_SECONDS, environment
+from tests.support.programs.raftctl import BOUND_SECONDS, environment
 from tests.support.terminal import ERASE_LINE, FULL_BAR, run_on_terminal
 
 PROGRAM = """

@@ -22,11 +22,11 @@ from raftctl.main import raftctl as command_line
 from raftkv import ETCD_API_VERSION, __version__
 from raftkv.client import Client
 from tests.support.certificates import Authority
-from tests.support.faulty import answer, blackhole, close, faulty, refusing, silence
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
-from tests.support.raftctl import raftctl as run_from_scratch
-from tests.support.servers import KINDS, serve, serve_tls
-from tests.support.zygote import raftctl as run
+from tests.support.faults.faulty import answer, blackhole, close, faulty, refusing, silence
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
+from tests.support.programs.raftctl import raftctl as run_from_scratch
+from tests.support.programs.servers import KINDS, serve, serve_tls
+from tests.support.programs.zygote import raftctl as run
 
 
 def commands(group: click.Group = command_line, path: str = "raftctl") -> Iterator[tuple[str, click.Command]]:

@@ -23,8 +23,9 @@ from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from raftkv.system.build_info import COMPILED
 from tests.integration.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
-from tests.support import secrets, zygote
-from tests.support.processes import Process, free_ports
+from tests.support import secrets
+from tests.support.programs import zygote
+from tests.support.programs.processes import Process, free_ports
 
 ANY_PORTS = [
     *("--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:2379"),

@@ -15,10 +15,10 @@ from raftkv.client.errors import Unavailable
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.status import Code
-from tests.support import zygote
 from tests.support.load.command_cost import measure
-from tests.support.raftctl import LONG_TIMEOUTS, environment
-from tests.support.servers import KINDS, serve
+from tests.support.programs import zygote
+from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
+from tests.support.programs.servers import KINDS, serve
 
 MAX_MIB = 150
 LARGE = 1_000_000

@@ -18,7 +18,7 @@ from raftkv.client.rpcs import RANGE
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.testing import InProcessMember
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
 
 KEYS = [b"k/%03d" % number for number in range(200)]
 VALUE = b"v" * 20_000

@@ -20,12 +20,13 @@ from raftkv.backup.archive.manifests import read_manifests
 from raftkv.client import Client, Put
 from raftkv.testing import until
 from tests.integration.cli import keys as shared
-from tests.support import secrets, zygote
-from tests.support.interceptor import Interceptor, Send
+from tests.support import secrets
+from tests.support.faults.interceptor import Interceptor, Send
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, Cluster
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
-from tests.support.servers import serve
+from tests.support.programs import zygote
+from tests.support.programs.processes import CALL_SECONDS, Cluster
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
+from tests.support.programs.servers import serve
 from tests.support.terminal import run_on_terminal
 from tests.support.users import CHEAP, PASSWORD, set_up
 

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from tests.support.processes import cluster
-from tests.support.raftctl import Result
-from tests.support.zygote import raftctl
+from tests.support.programs.processes import cluster
+from tests.support.programs.raftctl import Result
+from tests.support.programs.zygote import raftctl
 
 
 def check(*arguments: str) -> Result:

@@ -18,9 +18,9 @@ from raftkv.client import Client
 from raftkv.testing import until
 from tests.integration.cli.locking import wait_queued
 from tests.integration.cli.shells import Script, bash, install
-from tests.support.etcd_programs import required
-from tests.support.raftctl import run
-from tests.support.servers import serve
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.raftctl import run
+from tests.support.programs.servers import serve
 
 Shell = Callable[..., contextlib.AbstractContextManager[Script]]
 CTRL_C, CTRL_Z = "\x03", "\x1a"

@@ -18,12 +18,12 @@ from raftctl.kubernetes.compression import compress
 from raftkv.client import Client
 from raftkv.pb.rpc_pb2 import SnapshotResponse
 from tests.integration.cli.streaming import RAFTCTL, Running
-from tests.support import zygote
 from tests.support.certificates import Authority
-from tests.support.faulty import FaultyServer, faulty
+from tests.support.faults.faulty import FaultyServer, faulty
 from tests.support.paths import ROOT
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
-from tests.support.servers import serve, serve_tls
+from tests.support.programs import zygote
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
+from tests.support.programs.servers import serve, serve_tls
 
 SAMPLES = json.loads((ROOT / "tests/unit/raftctl/kubernetes/data/cluster.json").read_text())
 OBJECTS = {one["key"]: base64.b64decode(one["value"]) for one in SAMPLES}

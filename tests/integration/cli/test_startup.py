@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment, raftctl
-from tests.support.servers import serve
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment, raftctl
+from tests.support.programs.servers import serve
 
 LIST_MODULES = """
 import sys

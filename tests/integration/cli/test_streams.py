@@ -13,7 +13,7 @@ import pytest
 
 from raftkv.system.stdio import run_command
 from raftkv.testing import InProcessMember, until
-from tests.support.raftctl import BOUND_SECONDS, environment
+from tests.support.programs.raftctl import BOUND_SECONDS, environment
 
 VALUE = b"v" * 500_000
 FULL = "could not write to standard output: no space left on device\n"

@@ -17,8 +17,8 @@ import pytest
 from raftkv.client import Client, OutcomeUnknown, Unavailable
 from raftkv.testing import until
 from tests.support.guides import Shell, commands
-from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import ETCDCTL, environment
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import ETCDCTL, environment
 
 pytestmark = pytest.mark.etcd
 PORTS = ("client", "peer")

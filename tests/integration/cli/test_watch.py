@@ -9,10 +9,10 @@ import pytest
 
 from raftkv.client import Client
 from tests.integration.cli.streaming import RAFTCTL, Running
-from tests.support.etcd_programs import required
-from tests.support.raftctl import ETCDCTL, etcdctl, shared_errors
-from tests.support.servers import serve
-from tests.support.zygote import raftctl
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.raftctl import ETCDCTL, etcdctl, shared_errors
+from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 
 SENTINEL = "w/~end"
 

@@ -9,8 +9,8 @@ import pytest
 
 from raftkv.client import Client, Namespace
 from tests.support.blocking import EventLoop
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import KINDS, serve
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import KINDS, serve
 
 
 @pytest.fixture(params=["sync", "aio"])

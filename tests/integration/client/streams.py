@@ -12,7 +12,7 @@ from unittest import mock
 from raftkv.client import AsyncWatch, Client, Item, Namespace, Watch
 from raftkv.testing import until
 from tests.support.blocking import EventLoop
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 T = TypeVar("T")
 

@@ -13,9 +13,9 @@ from raftkv import errors
 from raftkv.client import Admin, Alarm, Auth, Client, ClientError, Permission, Refused, Unavailable
 from raftkv.client._sync.keyspace import Keyspace
 from raftkv.pb import rpc_pb2
-from tests.support.faulty import blackhole, empty, faulty, silence
-from tests.support.processes import free_ports
-from tests.support.servers import serve
+from tests.support.faults.faulty import blackhole, empty, faulty, silence
+from tests.support.programs.processes import free_ports
+from tests.support.programs.servers import serve
 
 Connect = Callable[..., Client]
 

@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 from raftkv.client import Conflict, DecodeError, Delete, Get, GetRange, Key, LockLost, Put, Txn, codecs
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""

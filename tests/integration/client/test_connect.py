@@ -13,8 +13,8 @@ from raftkv.client import Client, ClientTls, NotConnected
 from raftkv.testing.links import CLIENTS
 from raftkv.testing.proxies import Proxies
 from tests.support.certificates import Authority
-from tests.support.faulty import blackhole, empty, faulty, refusing
-from tests.support.servers import serve_members
+from tests.support.faults.faulty import blackhole, empty, faulty, refusing
+from tests.support.programs.servers import serve_members
 
 Connect = Callable[..., Client]
 Secured = tuple[str, ClientTls, Proxies]

@@ -7,7 +7,7 @@ import pytest
 from raftkv.client import LeadershipLost, Namespace, codecs
 from raftkv.testing import until
 from tests.integration.client.streams import background, compacting_before_the_next_watch, queued
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 Keys = Namespace[bytes]
 

@@ -13,11 +13,11 @@ import pytest
 
 from raftkv.client import Client, Put, codecs
 from raftkv.testing import until
-from tests.support.etcd_programs import etcd_cluster
-from tests.support.installation import install
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, cluster
-from tests.support.servers import SLOW_KINDS, serve
+from tests.support.programs.etcd_programs import etcd_cluster
+from tests.support.programs.installation import install
+from tests.support.programs.processes import CALL_SECONDS, cluster
+from tests.support.programs.servers import SLOW_KINDS, serve
 
 EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
 SERVICE = ROOT / "examples/fastapi_service.py"

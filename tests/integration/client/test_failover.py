@@ -17,7 +17,7 @@ from raftkv.server.api.audit import AUDIT_LOG_FAILING
 from raftkv.system.budget import MemoryBudget
 from raftkv.testing import until
 from raftkv.transport.grpc.inflight import ServerLoad, check_response_fits
-from tests.support.faulty import (
+from tests.support.faults.faulty import (
     Fault,
     answer,
     blackhole,

@@ -15,9 +15,9 @@ import pytest
 from raftkv.client import Client
 from tests.integration.client.programs import WAIT_SECONDS, eventually, forks, greenlets, run, started
 from tests.support.paths import PYTHONPATH, ROOT
-from tests.support.processes import STABLE_LEADER, Process, cluster, free_ports
-from tests.support.servers import serve
-from tests.support.uwsgi import uwsgi
+from tests.support.programs.processes import STABLE_LEADER, Process, cluster, free_ports
+from tests.support.programs.servers import serve
+from tests.support.programs.uwsgi import uwsgi
 
 GUIDE = (ROOT / "docs" / "guides" / "client.md").read_text()
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.client_guide import EXAMPLES, GUIDE, printed, write_certificates
-from tests.support.servers import serve
+from tests.support.programs.servers import serve
 
 
 def test_the_examples_print_what_their_comments_say(

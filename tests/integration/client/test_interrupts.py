@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.client import AsyncClient, Client, Closed, Lost, Put, rpcs
 from tests.integration.client.programs import WAIT_SECONDS, eventually, interrupts, lifetime, run
-from tests.support.servers import serve
+from tests.support.programs.servers import serve
 
 
 @pytest.fixture(scope="module")

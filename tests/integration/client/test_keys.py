@@ -31,8 +31,8 @@ from raftkv.client import (
 from raftkv.client._core.paging import Pages
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
-from tests.support.faulty import faulty, refusing, silence
-from tests.support.processes import CALL_SECONDS
+from tests.support.faults.faulty import faulty, refusing, silence
+from tests.support.programs.processes import CALL_SECONDS
 
 
 def fill(keys: Namespace[bytes], count: int, value: bytes = b"old") -> list[str]:

@@ -6,7 +6,7 @@ from raftkv import errors
 from raftkv.client import Client, LeaseLost, Namespace
 from raftkv.testing import until
 from tests.integration.client.streams import background, both_clients
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 Keys = Namespace[bytes]
 

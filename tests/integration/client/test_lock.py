@@ -18,7 +18,7 @@ from tests.integration.client.streams import (
     queued,
     wait_for_watchers,
 )
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 Keys = Namespace[bytes]
 

@@ -10,8 +10,8 @@ import pytest
 
 from raftkv.client import Client, NotConnected, OutcomeUnknown, Unavailable
 from raftkv.testing import MemberGroup, until
-from tests.support.processes import CALL_SECONDS, cluster
-from tests.support.servers import serve_members
+from tests.support.programs.processes import CALL_SECONDS, cluster
+from tests.support.programs.servers import serve_members
 
 Connect = Callable[..., Client]
 

@@ -28,10 +28,10 @@ from raftkv.client import (
 )
 from raftkv.client._core.scope import Scope
 from raftkv.testing import until
-from tests.support.etcd_programs import etcd_cluster
-from tests.support.interceptor import Interceptor
-from tests.support.processes import CALL_SECONDS, cluster, free_ports
-from tests.support.servers import SLOW_KINDS, serve
+from tests.support.faults.interceptor import Interceptor
+from tests.support.programs.etcd_programs import etcd_cluster
+from tests.support.programs.processes import CALL_SECONDS, cluster, free_ports
+from tests.support.programs.servers import SLOW_KINDS, serve
 
 
 def test_is_complete_at_once_and_follows_only_its_prefix(keys):

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from raftkv.client import AsyncClient, Client, Closed, Delete, Key, Put, Refused, codecs
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 
 def test_two_keys_are_not_deleted_as_a_range(keys):

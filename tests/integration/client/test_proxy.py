@@ -12,9 +12,9 @@ import pytest
 from raftkv.client import AsyncClient, Client, Lease, Put, Refused
 from raftkv.testing import until
 from tests.integration.client.streams import both_clients, gauge, values
-from tests.support.nginx import Nginx, nginx, required
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import SLOW_KINDS
+from tests.support.programs.nginx import Nginx, nginx, required
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import SLOW_KINDS
 
 pytestmark = [required, pytest.mark.parametrize("kind", SLOW_KINDS, indirect=True)]
 COUNT = 1000

@@ -11,9 +11,9 @@ import pytest
 from raftkv.client import DecodeError, JobLost, OutcomeUnknown, Put, Refused, codecs
 from raftkv.client._core.jobs import Record
 from raftkv.testing import until
-from tests.support.interceptor import Interceptor
+from tests.support.faults.interceptor import Interceptor
 from tests.support.load.idle_workers import MAX_REQUESTS, requests_per_job
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""

@@ -7,8 +7,8 @@ import pytest
 
 from raftkv.client import Closed, Refused, codecs
 from raftkv.testing import until
-from tests.support.interceptor import Interceptor
-from tests.support.processes import CALL_SECONDS
+from tests.support.faults.interceptor import Interceptor
+from tests.support.programs.processes import CALL_SECONDS
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""

@@ -10,8 +10,8 @@ from raftkv.client import Client, JobLost, Put
 from raftkv.testing import until
 from tests.integration.client.programs import started
 from tests.integration.client.workers import Hang, for_client
-from tests.support.interceptor import Interceptor
-from tests.support.processes import CALL_SECONDS
+from tests.support.faults.interceptor import Interceptor
+from tests.support.programs.processes import CALL_SECONDS
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""

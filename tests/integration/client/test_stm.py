@@ -10,8 +10,8 @@ from raftkv import errors
 from raftkv.client import AsyncClient, AsyncTransaction, Client, Namespace, OutcomeUnknown, Transaction, codecs
 from raftkv.client._async.connections import AsyncConnections
 from raftkv.pb import rpc_pb2
-from tests.support.faulty import close, faulty
-from tests.support.processes import CALL_SECONDS
+from tests.support.faults.faulty import close, faulty
+from tests.support.programs.processes import CALL_SECONDS
 
 ACCOUNTS = 4
 START = 100

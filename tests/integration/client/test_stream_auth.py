@@ -9,8 +9,8 @@ from raftkv.client import Client, Namespace
 from raftkv.testing import until
 from tests.integration.client.streams import both_clients, compact, values
 from tests.support import users
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import serve
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import serve
 
 ANN = {"user": "ann", "password": users.PASSWORD}
 

@@ -13,9 +13,9 @@ from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Cluster, MemberGroup, MemberProcess, until
 from tests.integration.client.streams import background, both_clients, compact, queued, values, wait_for_progress
 from tests.support import users
-from tests.support.etcd_programs import ETCD
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import SLOW_KINDS
+from tests.support.programs.etcd_programs import ETCD
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import SLOW_KINDS
 
 PROGRAMS = {"etcd": ETCD, "raftkv": RAFTKV}
 PROMPT_SECONDS = 30.0

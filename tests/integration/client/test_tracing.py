@@ -1,7 +1,7 @@
 """Both clients under OpenTelemetry's instrumentation of gRPC, which patches a whole process."""
 
 from tests.integration.client.programs import started
-from tests.support.servers import serve
+from tests.support.programs.servers import serve
 
 PROGRAM = """
 import asyncio, sys

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv.client import Client, Conflict, Delete, Get, GetRange, Key, LockLost, Namespace, Put, Txn, codecs
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 
 def test_conditions_on_one_key(keys: Namespace[bytes]) -> None:

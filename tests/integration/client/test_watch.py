@@ -22,8 +22,8 @@ from raftkv.client import (
 )
 from raftkv.client._async.watch_stream import MAX_BUFFER_BYTES
 from tests.integration.client.streams import background, compact, gauge, values, wait_for_watchers
-from tests.support.faulty import refusing
-from tests.support.processes import CALL_SECONDS
+from tests.support.faults.faulty import refusing
+from tests.support.programs.processes import CALL_SECONDS
 
 Keys = Namespace[bytes]
 MIB = 1 << 20

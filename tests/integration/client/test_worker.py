@@ -13,9 +13,9 @@ import pytest
 from raftkv.client import AsyncClient, Client, JobLost, Refused, codecs
 from raftkv.testing import until
 from tests.integration.client.workers import Hang, for_client
-from tests.support.interceptor import Interceptor
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import serve
+from tests.support.faults.interceptor import Interceptor
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import serve
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""

@@ -3,8 +3,8 @@
 from raftkv.client import rpcs
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest
-from tests.support.objects import Writers
-from tests.support.processes import Cluster, Process
+from tests.support.builders.objects import Writers
+from tests.support.programs.processes import Cluster, Process
 
 
 def read_all(member: Process) -> dict[bytes, KeyValue]:

@@ -15,7 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.testing import until
 from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.http_pages import get
-from tests.support.processes import Cluster, Process
+from tests.support.programs.processes import Cluster, Process
 
 NORMAL_WRITE_SECONDS = 0.05
 """Time between two writes of `writing` above which the machine or its disk counts as stalled."""

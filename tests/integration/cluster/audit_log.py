@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.support.processes import START_SECONDS
+from tests.support.programs.processes import START_SECONDS
 
 Line = dict[str, Any]
 

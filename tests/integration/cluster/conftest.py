@@ -1,11 +1,11 @@
-"""Fixtures that several files in this directory share."""
+"""Fixtures that several folders below this one share."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.processes import Cluster
+from tests.support.programs.processes import Cluster
 
 
 @pytest.fixture

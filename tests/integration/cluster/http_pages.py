@@ -3,7 +3,7 @@
 import http.client
 import json
 
-from tests.support.processes import Process
+from tests.support.programs.processes import Process
 
 
 def get(member: Process, path: str) -> tuple[int, str]:

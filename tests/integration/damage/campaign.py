@@ -22,7 +22,7 @@ from raftkv.testing.damage import FILES, Copy
 from raftkv.testing.workload import Recorder
 from raftkv.testing.workload.verdict import WorkloadSummary, check, count, settle
 from tests.integration.damage.archive import Archive
-from tests.support.processes import CALL_SECONDS, Cluster, Process
+from tests.support.programs.processes import CALL_SECONDS, Cluster, Process
 
 FLAGS = (
     *("--auto-rejoin=true", "--scrub-interval=300ms"),

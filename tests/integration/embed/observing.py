@@ -17,7 +17,7 @@ from raftkv.embed import EmbeddedMember
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
+from tests.support.programs.processes import CALL_SECONDS, START_SECONDS, free_ports
 
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 

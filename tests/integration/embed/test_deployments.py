@@ -21,7 +21,7 @@ from tests.integration.embed.observing import (
     supervisor_pid,
     three_peers,
 )
-from tests.support.processes import free_ports
+from tests.support.programs.processes import free_ports
 
 NEW = "--max-txn-ops=7"
 

@@ -19,9 +19,9 @@ from tests.integration.embed.observing import (
     supervisor_pid,
 )
 from tests.support.paths import ROOT
-from tests.support.postgres import postgres
-from tests.support.processes import CALL_SECONDS, free_ports
-from tests.support.uwsgi import uwsgi
+from tests.support.programs.postgres import postgres
+from tests.support.programs.processes import CALL_SECONDS, free_ports
+from tests.support.programs.uwsgi import uwsgi
 
 UWSGI = ["--enable-threads", "--need-app", "--home", "/usr"]
 

@@ -19,7 +19,7 @@ from tests.integration.embed.observing import (
     supervisor_pid,
 )
 from tests.support.paths import ROOT
-from tests.support.processes import START_SECONDS
+from tests.support.programs.processes import START_SECONDS
 
 NO_TIMERS = """
 import sys

@@ -25,10 +25,10 @@ from tests.integration.embed.observing import (
     supervisor_pid,
     wait_until_ended,
 )
+from tests.support.builders.lost_cluster import archived, shorten_silences
 from tests.support.folders import manage, on_loopback, prepare
-from tests.support.lost_cluster import archived, shorten_silences
-from tests.support.processes import CALL_SECONDS
-from tests.support.uwsgi import uwsgi
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.uwsgi import uwsgi
 
 NEW = "--max-txn-ops=77"
 SHOP = "tests.integration.embed.shop"

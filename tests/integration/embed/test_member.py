@@ -38,7 +38,7 @@ from tests.integration.embed.observing import (
 from tests.support.certificates import Authority, trusting
 from tests.support.folders import on_loopback, prepare
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
+from tests.support.programs.processes import CALL_SECONDS, START_SECONDS, free_ports
 
 LONG_GRACE = 600
 

@@ -12,7 +12,7 @@ from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
 from tests.integration.embed.observing import member, member_pids, runs_with, three_peers
 from tests.support.certificates import Authority
-from tests.support.processes import free_ports
+from tests.support.programs.processes import free_ports
 
 
 class Copies:

@@ -8,10 +8,10 @@ from raftkv.embed import EmbeddedMember, SettingsConflict
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
 from tests.integration.embed.observing import application, member, member_pids, runs_with, three_peers
+from tests.support.builders.lost_cluster import archived
 from tests.support.folders import on_loopback, prepare
-from tests.support.lost_cluster import archived
 from tests.support.paths import ROOT
-from tests.support.processes import START_SECONDS, free_ports
+from tests.support.programs.processes import START_SECONDS, free_ports
 
 CRON = re.search(r"## Scripts.*?```python\n(.*?)```", (ROOT / "docs/guides/embed.md").read_text(), re.DOTALL)[1]
 

@@ -24,7 +24,7 @@ from tests.integration.embed.observing import (
     wait_until_ended,
 )
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, free_ports
+from tests.support.programs.processes import CALL_SECONDS, free_ports
 
 
 def children(pid):

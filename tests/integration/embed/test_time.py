@@ -13,7 +13,7 @@ from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
 from tests.integration.embed.observing import application, member, member_pids, supervisor_pid, wait_until_ended
 from tests.support.paths import ROOT
-from tests.support.processes import START_SECONDS
+from tests.support.programs.processes import START_SECONDS
 
 TTL = 4
 LATENESS_SECONDS = 1.5

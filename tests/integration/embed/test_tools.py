@@ -13,10 +13,10 @@ from raftkv.testing import until
 from raftkv.tools.console.overview import Overview
 from tests.integration.embed.observing import member, runs_with, three_peers
 from tests.support.folders import manage, on_loopback, prepare
-from tests.support.processes import CALL_SECONDS, Cluster
-from tests.support.raftctl import LONG_TIMEOUTS
+from tests.support.programs.processes import CALL_SECONDS, Cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.zygote import raftctl
 from tests.support.users import CHEAP, PASSWORD, set_up
-from tests.support.zygote import raftctl
 
 
 class Tools:

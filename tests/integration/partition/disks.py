@@ -11,7 +11,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.support.syncs import NotPermitted
+from tests.support.faults.syncs import NotPermitted
 
 IMAGE_MIB = 1024
 SMALL_MIB = 256

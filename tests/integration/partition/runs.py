@@ -15,7 +15,7 @@ from raftkv.testing.workload.verdict import Settled, WorkloadSummary
 from tests.integration.partition.cluster import KEPT, FaultyCluster, faulty_cluster
 from tests.integration.partition.scenarios import SCENARIOS, wait_writes
 from tests.integration.partition.second_fault import second_fault
-from tests.support.syncs import NotPermitted
+from tests.support.faults.syncs import NotPermitted
 
 
 def run(

@@ -18,7 +18,7 @@ from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
 from raftkv.testing.workload.recorder import Recorder
 from tests.integration.partition.cluster import FaultyCluster, in_background
 from tests.integration.partition.disks import Ext4, Small
-from tests.support.syncs import syncs
+from tests.support.faults.syncs import syncs
 
 WRITES = 20
 """Number of acknowledged writes that prove that the cluster accepts writes."""

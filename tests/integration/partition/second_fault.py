@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from raftkv.client import ClientError
 from raftkv.testing import MemberExited, MemberProcess
 from tests.integration.partition.cluster import FaultyCluster, in_background
-from tests.support.syncs import NotPermitted
+from tests.support.faults.syncs import NotPermitted
 
 LOST = 0.03
 KILL_SECONDS = 2.0

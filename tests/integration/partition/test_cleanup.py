@@ -11,11 +11,11 @@ import pytest
 from raftkv.testing.namespaces import Namespaces
 from tests.integration.partition.disks import remove_leftovers
 from tests.support.paths import PYTHONPATH
-from tests.support.processes import START_SECONDS
+from tests.support.programs.processes import START_SECONDS
 
 RUN = """
 import os, pathlib, sys, tempfile
-from tests.support.syncs import NotPermitted
+from tests.support.faults.syncs import NotPermitted
 from tests.integration.partition.cluster import faulty_cluster
 from tests.integration.partition.disks import PREFIX
 from tests.integration.partition.scenarios import small_disk

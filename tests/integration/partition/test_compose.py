@@ -19,8 +19,8 @@ from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import Settled, WorkloadSummary
 from tests.integration.partition.cluster import KEPT
 from tests.integration.partition.scenarios import wait_writes
-from tests.support.compose import Project, compiled, engine, project, run
-from tests.support.processes import free_ports
+from tests.support.programs.compose import Project, compiled, engine, project, run
+from tests.support.programs.processes import free_ports
 
 __all__ = ["compiled", "engine"]
 """Fixtures, which pytest finds by their names."""

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.partition.disks import Ext4
-from tests.support.syncs import NotPermitted
+from tests.support.faults.syncs import NotPermitted
 
 
 def test_a_stopped_file_system_returns_although_another_mount_namespace_holds_it(tmp_path: Path) -> None:

@@ -13,9 +13,9 @@ from raftkv.store.wal import Wal, votes
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
 from tests.integration.partition.disks import Ext4
-from tests.support.crashes import SHORT_LOG, check_and_compact, crash_under_load, reboot
-from tests.support.processes import Cluster, Process, wait_log
-from tests.support.syncs import NotPermitted
+from tests.support.faults.crashes import SHORT_LOG, check_and_compact, crash_under_load, reboot
+from tests.support.faults.syncs import NotPermitted
+from tests.support.programs.processes import Cluster, Process, wait_log
 
 ROUNDS = 30
 WAITS = "is still recovering, and there is no leader"

@@ -23,12 +23,12 @@ from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.store_files import append_to_log
 from tests.integration.upgrade.newer import KEY, VERSION
-from tests.support import raftctl as programs
+from tests.support.builders.salvaging import Source, keys_at
+from tests.support.builders.salvaging import load as load_snapshot
 from tests.support.paths import ROOT
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.programs import raftctl as programs
+from tests.support.programs.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.remedies import advised, wait_gone
-from tests.support.salvaging import Source, keys_at
-from tests.support.salvaging import load as load_snapshot
 
 NEWER = Program.python("tests.integration.upgrade.newer", PYTHONPATH=str(ROOT))
 NEW = OLD + 1

@@ -17,10 +17,10 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import open_log, open_store
 from raftkv.store.cooperative import finish
 from raftkv.system.disk import OsDisk
-from tests.support.processes import Cluster
+from tests.support.builders.restoring import restored, start_with_auth
+from tests.support.programs.processes import Cluster
+from tests.support.programs.zygote import raftctl
 from tests.support.released.samples import DIRECTORY, READER_LOGIN, ROOT_LOGIN, SUFFIX, observe, record
-from tests.support.restoring import restored, start_with_auth
-from tests.support.zygote import raftctl
 
 VERSIONS = sorted(path.name.removesuffix(SUFFIX) for path in DIRECTORY.glob(f"*{SUFFIX}"))
 

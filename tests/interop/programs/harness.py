@@ -22,11 +22,11 @@ from raftkv.system.signals import SIGCONT
 from raftkv.testing import MemberProcess, Program, until
 from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.namespaces import Namespaces
-from tests.support.etcd_build import CACHE
-from tests.support.etcd_programs import ETCD
-from tests.support.installation import BOUND_SECONDS, Installation, environment, interpreter, run
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, Cluster, free_ports
+from tests.support.programs.etcd_build import CACHE
+from tests.support.programs.etcd_programs import ETCD
+from tests.support.programs.installation import BOUND_SECONDS, Installation, environment, interpreter, run
+from tests.support.programs.processes import CALL_SECONDS, Cluster, free_ports
 
 TRAEFIK = shutil.which("traefik", path=CACHE / "traefik-3.7.1/bin") or shutil.which("traefik")
 needs_traefik = pytest.mark.skipif(TRAEFIK is None, reason="traefik is not installed: run .ci/install")

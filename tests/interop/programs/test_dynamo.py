@@ -8,8 +8,8 @@ import pytest
 from raftkv.client import Client
 from raftkv.testing import MemberProcess, until
 from tests.interop.programs.harness import RARE_ELECTIONS, Driver, Site, install, urls
-from tests.support.installation import Installation
-from tests.support.servers import KINDS
+from tests.support.programs.installation import Installation
+from tests.support.programs.servers import KINDS
 
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", KINDS)]
 

@@ -14,9 +14,9 @@ from raftkv.client import Client
 from raftkv.supervision.process import ServerProcess
 from raftkv.testing import MemberProcess, until
 from tests.interop.programs.harness import Driver, Site, endpoints, install, wait_listening
-from tests.support.installation import Installation
-from tests.support.processes import free_ports
-from tests.support.servers import KINDS
+from tests.support.programs.installation import Installation
+from tests.support.programs.processes import free_ports
+from tests.support.programs.servers import KINDS
 
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", KINDS)]
 

@@ -10,8 +10,8 @@ import pytest
 from raftkv.client import Client
 from raftkv.testing import MemberProcess, until
 from tests.interop.programs.harness import RARE_ELECTIONS, TRAEFIK, Site, endpoints, needs_traefik, wait_listening
-from tests.support.processes import CALL_SECONDS, free_ports
-from tests.support.servers import KINDS
+from tests.support.programs.processes import CALL_SECONDS, free_ports
+from tests.support.programs.servers import KINDS
 
 pytestmark = [pytest.mark.soak, needs_traefik, pytest.mark.parametrize("kind", KINDS)]
 

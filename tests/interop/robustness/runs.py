@@ -24,8 +24,8 @@ from raftkv.testing import Cluster, MemberProcess, Program, until
 from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.workload.verdict import common_log
 from tests.integration.partition.cluster import WHOLE_LOG
-from tests.support.etcd_build import build_program
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.etcd_build import build_program
+from tests.support.programs.processes import CALL_SECONDS
 
 SOURCES = Path(__file__).with_name("checker")
 TRAFFIC = ("EtcdPut", "EtcdPutDeleteLease", "EtcdDelete", "Kubernetes", "KubernetesCreateDelete")

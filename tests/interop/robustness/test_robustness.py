@@ -16,8 +16,8 @@ from raftkv.testing.checkers.violation import Violation
 from scripts.go import GoError, go
 from tests.interop.robustness import runs
 from tests.interop.robustness.runs import FAULTS, FULL, LIGHT, TRAFFIC, Inconclusive, Load, Phase
-from tests.support.etcd_build import build_program
 from tests.support.paths import ROOT
+from tests.support.programs.etcd_build import build_program
 
 SOAK_ROUNDS = 8
 

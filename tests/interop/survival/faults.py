@@ -15,7 +15,7 @@ from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.config.memory import memory_budget
 from raftkv.testing import Cluster, MemberProcess, until
-from tests.support.syncs import NotPermitted, syncs
+from tests.support.faults.syncs import NotPermitted, syncs
 from tests.support.watching import SECONDS, Stream
 
 LOST_QUORUM = "lost quorum"

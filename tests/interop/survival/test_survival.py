@@ -12,10 +12,10 @@ import pytest
 from raftkv.supervision.program import RAFTKV, Program
 from tests.interop.survival.faults import FAULTS, LOST_QUORUM, MEMORY, RESTART
 from tests.interop.survival.trial import CLIENTS, GO_CLIENTS, GO_SURVIVOR, WATCH, trial
-from tests.support.etcd_programs import ETCD, required
 from tests.support.load import go_client
 from tests.support.load.outage import DEFAULT_TIMEOUTS
 from tests.support.paths import ROOT
+from tests.support.programs.etcd_programs import ETCD, required
 
 PAGE = ROOT / "docs/reference/compatibility.md"
 RUNS = 3

@@ -10,9 +10,9 @@ from pathlib import Path
 from raftkv.testing import Cluster, MemberProcess, Program, until
 from tests.interop.survival.faults import FAULTS, MEMORY_BYTES, RESTART
 from tests.interop.survival.survivor import KEY, LIBRARIES
-from tests.support.cgroups import confined, memory_group
-from tests.support.etcd_build import build_program
+from tests.support.faults.cgroups import confined, memory_group
 from tests.support.load.go_client import SOURCES
+from tests.support.programs.etcd_build import build_program
 
 GO_SURVIVOR = SOURCES / "survivor"
 GO_CLIENTS = ("Go", "Go, one endpoint")

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.benchmark_command import bench, needs_h2load, python
 from tests.support.load import fleet, go_client
-from tests.support.s3_server import WEED
+from tests.support.programs.s3_server import WEED
 
 
 @needs_h2load

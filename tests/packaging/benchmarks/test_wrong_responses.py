@@ -11,12 +11,12 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import MemberGroup
-from tests.support import etcd_build
 from tests.support.benchmark_command import bench, needs_h2load, python
 from tests.support.load import go_client
 from tests.support.load.errors import CheckFailed
 from tests.support.load.go_client import GoClient
 from tests.support.paths import ROOT
+from tests.support.programs import etcd_build
 
 
 @needs_h2load

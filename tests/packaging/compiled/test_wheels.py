@@ -10,8 +10,8 @@ import pytest
 
 from scripts import compile as script
 from tests.packaging.compiled.compiler import needs_compiler
-from tests.support.installation import PIP, environment, install
 from tests.support.paths import ROOT
+from tests.support.programs.installation import PIP, environment, install
 
 IN_TERMINAL = (sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])")
 UNPACKED = str(ROOT / "build" / "compiled")

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
-from tests.support.processes import START_SECONDS
+from tests.support.programs.etcd_build import CACHE
+from tests.support.programs.processes import START_SECONDS
 
 HELM = shutil.which("helm", path=CACHE / "helm-4.2.0/bin") or shutil.which("helm")
 needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")

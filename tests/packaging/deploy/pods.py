@@ -20,8 +20,8 @@ from raftkv.supervision.program import RAFTKV, spawn
 from raftkv.testing import until
 from tests.packaging.deploy.chart import NAMESPACE, render, the
 from tests.support.paths import PYTHONPATH
-from tests.support.processes import START_SECONDS, free_ports
-from tests.support.raftctl import BOUND_SECONDS, environment
+from tests.support.programs.processes import START_SECONDS, free_ports
+from tests.support.programs.raftctl import BOUND_SECONDS, environment
 
 
 class Pod:

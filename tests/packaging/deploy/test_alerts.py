@@ -21,9 +21,9 @@ from raftkv.testing import until
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, HISTORY
 from raftkv.transport.peer.paths import DESCRIBE
 from tests.support.certificates import Authority
-from tests.support.etcd_build import CACHE
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
+from tests.support.programs.etcd_build import CACHE
+from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
 
 PROMETHEUS, PROMTOOL = (
     shutil.which(name, path=CACHE / "prometheus/usr/bin") or shutil.which(name) for name in ("prometheus", "promtool")

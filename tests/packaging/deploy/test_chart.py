@@ -28,11 +28,11 @@ from tests.packaging.deploy.chart import (
     render,
     the,
 )
-from tests.support.control_plane import ControlPlane
 from tests.support.folders import prepare
-from tests.support.go_programs import module
-from tests.support.processes import START_SECONDS
-from tests.support.servers import serve
+from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.go_programs import module
+from tests.support.programs.processes import START_SECONDS
+from tests.support.programs.servers import serve
 
 pytestmark = needs_helm
 

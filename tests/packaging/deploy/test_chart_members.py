@@ -14,9 +14,9 @@ from raftkv.client._core.tls import ClientTls
 from raftkv.testing import until
 from tests.packaging.deploy.chart import GUIDE, TLS, needs_helm
 from tests.packaging.deploy.pods import Pod, Pods, installed
+from tests.support.builders.lost_cluster import archive_of_a_lost_cluster
 from tests.support.folders import manage, prepare
-from tests.support.lost_cluster import archive_of_a_lost_cluster
-from tests.support.processes import CALL_SECONDS, START_SECONDS
+from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
 
 pytestmark = needs_helm
 

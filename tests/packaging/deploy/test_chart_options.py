@@ -13,7 +13,7 @@ from raftkv.client import Client
 from tests.packaging.deploy.chart import CHART, EVERYTHING, MONITORING, NAMESPACE, helm, needs_helm, render, the
 from tests.packaging.deploy.pods import installed
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS
+from tests.support.programs.processes import CALL_SECONDS
 
 pytestmark = needs_helm
 CLIENT, PEER, METRICS = 2379, 2380, 2381

@@ -19,7 +19,7 @@ from raftkv.supervision.program import spawn
 from raftkv.testing import until
 from tests.support.folders import on_loopback, prepare
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS, START_SECONDS
+from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
 
 pytestmark = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
 

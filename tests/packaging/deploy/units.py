@@ -8,9 +8,9 @@ import tomllib
 from pathlib import Path
 
 from raftkv.testing import until
-from tests.support.installation import PIP, pins, run
 from tests.support.machines import Network
 from tests.support.paths import ROOT
+from tests.support.programs.installation import PIP, pins, run
 
 SYSTEMD = Path("/lib/systemd/systemd")
 PYTHON = Path("/usr/bin/python3")

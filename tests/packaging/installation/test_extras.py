@@ -9,10 +9,10 @@ from pyrage.x25519 import Identity
 from raftkv.backup.archive import open_bucket
 from raftkv.testing import Program
 from tests.integration.cluster.archives import put, wait_archived
-from tests.support.installation import install
-from tests.support.processes import Cluster
+from tests.support.programs.installation import install
+from tests.support.programs.processes import Cluster
+from tests.support.programs.s3_server import BUCKET, s3_server
 from tests.support.remedies import refusal
-from tests.support.s3_server import BUCKET, s3_server
 
 
 @pytest.mark.soak

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.installation import Installation, install
+from tests.support.programs.installation import Installation, install
 
 
 class Neighbour(NamedTuple):

@@ -13,10 +13,10 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.testing import until
+from tests.support.builders.lost_cluster import archived, shorten_silences
+from tests.support.builders.sample_registry import SAMPLE
 from tests.support.guides import Shell, commands
-from tests.support.installation import copy_sources, environment, pins
-from tests.support.lost_cluster import archived, shorten_silences
-from tests.support.sample_registry import SAMPLE
+from tests.support.programs.installation import copy_sources, environment, pins
 
 VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +\(?[0-9a-f]{12,16}\b|\d{10,}")
 """Durations, sizes, IDs and the revisions of a restore."""

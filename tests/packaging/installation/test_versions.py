@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.support import client_guide
-from tests.support.installation import Installation, environment, install, interpreter, pins
 from tests.support.paths import ROOT
-from tests.support.processes import CALL_SECONDS
-from tests.support.servers import serve
+from tests.support.programs.installation import Installation, environment, install, interpreter, pins
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import serve
 
 OLDEST_PYTHON = "3.11"
 NEWEST_PYTHON = "3.15"

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support import etcd_build
+from tests.support.programs import etcd_build
 
 BOUND_SECONDS = 120
 USE_CLIENT = Path(__file__).parents[1] / "installation/use_client.py"

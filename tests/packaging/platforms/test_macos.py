@@ -13,9 +13,9 @@ import pytest
 from raftkv.client import ClientError
 from raftkv.testing import HostedMember, Program, until
 from tests.packaging.platforms.site import emulating, fetch, read_until, run_on, started_on
-from tests.support.processes import Cluster, consecutive_ports
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, raftctl, run
-from tests.support.restoring import all_keys, changes
+from tests.support.builders.restoring import all_keys, changes
+from tests.support.programs.processes import Cluster, consecutive_ports
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, raftctl, run
 from tests.support.websocket import first_message
 
 needs_lsof = pytest.mark.skipif(not shutil.which("lsof"), reason="needs lsof, which is part of macOS")

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.support.installation import run
 from tests.support.paths import ROOT
+from tests.support.programs.installation import run
 
 
 @pytest.mark.etcd

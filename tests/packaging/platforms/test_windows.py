@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.testing import HostedMember, until
 from tests.packaging.platforms.site import fetch, read_until, run_on, started_on
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS
+from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS
 
 REMEDY = "needs Linux or macOS: use WSL or Docker"
 SIGBREAK = signal.SIGQUIT

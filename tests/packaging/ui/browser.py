@@ -16,7 +16,7 @@ from playwright.sync_api import Browser, Error, Locator, Page, Route, expect, sy
 
 from raftkv.client import Client, Put
 from tests.support.paths import ROOT
-from tests.support.raftctl import LONG_TIMEOUTS, environment
+from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 MISSING = "Chromium is not installed: install it, for example with apt-get install chromium"

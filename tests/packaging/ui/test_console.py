@@ -19,11 +19,11 @@ from raftkv import __version__
 from raftkv.client import Client, Run
 from raftkv.testing import until
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
+from tests.support.builders.restoring import restored
 from tests.support.certificates import Authority
 from tests.support.folders import sole_member
-from tests.support.raftctl import LONG_TIMEOUTS, raftctl
-from tests.support.restoring import restored
-from tests.support.servers import KINDS, serve, serve_tls
+from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.programs.servers import KINDS, serve, serve_tls
 
 # For tests of the page's own logic, one kind of server is enough.
 one_server = pytest.mark.parametrize("kind", ["raftkv"])

@@ -13,7 +13,7 @@ from playwright.sync_api import Browser, Page
 
 from raftkv.client import AsyncClient, Client
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, console, figure, named, put_all, tab
-from tests.support.servers import KINDS, serve
+from tests.support.programs.servers import KINDS, serve
 
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", KINDS)]
 RATE, SECONDS = 1000, 20

@@ -17,7 +17,7 @@ from raftkv.tools.lab.tour import SCENES
 from tests.packaging.ui.browser import check_usable, figure, named, serving
 from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, press, request
 from tests.support.paths import ROOT
-from tests.support.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
 
 
 @pytest.fixture(scope="module")

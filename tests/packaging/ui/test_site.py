@@ -25,8 +25,8 @@ from raftkv.tools.console.values import formatted_json
 from raftkv.tools.lab.command import follow_members
 from tests.packaging.ui.browser import console
 from tests.packaging.ui.lab import call, request
-from tests.support.raftctl import raftctl
-from tests.support.servers import serve
+from tests.support.programs.raftctl import raftctl
+from tests.support.programs.servers import serve
 from tests.support.websocket import first_message
 
 

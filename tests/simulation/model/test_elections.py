@@ -58,7 +58,7 @@ def test_several_lost_tails_lose_no_entry_while_its_voters_keep_a_copy(
 
 
 def test_two_voters_elect_a_leader_without_a_write_if_they_do_not_ask_the_third(tmp_path: Path) -> None:
-    """tests/integration/cluster/test_log_recovery.py stages this counterexample on real members."""
+    """tests/integration/cluster/storage/test_log_recovery.py stages this counterexample on real members."""
     steps = counterexample(tmp_path, optimize=False, ENTRIES=2, CHANGES=1, INITIAL_VOTERS=2, ASKS_ADDED_VOTERS=0)
     assert "entry 1 changes the number of voters from 2 to 3" in steps
     assert "a majority of 3 voters has acknowledged entry 2" in steps

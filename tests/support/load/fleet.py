@@ -21,11 +21,11 @@ from raftkv.supervision.program import RAFTKV
 from raftkv.system.sockets import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, Program
 from raftkv.testing.addresses import LOOPBACK
-from tests.support.etcd_build import build_program
 from tests.support.load.cpu_time import process_cpu_seconds
 from tests.support.load.errors import CheckFailed
 from tests.support.load.meter import Meter
 from tests.support.load.tls import certificates, member_flags
+from tests.support.programs.etcd_build import build_program
 
 SOURCES = Path(__file__).with_name("fleet_client")
 STEPS = ("join", "rest", "fanout", "list", "reconnect", "restart", "rolling", "connections", "logins")

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from scripts.go import GoError
-from tests.support.etcd_build import build_program
 from tests.support.load.errors import CheckFailed
 from tests.support.load.tls import certificates, uses_tls
+from tests.support.programs.etcd_build import build_program
 
 SOURCES = Path(__file__).with_name("storage_client")
 FLAGS = (f"--quota-backend-bytes={32 * 2**30}",)

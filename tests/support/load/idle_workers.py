@@ -4,8 +4,8 @@ import asyncio
 from collections import Counter
 
 from raftkv.client import AsyncClient
-from tests.support.interceptor import Interceptor
-from tests.support.processes import CALL_SECONDS
+from tests.support.faults.interceptor import Interceptor
+from tests.support.programs.processes import CALL_SECONDS
 
 MAX_REQUESTS = 15
 """The target for one job, from its put until its worker is idle again."""

@@ -4,9 +4,9 @@ import contextlib
 import time
 
 from raftkv.testing import Cluster
+from tests.support.faults.syncs import syncs
 from tests.support.load.steady_puts import Puts, steady_puts
 from tests.support.load.tls import certificates
-from tests.support.syncs import syncs
 
 CUT_OFF, STALLED = "cut off", "stalled disk"
 DEFAULT_TIMEOUTS = ("--heartbeat-interval=100", "--election-timeout=1000")

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.support.etcd_build import build_program
 from tests.support.load.errors import CheckFailed
 from tests.support.load.go_client import SOURCES
+from tests.support.programs.etcd_build import build_program
 
 STEADY = SOURCES / "steady"
 TIMEOUT_SECONDS = 5.0

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.testing import until
-from tests.support.control_plane import SERVICES, ControlPlane, Kubectl, conda_forge
 from tests.support.machines import Network, private_network
 from tests.support.nodes import images
 from tests.support.nodes.node import skip_unless_possible, start_node
@@ -23,6 +22,7 @@ from tests.support.nodes.store import ENDPOINTS, PYTHON, Store
 from tests.support.nodes.volumes import STORAGE_CLASS
 from tests.support.nodes.writer import Writer, writing
 from tests.support.paths import PYTHONPATH, ROOT
+from tests.support.programs.control_plane import SERVICES, ControlPlane, Kubectl, conda_forge
 
 NODES = 3
 SECONDS = 600

@@ -20,9 +20,9 @@ from pathlib import Path
 
 import raftctl
 import raftkv
-from tests.support import etcd_build
 from tests.support.nodes.registry import push
 from tests.support.paths import ROOT
+from tests.support.programs import etcd_build
 
 _TOOLS = "sh bash env cat chmod cp date df du grep head id ls mkdir mv rm sleep tar test touch true"
 _ENVIRONMENT = Path("/opt/raftkv")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.control_plane import programs
 from tests.support.machines import Network, cgroups_of
 from tests.support.nodes import registry
+from tests.support.programs.control_plane import programs
 
 _SYSCTLS = {
     "vm/overcommit_memory": 1,

@@ -8,7 +8,7 @@ from typing import Any
 from raftkv.testing import until
 from tests.support.machines import Network
 from tests.support.paths import PYTHONPATH
-from tests.support.processes import START_SECONDS
+from tests.support.programs.processes import START_SECONDS
 
 _HOSTS = {f"store-{number}": f"127.0.0.{number}" for number in (1, 2, 3)}
 ENDPOINTS = ",".join(f"{host}:2379" for host in _HOSTS.values())

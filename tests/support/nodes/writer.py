@@ -7,9 +7,9 @@ import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from tests.support.etcd_build import build_program
 from tests.support.load.go_client import SOURCES
 from tests.support.machines import Namespaces
+from tests.support.programs.etcd_build import build_program
 
 
 @dataclass(frozen=True)

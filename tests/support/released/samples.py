@@ -29,8 +29,8 @@ from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.testing import until
-from tests.support.processes import Cluster
-from tests.support.restoring import start_with_auth
+from tests.support.builders.restoring import start_with_auth
+from tests.support.programs.processes import Cluster
 
 DIRECTORY = Path(__file__).with_name("data")
 SUFFIX = ".tar.xz"

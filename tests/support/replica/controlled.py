@@ -19,11 +19,11 @@ from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import File, OsDisk
-from tests.support.disk import WrappedDisk
+from tests.support.builders.store_steps import open_backend
+from tests.support.faults.disk import WrappedDisk
 from tests.support.replica.environment import make_environment
 from tests.support.replica.stores import receive
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import open_backend
 
 ALL: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 

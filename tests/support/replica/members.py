@@ -18,9 +18,9 @@ from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.builders.store_steps import open_backend
 from tests.support.replica.environment import make_environment
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import open_backend
 
 
 def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> Replica:

@@ -15,8 +15,8 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from tests.support.builders.store_steps import open_backend
 from tests.support.replica.idle import idle_proposals
-from tests.support.store_steps import open_backend
 
 OLD, NEW = 3, 40
 

@@ -28,7 +28,7 @@ from raftkv.store.mvcc import validate
 from raftkv.transport.http.revocations import Revocations
 from raftkv.transport.http.tls import common_name, matches_host
 from raftkv.transport.peer.codec import decode_batch, encode_framed
-from tests.support.auth_world import World
+from tests.support.builders.auth_world import World
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.files import file_of
 from tests.unit.fuzz.target import Target

@@ -15,7 +15,7 @@ from raftkv.store.wal import RefusedLog, Wal, votes
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.dump import dump
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.etcd_files import database
+from tests.support.builders.etcd_files import database
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.target import Target
 

@@ -12,7 +12,7 @@ from raftkv.store.engine import LEASES, MANIFEST, Backend, Packer, StoreDamaged,
 from raftkv.store.engine.manifest import decode_manifest, encode_manifest
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import FaultyDisk, FaultyFile
-from tests.support.store_steps import apply_delete, apply_put, compact, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.files import disk_of
 from tests.unit.fuzz.target import Target

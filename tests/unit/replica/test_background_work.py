@@ -40,8 +40,8 @@ from raftkv.transport.grpc.framing import Deframer, frame
 from raftkv.transport.grpc.inflight import STREAM_BYTES
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.http1 import Http1
+from tests.support.builders.store_steps import open_backend
 from tests.support.replica.environment import make_environment
-from tests.support.store_steps import open_backend
 from tests.unit.transport.http.memory import POST, Client, Transport, run_iterations
 
 WATCH = "/etcdserverpb.Watch/Watch"

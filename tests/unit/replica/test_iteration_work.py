@@ -31,9 +31,9 @@ from raftkv.store.cooperative import BATCH_ITEMS, Ranking, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
+from tests.support.builders.store_steps import apply_delete, apply_put
 from tests.support.line_counts import counting_lines
 from tests.support.replica.idle import leading_replica
-from tests.support.store_steps import apply_delete, apply_put
 
 pytestmark = [pytest.mark.plain_python("counts the lines that are executed"), pytest.mark.loop("virtual")]
 

@@ -26,10 +26,10 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.builders.store_steps import apply_put, compact, open_backend
 from tests.support.replica.environment import make_environment
 from tests.support.replica.stores import OLD, contents, copy_of, generations, make_store, receive
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import apply_put, compact, open_backend
 
 pytestmark = pytest.mark.deadline(20)
 

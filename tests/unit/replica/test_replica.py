@@ -30,8 +30,8 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.builders.store_steps import apply_put
 from tests.support.replica.members import member_of_three
-from tests.support.store_steps import apply_put
 
 
 async def test_a_failed_member_does_not_acknowledge_writes_that_end_later(tmp_path: Path) -> None:

@@ -11,10 +11,11 @@ import pytest
 
 from raftkv.testing import Ports, Program
 from raftkv.testing.addresses import Address
-from tests.support import secrets, zygote
+from tests.support import secrets
 from tests.support.paths import ROOT
-from tests.support.processes import Cluster, Process, free_ports
-from tests.support.raftctl import BOUND_SECONDS, raftctl
+from tests.support.programs import zygote
+from tests.support.programs.processes import Cluster, Process, free_ports
+from tests.support.programs.raftctl import BOUND_SECONDS, raftctl
 
 FAKE = """
 import http.server, sys

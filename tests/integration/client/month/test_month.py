@@ -20,8 +20,8 @@ import pytest
 from raftkv.testing import until
 from tests.integration.client.month.shared import BACKOFF_SECONDS, MAX_ATTEMPTS, NAME, ZONE, Clock
 from tests.support.paths import PYTHONPATH
-from tests.support.postgres import postgres
-from tests.support.processes import CALL_SECONDS, cluster
+from tests.support.programs.postgres import postgres
+from tests.support.programs.processes import CALL_SECONDS, cluster
 
 DAYS = 31
 CLOCK_CHANGE = 18

@@ -8,8 +8,8 @@ import pytest
 from tests.packaging.deploy.chart import CHART
 from tests.packaging.deploy.nodes import stalled_lists
 from tests.packaging.deploy.nodes.stalled_lists import LIMITS, PREFIX
-from tests.support.etcd_build import find
 from tests.support.nodes.cluster import SECONDS, Cluster
+from tests.support.programs.etcd_build import find
 
 pytestmark = [pytest.mark.soak, pytest.mark.etcd]
 

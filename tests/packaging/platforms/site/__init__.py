@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.support.paths import PYTHONPATH
-from tests.support.raftctl import BOUND_SECONDS, Result, environment, run
+from tests.support.programs.raftctl import BOUND_SECONDS, Result, environment, run
 
 _SITE = str(Path(__file__).parent)
 

@@ -19,7 +19,7 @@ from raftkv.backup.archive.errors import ArchiveError, Damaged
 from raftkv.backup.archive.limits import MAX_MANIFEST_BYTES
 from raftkv.backup.archive.names import LABEL, ManifestName
 from raftkv.backup.archiver import ArchiveOptions
-from tests.support.blocks import HEADER_BYTES, block, chunks, framed, trailer
+from tests.support.builders.blocks import HEADER_BYTES, block, chunks, framed, trailer
 
 if sys.version_info >= (3, 14):
     from compression import zstd

@@ -14,7 +14,7 @@ from raftkv.backup.archive.limits import MAX_OBJECT_BYTES
 from raftkv.backup.archive.s3 import S3Bucket
 from raftkv.backup.archive.urls import open_bucket
 from tests.support.buckets import clear_aws_settings
-from tests.support.s3_proxy import serving
+from tests.support.programs.s3_proxy import serving
 
 
 @pytest.fixture(autouse=True)

@@ -25,9 +25,9 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.builders.store_steps import open_backend
 from tests.support.replica.environment import THREADS, make_environment
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import open_backend
 
 EPOCH_US = 1_800_000_000_000_000
 DAY_US = 86_400_000_000

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.backup.snapshot.bbolt import Database, encode, measure, pages
 from raftkv.backup.snapshot.bbolt.writer import PAGE_BYTES
-from tests.support.etcd_files import write_buckets
+from tests.support.builders.etcd_files import write_buckets
 
 Buckets = dict[bytes, list[tuple[bytes, bytes]]]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.snapshot.bbolt import DamagedFile, Database
-from tests.support.bbolt_writer import PAGE, Builder, branch, bucket, inline_bucket, leaf, meta
+from tests.support.builders.bbolt_writer import PAGE, Builder, branch, bucket, inline_bucket, leaf, meta
 
 ITEMS = [(b"key%04d" % number, b"v" * (number % 50)) for number in range(95)]
 

@@ -21,7 +21,7 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, etcd_history, etcd_history_sizes, write_bump
-from tests.support.store_steps import apply_delete, apply_put, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
 from tests.unit.store.mvcc.requests import Requests
 
 FIRST, SECOND, LEARNER = 0x2129635DEEBC8846, 0xB7B6D52E22074EDB, 0xDDAB8CC04BE387A2

@@ -16,7 +16,7 @@ import pytest
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import PROTOBUF, NotAnObject, decode, has_unknown_fields, parse
 from raftctl.kubernetes.yaml import dump
-from tests.support.kubernetes import without_claim_kinds
+from tests.support.programs.kubernetes import without_claim_kinds
 
 DATA = Path(__file__).parent / "data"
 CLUSTER = [

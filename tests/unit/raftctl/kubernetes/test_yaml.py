@@ -15,7 +15,7 @@ from yaml import YAMLError
 
 from raftctl.kubernetes import yaml as module
 from raftctl.kubernetes.yaml import load
-from tests.support.kubernetes import AMBIGUOUS_TEXTS
+from tests.support.programs.kubernetes import AMBIGUOUS_TEXTS
 
 DATA = Path(__file__).parent / "data"
 JSON, YAML = json.loads((DATA / "text.json").read_text()), (DATA / "text.yaml").read_bytes().decode()

@@ -21,7 +21,7 @@ from raftkv.raft.config import DiskStatus
 from raftkv.replica.members.replacement import ReplacementRefused, choose
 from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import open_backend
+from tests.support.builders.store_steps import open_backend
 
 ELECTION = 10
 WAIT, ALIVE = RejoinResponse.WAIT, RejoinResponse.ALIVE

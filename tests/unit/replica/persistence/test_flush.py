@@ -11,10 +11,10 @@ from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.mvcc import Store
+from tests.support.builders.store_steps import open_backend
 from tests.support.replica.alone import apply, new_state, settle
 from tests.support.replica.stores import all_keys
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import open_backend
 
 
 @pytest.mark.loop("virtual")

@@ -19,8 +19,8 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.builders.store_steps import apply_put
 from tests.support.replica.environment import THREADS, make_environment
-from tests.support.store_steps import apply_put
 
 
 @pytest.fixture(autouse=True)

@@ -19,9 +19,9 @@ from raftkv.replica.persistence.snapshot_transfer import (
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.peer.snapshot import TransferInterrupted
+from tests.support.builders.store_steps import open_backend
 from tests.support.replica.stores import NEW, copy_of, make_store
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import open_backend
 
 pytestmark = pytest.mark.loop("virtual")
 

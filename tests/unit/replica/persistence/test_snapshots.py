@@ -17,8 +17,8 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.system import failpoints
 from raftkv.system.disk import OsDisk
+from tests.support.builders.store_steps import apply_put, open_backend
 from tests.support.replica.stores import NEW, OLD, contents, copy_of, generations, make_store, receive
-from tests.support.store_steps import apply_put, open_backend
 
 
 class Died(BaseException):

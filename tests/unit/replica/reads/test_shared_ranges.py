@@ -20,7 +20,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.system.budget import MemoryBudget
 from raftkv.transport.http.account import Account
-from tests.support.store_steps import apply_delete, apply_put
+from tests.support.builders.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.loop("virtual")
 

@@ -23,11 +23,11 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
+from tests.support.builders.store_steps import open_backend
 from tests.support.replica.alone import new_state, settle
 from tests.support.replica.controlled import FixedVolume
 from tests.support.replica.follower import unexpected
 from tests.support.replica.threads import Thread
-from tests.support.store_steps import open_backend
 
 pytestmark = pytest.mark.loop("virtual")
 

@@ -13,8 +13,8 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import META, Backend
 from raftkv.store.mvcc import Importer, Store, write_revision
 from raftkv.store.mvcc.encoding import decode_kv
+from tests.support.builders.store_steps import open_backend, reclaim
 from tests.support.replica.controlled import ALL, ColdDisk, put
-from tests.support.store_steps import open_backend, reclaim
 
 Operations = list[log_pb2.Proposal] | log_pb2.ConfChange
 

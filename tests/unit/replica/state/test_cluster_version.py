@@ -20,7 +20,7 @@ from raftkv.store import cluster_version
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend, UnsupportedFormat
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import open_backend
+from tests.support.builders.store_steps import open_backend
 from tests.unit.backup.archive.world import World
 
 pytestmark = pytest.mark.loop("virtual")

@@ -12,7 +12,7 @@ from raftkv.server.api import audit_fields
 from raftkv.server.api.access import RULES
 from raftkv.server.api.audit import AUDITED, response_fields
 from raftkv.server.api.audit_fields import message_fields, request_fields, request_type
-from tests.support.filled_messages import SECRETS, fill
+from tests.support.builders.filled_messages import SECRETS, fill
 
 PATHS = sorted(path for path in RULES if path.startswith(AUDITED))
 

@@ -17,8 +17,8 @@ from raftkv.store.cooperative import LARGE, Task
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
+from tests.support.builders.store_steps import apply_delete, apply_put
 from tests.support.replica.idle import leading_replica
-from tests.support.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.loop("virtual")
 

@@ -35,7 +35,7 @@ from raftkv.store.watch import WatchHub, WatchStream
 from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context
-from tests.support.store_steps import apply_put
+from tests.support.builders.store_steps import apply_put
 
 BOUND_SECONDS = 90.0
 

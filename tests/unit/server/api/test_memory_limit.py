@@ -20,8 +20,8 @@ from raftkv.store.mvcc import Store
 from raftkv.system.budget import WAIT_SECONDS, MemoryBudget
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.responses import close_stream
+from tests.support.builders.store_steps import apply_put
 from tests.support.replica.idle import idle_replica, leading_replica
-from tests.support.store_steps import apply_put
 
 pytestmark = pytest.mark.loop("virtual")
 

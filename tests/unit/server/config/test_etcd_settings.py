@@ -9,7 +9,7 @@ from raftkv.server.config.flags import parse
 from raftkv.server.config.settings import Config, ConfigError, check_first_start
 from raftkv.server.config.tls import listener_tls
 from raftkv.server.datadir.first_start import etcd_import_command
-from tests.support.kubeadm import KUBEADM
+from tests.support.programs.kubeadm import KUBEADM
 
 FILE = """
 name: infra1

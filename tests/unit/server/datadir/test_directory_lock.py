@@ -1,4 +1,4 @@
-"""The lock of a member's directory on one machine. tests/integration/cluster/test_file_server.py has two."""
+"""The lock of a member's directory on one machine. tests/integration/cluster/storage/test_file_server.py has two."""
 
 import contextlib
 import fcntl

@@ -11,7 +11,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.store.cooperative import finish
 from raftkv.store.mvcc.validate import put_cost
 from raftkv.store.watch import watched_interval
-from tests.support.auth_world import READWRITE, World
+from tests.support.builders.auth_world import READWRITE, World
 
 
 def op(request: pb.PutRequest | pb.RangeRequest | pb.DeleteRangeRequest | pb.TxnRequest) -> pb.RequestOp:

@@ -1,4 +1,4 @@
-"""Permission checks compared with the model in `tests.support.auth_cases`, for random users and nested requests."""
+"""Permission checks compared with the model in `auth_cases`, for random users and nested requests."""
 
 from collections import Counter
 
@@ -12,7 +12,7 @@ from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
+from tests.support.builders.auth_cases import KEYS, Cases, Permission, Request, allowed
 
 USERS = 6
 REQUESTS = 100

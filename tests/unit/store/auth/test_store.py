@@ -15,7 +15,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import interval
-from tests.support.store_steps import apply_put, open_backend
+from tests.support.builders.store_steps import apply_put, open_backend
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 

@@ -4,7 +4,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import AUTH, LEASES, META, Backend, Packer, Record, Unpacker
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import apply_delete, apply_put, compact, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend
 
 DIRECTORY = "store"
 State = tuple[list[Record], list[tuple[bytes, bytes]]]

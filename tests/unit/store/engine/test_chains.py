@@ -11,7 +11,7 @@ from raftkv.store.mvcc.attachments import AttachedKeys
 from raftkv.store.mvcc.encoding import decode_kv
 from raftkv.store.mvcc.writer import Writer
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import apply_delete, compact, compress
+from tests.support.builders.store_steps import apply_delete, compact, compress
 from tests.unit.store.engine.stores import new_store, open_store
 
 KEYS = (b"a", b"b", b"c")

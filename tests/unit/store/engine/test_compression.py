@@ -17,7 +17,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.writer import Writer
 from raftkv.system.resources import UNLIMITED
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import compact, compress, reclaim
+from tests.support.builders.store_steps import compact, compress, reclaim
 from tests.unit.store.engine.stores import DIRECTORY, new_store, open_store
 
 RECORDS = 1 << 13

@@ -10,8 +10,8 @@ import pytest
 from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, deltas, history, segment_file
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import PowerCut
-from tests.support.recording_disk import RecordingDisk
-from tests.support.store_steps import compact
+from tests.support.builders.store_steps import compact
+from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.engine import stores
 from tests.unit.store.engine.stores import DIRECTORY, open_store, put, small_store, state, unused_files
 

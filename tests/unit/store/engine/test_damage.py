@@ -19,8 +19,8 @@ from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, Unsuppo
 from raftkv.store.mvcc import Events, Store, hash_as_etcd
 from raftkv.store.wal import WalContents
 from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
-from tests.support.recording_disk import RecordingDisk
-from tests.support.store_steps import compact
+from tests.support.builders.store_steps import compact
+from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.engine import stores
 from tests.unit.store.engine.stores import DIRECTORY, files, open_store, put, small_store, state
 from tests.unit.store.mvcc.contents import contents

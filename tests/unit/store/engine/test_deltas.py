@@ -14,8 +14,8 @@ from raftkv.store.engine import AUTH, LEASES, MANIFEST, META, Backend, StoreDama
 from raftkv.store.engine.files import RESTORE_REMEDY
 from raftkv.store.mvcc import Store
 from raftkv.tools.simulation.disk import FaultyDisk, FaultyFile, PowerCut
-from tests.support.recording_disk import RecordingDisk
-from tests.support.store_steps import apply_put, compact, reclaim
+from tests.support.builders.store_steps import apply_put, compact, reclaim
+from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.engine import stores
 from tests.unit.store.engine.stores import DIRECTORY, files, new_store, open_store, put, state, unused_files
 

@@ -16,7 +16,7 @@ from raftkv.store.engine import Packer
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.writer import Writer
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import apply_delete, compact, open_backend, reclaim
+from tests.support.builders.store_steps import apply_delete, compact, open_backend, reclaim
 from tests.unit.store.engine.stores import new_store, open_store, packed, put
 
 VERSIONS = 1 << 14

@@ -15,7 +15,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend, Packer, Unpacker, View
 from raftkv.store.mvcc import Events, Store, keyspace
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support.store_steps import apply_delete, apply_put, compact, open_backend, reclaim
+from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend, reclaim
 from tests.unit.store.engine import stores
 from tests.unit.store.engine.stores import files, new_store, open_store, put, small_store, state
 

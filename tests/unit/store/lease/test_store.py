@@ -10,8 +10,8 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.store.mvcc import Events, Store
+from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
 from tests.support.replica.lease_world import World
-from tests.support.store_steps import apply_delete, apply_put, open_backend
 from tests.unit.store.mvcc.contents import contents
 
 

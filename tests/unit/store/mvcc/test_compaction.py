@@ -8,7 +8,7 @@ import pytest
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import apply_delete, apply_put, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
 
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
 

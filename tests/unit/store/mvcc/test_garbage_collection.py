@@ -9,7 +9,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import apply_delete, apply_put
+from tests.support.builders.store_steps import apply_delete, apply_put
 
 KEYS = 5000
 

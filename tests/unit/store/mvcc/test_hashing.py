@@ -9,7 +9,7 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, hash_as_etcd, hash_history
-from tests.support.store_steps import apply_delete, apply_put, compact, flush, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, compact, flush, open_backend
 
 
 def fill(store: Store, *, flush_every: int) -> None:

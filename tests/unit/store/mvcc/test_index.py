@@ -11,7 +11,7 @@ from raftkv.store.mvcc import Store, index
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.mvcc.interval import Interval, contains
 from raftkv.store.mvcc.keyspace import HOP_COST
-from tests.support.store_steps import apply_delete, apply_put
+from tests.support.builders.store_steps import apply_delete, apply_put
 
 
 def listed(keys: KeyIndex, span: Interval, max_keys: int, since: int, reverse: bool) -> list[tuple[bytes, int]]:

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc import Store
-from tests.support.store_steps import apply_delete, apply_put, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
 
 SPANS = [(b"", None), (b"k02", b"k05"), (b"k05", b"k02"), (b"k03", b"k03\0")]
 

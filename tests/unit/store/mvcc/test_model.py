@@ -16,7 +16,7 @@ from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend, Flush, Record, Rewrite, View, history, reclaim, segment_file
 from raftkv.store.mvcc import Events, RangePart, Store, hash_as_etcd, hash_history, index, keyspace, validate
 from raftkv.tools.simulation.disk import FaultyDisk
-from tests.support import store_steps
+from tests.support.builders import store_steps
 from tests.unit.store.mvcc.model import Model, ModelError
 from tests.unit.store.mvcc.requests import KEYS, Requests
 from tests.unit.store.mvcc.streams import stream_parts

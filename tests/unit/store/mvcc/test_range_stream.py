@@ -9,8 +9,8 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
 from raftkv.store.mvcc import RangeStream, Store, validate
-from tests.support.recording_disk import RecordingDisk
-from tests.support.store_steps import apply_delete, apply_put, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
+from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.mvcc.streams import stream_parts
 
 MAX_BYTES = 4096

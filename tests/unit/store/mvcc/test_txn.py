@@ -13,7 +13,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import validate
 from raftkv.store.mvcc.store import Store
 from raftkv.store.mvcc.txn import TxnExecutor
-from tests.support.store_steps import apply_put
+from tests.support.builders.store_steps import apply_put
 from tests.unit.store.mvcc.contents import contents
 from tests.unit.store.mvcc.requests import Requests
 

@@ -13,8 +13,8 @@ from raftkv.protocol.status import StatusError
 from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, StoreReplacedError, TxnExecutor, validate
-from tests.support.recording_disk import RecordingDisk
-from tests.support.store_steps import apply_put, open_backend
+from tests.support.builders.store_steps import apply_put, open_backend
+from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.mvcc.model import Model, ModelError
 from tests.unit.store.mvcc.requests import Requests
 

@@ -16,7 +16,7 @@ from raftkv.store.wal.format import ENTRY, HEADER_BYTES, SECTOR_BYTES
 from raftkv.store.wal.log import SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
 from raftkv.store.wal.reader import WINDOW_BYTES
 from raftkv.system.disk import File, OsDisk
-from tests.support.disk import WrappedDisk
+from tests.support.faults.disk import WrappedDisk
 
 SEGMENT = 8 << 10
 Groups = list[list[Entry]]

@@ -13,7 +13,7 @@ import pytest
 from raftkv.client import Client, Put
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
-from tests.support.processes import Cluster, cluster
+from tests.support.programs.processes import Cluster, cluster
 from tests.support.watching import PATH, SECONDS, Stream
 
 WRITES = 150

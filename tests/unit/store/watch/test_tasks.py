@@ -14,8 +14,8 @@ from raftkv.store.watch import event as watch_event
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
+from tests.support.builders.store_steps import reclaim
 from tests.support.replica.controlled import ColdDisk, damage
-from tests.support.store_steps import reclaim
 from tests.unit.store.watch.world import Client, World, flat, watching
 
 KEYS = [b"a", b"b", b"c", b"d"]

@@ -19,7 +19,7 @@ from raftkv.store.watch.hub import WRITE_COST
 from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import Disk
 from raftkv.system.resources import UNLIMITED
-from tests.support.store_steps import apply_delete, apply_put, open_backend
+from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
 
 TERM = 7
 

@@ -24,7 +24,7 @@ from raftkv.store.mvcc import Store, hash_as_etcd
 from raftkv.store.mvcc.encoding import decode_kv
 from raftkv.testing.damage import FAULTS, damage_file
 from raftkv.tools.salvage import SalvageReport, salvage
-from tests.support.salvaging import Source, fingerprint, keys_at, load, new_state
+from tests.support.builders.salvaging import Source, fingerprint, keys_at, load, new_state
 
 KEYS = [b"a", b"b", b"c", b"d", b"e", b"f", b"x", b"y"]
 """The user `limited` may use those before `x`."""

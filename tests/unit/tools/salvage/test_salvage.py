@@ -25,7 +25,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.tools.salvage import SalvageReport, Version, salvage
-from tests.support.salvaging import Source, fingerprint, keys_at, load
+from tests.support.builders.salvaging import Source, fingerprint, keys_at, load
 
 USER = pb.AuthUserAddRequest(name="mallory", options=auth_pb2.UserAddOptions(no_password=True))
 

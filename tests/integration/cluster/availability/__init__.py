@@ -1,0 +1,1 @@
+"""What clients see while a member, a disk or a link fails."""

@@ -1,0 +1,1 @@
+"""Snapshots and archives of a running cluster."""

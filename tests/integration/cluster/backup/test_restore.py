@@ -1,0 +1,337 @@
+"""Restoring a backup to a cluster with raftctl."""
+
+import os
+import shutil
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client, Event, Put, WatchCompacted
+from tests.integration.cluster.store_files import flip_bit
+from tests.support.builders.restoring import all_keys, changes, raftctl, restore_flags, restored
+from tests.support.membership import add
+from tests.support.programs import zygote
+from tests.support.programs.processes import Cluster, cluster, wait_log
+from tests.support.terminal import FULL_BAR, run_on_terminal
+
+KEYS = 2_000
+LARGE = 100_000
+LEASE = 77
+
+
+class Saved:
+    """A backup, and the state of its member when it was taken."""
+
+    def __init__(self, directory: Path, keys: int) -> None:
+        self.file = directory / "backup.db"
+        with cluster(directory, 1) as running:
+            with running.client() as client:
+                self._fill(running, client, keys)
+            running.members[0].stop()
+            self.store = running.members[0].data / "member/store"
+
+    def _fill(self, running: Cluster, client: Client, keys: int) -> None:
+        fill(client, keys)
+        self.revision = client.admin.status().revision
+        self.compacted = self.revision - 60
+        client.admin.compact(self.compacted, physical=True)
+        self.keys = all_keys(client)
+        self.before = all_keys(client, self.compacted)
+        self.stored_events = changes(client, self.compacted, self.revision)
+        self.events = [
+            replace(one, previous=None) if one.revision == self.compacted else one for one in self.stored_events
+        ]
+        """The events that a snapshot holds. Like etcd's, it lacks what the compacted revision has replaced."""
+        self.hash = client.admin.hash_keys().hash
+        self.cluster_id = client.admin.status().cluster_id
+        done = raftctl("--endpoints", running.endpoints, "snapshot", "save", str(self.file))
+        assert done.returncode == 0, done.stderr
+        self.attached = client.lease_info(LEASE, keys=True).keys
+
+
+def fill(client: Client, keys: int) -> None:
+    client.lease(5_000, lease_id=LEASE)
+    for first in range(0, keys, 100):
+        client.txn(then=[Put(b"/k/%06d" % key, b"value %d" % key) for key in range(first, first + 100)])
+    for key in range(0, 300, 3):
+        client.put(b"/k/%06d" % key, "again", lease=LEASE if key % 2 else 0)
+        if key % 9 == 0:
+            client.delete(b"/k/%06d" % key)
+
+
+@pytest.fixture(scope="module")
+def saved(tmp_path_factory: pytest.TempPathFactory) -> Saved:
+    return Saved(tmp_path_factory.mktemp("saved"), KEYS)
+
+
+def check(running: Cluster, saved: Saved, events: list[Event[bytes]]) -> None:
+    """Check that every member has all the saved data, and that the cluster accepts writes."""
+    members = set()
+    for member in running.members:
+        with member.client() as client:
+            assert all_keys(client) == saved.keys
+            assert all_keys(client, saved.compacted) == saved.before
+            assert changes(client, saved.compacted, saved.revision) == events
+            assert client.admin.hash_keys().hash == saved.hash
+            found = client.lease_info(LEASE, keys=True)
+            assert (found.ttl, found.keys) == (5_000, saved.attached)
+            assert found.remaining > 0
+            status = client.admin.status()
+            assert status.cluster_id != saved.cluster_id
+            members.add(status.member_id)
+    assert len(members) == len(running.members)
+    with running.client() as client:
+        assert client.put("/k/000001", "after") == saved.revision + 1
+        kv = client.get("/k/000001")
+        assert kv is not None
+        assert (kv.version, kv.value) == (2, b"after")
+
+
+def test_the_store_of_a_stopped_member_is_restored(saved: Saved, tmp_path: Path) -> None:
+    with restored(tmp_path, 1, saved.store) as running:
+        check(running, saved, saved.stored_events)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path, size: int) -> None:
+    assert len(saved.attached) > 20
+    with restored(tmp_path, size, saved.file) as running:
+        check(running, saved, saved.events)
+        # The restored data survives a restart.
+        for member in running.members:
+            member.kill()
+        running.start()
+        with running.client() as client:
+            assert client.put("/k/000001", "and again") == saved.revision + 2
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("size", [1, 3])
+def test_100000_keys_are_restored(tmp_path: Path, size: int) -> None:
+    directory = tmp_path / "saved"
+    directory.mkdir()
+    saved = Saved(directory, LARGE)
+    assert len(saved.keys) > LARGE - 100
+    started = time.monotonic()
+    with restored(tmp_path / "restored", size, saved.file) as running:
+        serving = time.monotonic() - started
+        check(running, saved, saved.events)
+    megabytes = saved.file.stat().st_size / 1e6
+    print(f"{len(saved.keys)} keys, {megabytes:.1f} MB, restored and served by {size} after {serving:.1f} s")
+
+
+def test_a_member_that_was_not_restored_does_not_start(saved: Saved, tmp_path: Path) -> None:
+    """Otherwise it could vote for an empty store."""
+    running = Cluster(tmp_path, 3)
+    for place in range(2):
+        done = raftctl("snapshot", "restore", str(saved.file), *restore_flags(running, place, "etcd-cluster"))
+        assert done.returncode == 0, done.stderr
+    try:
+        for member in running.members:
+            member.start()
+        assert running.members[2].wait() != 0
+        assert "it has forgotten its votes" in running.members[2].log()
+        running.wait_ready(running.members[0])
+    finally:
+        running.close()
+
+
+def test_a_restored_member_that_lags_gets_a_snapshot(saved: Saved, tmp_path: Path) -> None:
+    running = Cluster(tmp_path, 3, "--snapshot-count", "20", "--snapshot-catchup-entries", "5")
+    for place in range(3):
+        assert raftctl("snapshot", "restore", str(saved.file), *restore_flags(running, place)).returncode == 0
+    try:
+        for member in running.members[:2]:
+            member.start()
+        running.wait_ready(running.members[0])
+        with running.members[0].client() as client:
+            for number in range(100):
+                client.put("/late", str(number))
+            expected = all_keys(client)
+        for member in running.members[:2]:
+            wait_log(member, "compacted the log")
+        running.members[2].start()
+        wait_log(running.members[2], "continues from a snapshot")
+        with running.members[2].client() as client:
+            assert all_keys(client) == expected
+    finally:
+        running.close()
+
+
+def test_a_member_added_to_a_restored_cluster_gets_its_data(saved: Saved, tmp_path: Path) -> None:
+    """The log does not contain the restored data: it begins after an entry that stands for it."""
+    with restored(tmp_path, 1, saved.file) as running, running.client() as client:
+        added, _ = add(running, client, "m1")
+        running.wait_ready(added)
+        assert "continues from a snapshot" in added.log()
+        with added.client() as added_client:
+            assert all_keys(added_client) == saved.keys
+            assert changes(added_client, saved.compacted, saved.revision) == saved.events
+
+
+def test_watches_of_the_old_cluster_end_as_compacted_after_a_revision_bump(saved: Saved, tmp_path: Path) -> None:
+    bump = ("--bump-revision", "1000000", "--mark-compacted")
+    with restored(tmp_path, 1, saved.file, *bump) as running, running.client() as client:
+        revision = saved.revision + 1_000_000
+        assert client.admin.status().revision == revision
+        assert all_keys(client) == saved.keys
+        for first in (saved.compacted, saved.revision, saved.revision + 500, revision - 1):
+            with (
+                pytest.raises(WatchCompacted) as refusal,
+                client.watch(prefix="/k/", start_revision=first) as old,
+            ):
+                next(old)
+            assert refusal.value.compact_revision == revision
+        with client.watch(prefix="/k/", start_revision=revision + 1) as watch:
+            client.put("/k/new", "1")
+            assert [event.revision for event in watch.next_batch().events] == [revision + 1]
+        kv = client.get("/k/000001")
+        assert kv is not None
+        assert kv.revision <= saved.revision
+        client.put("/k/000001", "2")
+        assert [one.version for one in all_keys(client) if one.key == "/k/000001"] == [2]
+        running.members[0].kill()
+        running.members[0].start()
+        running.wait_ready(running.members[0])
+        assert client.admin.status().revision == revision + 2
+
+
+def test_a_watch_of_the_old_cluster_continues_without_a_revision_bump(saved: Saved, tmp_path: Path) -> None:
+    with restored(tmp_path, 1, saved.file) as running, running.client() as client:
+        with client.watch(prefix="/k/", start_revision=saved.revision + 1) as watch:
+            client.put("/k/new", "1")
+            found = watch.next_batch().events
+        assert [event.revision for event in found] == [saved.revision + 1]
+
+
+def damaged(data: bytes) -> bytes:
+    return data[:5_000] + bytes([data[5_000] ^ 1]) + data[5_001:]
+
+
+NAMES = ("good", "damaged", "cut", "no-hash", "short", "text", "empty")
+STORES = ("damaged-store", "short-store")
+
+
+@pytest.fixture
+def files(saved: Saved, tmp_path: Path) -> Path:
+    data = saved.file.read_bytes()
+    snapshots = (data, damaged(data), data[:-4096], data[:-32], data[: -32 - 4096])
+    contents = (*snapshots, b"hello", b"")
+    for name, content in zip(NAMES, contents, strict=True):
+        (tmp_path / name).write_bytes(content)
+    for name in STORES:
+        shutil.copytree(saved.store, tmp_path / name)
+    # On a slow machine, the values are spread over several flushes.
+    segment = max(path for path in saved.store.glob("*.seg") if b"value 1999" in path.read_bytes())
+    flip_bit(tmp_path / "damaged-store" / segment.name, segment.read_bytes().index(b"value 1999"))
+    os.truncate(tmp_path / "short-store" / segment.name, segment.stat().st_size // 2)
+    (tmp_path / "used").mkdir()
+    (tmp_path / "used" / "precious").write_text("x")
+    return tmp_path
+
+
+ERRORS = [
+    (["damaged"], "expected sha256 at the end"),
+    (["cut"], "expected sha256 at the end"),
+    (["no-hash"], "expected sha256 at the end"),
+    (["text"], "expected sha256 at the end"),
+    (["empty"], "expected sha256 at the end"),
+    (["nothing"], "no such file or directory"),
+    (["short", "--skip-hash-check"], "it is truncated"),
+    (["damaged-store", "--skip-hash-check"], ".seg fails a checksum"),
+    (["short-store"], ".seg is truncated"),
+    (["text", "--skip-hash-check"], "is not an etcd snapshot"),
+    (["empty", "--skip-hash-check"], "is not an etcd snapshot"),
+    (["good", "--data-dir", "used"], "holds other files"),
+    (["good", "--data-dir", "text"], "not a directory"),
+    (["good", "--name", "x", "--initial-cluster", "y=http://h:1"], 'couldn\'t find local name "x"'),
+    (["good", "--initial-cluster", "default=http://h:1"], "missing from --initial-advertise-peer-urls"),
+    (["good", "--initial-cluster", "default"], "is not of the form"),
+    (["good", "--initial-cluster", "default=ftp://h:1"], "URL scheme must be http"),
+    (["good", "--bump-revision", "5"], "--bump-revision and --mark-compacted must be used together"),
+    (["good", "--mark-compacted"], "--bump-revision and --mark-compacted must be used together"),
+    (["good", "--bump-revision", str((1 << 63) - 5), "--mark-compacted"], "is too large"),
+    (["good", "--bump-revision", "-1", "--mark-compacted"], "is not an unsigned integer"),
+    (["good", "no-hash"], "unexpected argument"),
+    ([], "missing argument FILE"),
+]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"), ERRORS, ids=[" ".join(arguments) or "nothing" for arguments, _ in ERRORS]
+)
+def test_a_failed_restore_changes_no_files(files: Path, arguments: list[str], error: str) -> None:
+    before = sorted((path.name, path.stat().st_size) for path in files.rglob("*"))
+    found = [str(files / word) if word in (*NAMES, *STORES, "used", "nothing") else word for word in arguments]
+    directory = [] if "--data-dir" in arguments else ["--data-dir", str(files / "d")]
+    done = zygote.raftctl("snapshot", "restore", *found, *directory)
+    assert done.status in (1, 128)
+    assert error in done.stderr
+    assert "Traceback" not in done.stderr
+    assert sorted((path.name, path.stat().st_size) for path in files.rglob("*")) == before
+
+
+def test_a_directory_that_was_restored_is_not_overwritten(saved: Saved, tmp_path: Path) -> None:
+    arguments = ("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "d"))
+    assert raftctl(*arguments).returncode == 0
+    again = raftctl(*arguments)
+    assert b"exists and is not empty" in again.stderr
+    assert sorted(path.name for path in (tmp_path / "d/member").iterdir()) == ["known-peers", "lock", "store", "wal"]
+
+
+def test_a_backup_without_a_hash_is_restored_with_skip_hash_check(files: Path, saved: Saved) -> None:
+    done = raftctl("snapshot", "restore", "--skip-hash-check", str(files / "no-hash"), "--data-dir", str(files / "d"))
+    assert done.returncode == 0, done.stderr
+    assert f"Restored {len(saved.keys)} keys at revision {saved.revision} ".encode() in done.stdout
+
+
+def test_the_directory_of_an_interrupted_restore_is_rejected(saved: Saved, tmp_path: Path) -> None:
+    """Neither a start nor another restore accepts the directory, whichever parts are in place."""
+    running = Cluster(tmp_path, 1)
+    member = running.members[0]
+    assert raftctl("snapshot", "restore", str(saved.file), *restore_flags(running, 0)).returncode == 0
+    (member.data / "member/restoring").mkdir()
+    for part, message in (("wal", "the log is missing"), ("store", "holds other files")):
+        (member.data / "member" / part).rename(member.data / "member/restoring" / part)
+        member.start()
+        try:
+            assert member.wait() != 0
+            wait_log(member, message)
+        finally:
+            member.kill()
+        again = raftctl("snapshot", "restore", str(saved.file), *restore_flags(running, 0))
+        assert again.returncode == 1
+
+
+def test_progress_is_shown_only_on_a_terminal(saved: Saved, tmp_path: Path) -> None:
+    status, shown, _ = run_on_terminal("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "d"))
+    assert status == 0
+    assert f"checking {FULL_BAR}" in shown
+    assert f"writing  {FULL_BAR}" in shown
+    assert shown.removesuffix("\x1b[?25h").endswith("\r\n")
+    quiet = raftctl("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "e"))
+    (note,) = quiet.stderr.splitlines()
+    assert note.startswith(b"Note: if you repeat a restore")
+
+
+def test_snapshot_save_snapshot_status_and_check_show_their_progress(saved: Saved, tmp_path: Path) -> None:
+    checking = f"checking {FULL_BAR}"
+    status, shown, _ = run_on_terminal("snapshot", "status", str(saved.file))
+    assert (status, checking in shown) == (0, True), shown
+    running = Cluster(tmp_path, 1)
+    running.start()
+    try:
+        status, shown, _ = run_on_terminal(
+            "--endpoints", running.endpoints, "snapshot", "save", str(tmp_path / "again.db")
+        )
+        assert status == 0
+        # The checksum is computed during the transfer.
+        assert f"receiving {FULL_BAR}" in shown
+        status, shown, _ = run_on_terminal("--endpoints", running.endpoints, "check", "perf", "--duration", "200ms")
+        assert status in (0, 1)
+        assert f"putting {FULL_BAR} 30 of 30" in shown
+    finally:
+        running.close()

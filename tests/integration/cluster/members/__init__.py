@@ -1,0 +1,1 @@
+"""Members that join, leave, return, or belong to another history."""

@@ -1,0 +1,209 @@
+"""When two histories with one cluster ID meet, only one serves clients, and the operator can keep either."""
+
+import contextlib
+import http.client
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import grpc
+import pytest
+
+from raftkv.client import Client
+from raftkv.pb import rpc_pb2
+from raftkv.testing import until
+from raftkv.tools.doctor.remedies import Remedy
+from tests.integration.cluster.http_pages import get
+from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.remedies import (
+    add_and_start,
+    advised,
+    attempt,
+    check_healthy,
+    doctor,
+    quoted,
+    run,
+    write,
+)
+
+FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
+YIELDS = "this member's history yields"
+
+
+def force(running: Cluster, member: Process) -> None:
+    member.arguments.append("--force-new-cluster")
+    member.start()
+    running.wait_ready(member)
+    member.arguments.remove("--force-new-cluster")
+
+
+def wait_yielded(*members: Process) -> None:
+    for member in members:
+        until(lambda member=member: list(member.data.glob("member/wal/yields-*")), f"{member} has yielded")
+
+
+def put(member: Process, key: str, value: str = "") -> None:
+    with member.client() as client:
+        until(lambda: client.put(key, value), f"{member} accepts a write")
+
+
+def check_one_side_serves(running: Cluster) -> None:
+    """Check that a client with all endpoints sees an acknowledged write, whichever member it tries first."""
+    with Client(running.endpoints, timeout=60) as client:
+        client.put("lock", "taken")
+    for member in running.members:
+        with Client([member.endpoint, *(one.endpoint for one in running.others(member))], timeout=60) as client:
+            assert client.get("lock").value == b"taken"
+
+
+@contextlib.contextmanager
+def split(directory: Path, *flags: str) -> Iterator[tuple[Cluster, Process, list[Process]]]:
+    """Yield a cluster, its forced member, and the two others, which have returned. Each side has a key of its own."""
+    with cluster(directory, 3, *FAST, *flags) as running:
+        forced, *old = running.members
+        write(running)
+        forced.stop()
+        put(old[0], "old side", "only there")
+        running.kill()
+        force(running, forced)
+        put(forced, "forced side", "only here")
+        for member in old:
+            member.start()
+        wait_yielded(*old)
+        check_one_side_serves(running)
+        yield running, forced, old
+
+
+def test_the_operator_keeps_the_forced_side(tmp_path: Path) -> None:
+    with split(tmp_path) as (running, forced, old):
+        assert [one["code"] for one in doctor(old[0].endpoint)["findings"] if one["severity"] != "note"] == ["yielded"]
+        found = advised(running.endpoints, "yielded", Remedy.KEEP_OTHER_HISTORY, Remedy.ADD_STRANGERS)
+        run(running, found["commands"][0].replace("yielded.db", f"{tmp_path}/saved.db"))
+        assert "only there" in run(running, f"raftctl snapshot read-etcd {tmp_path}/saved.db get 'old side'")
+        for member in old:
+            member.stop()
+        add_and_start(running, old[0])
+        check_healthy(running, [forced, old[0]])
+        assert YIELDS not in forced.log()
+
+
+def test_the_operator_keeps_the_side_that_has_yielded(tmp_path: Path) -> None:
+    with split(tmp_path) as (running, forced, old):
+        _, salvage, keep = advised(old[0].endpoint, "yielded", Remedy.KEEP_YIELDED_HISTORY)["commands"]
+        refused = attempt(running, f"raftctl member keep-history --endpoints {forced.endpoint}")
+        assert refused.status == 1
+        assert "does not yield" in refused.stderr
+        forced.stop()
+        run(running, salvage.replace("DATA_DIR FILE", f"{forced.data} {tmp_path}/saved.db"))
+        assert "only here" in run(running, f"raftctl snapshot read-etcd {tmp_path}/saved.db get 'forced side'")
+        assert "no longer yields to forced-" in run(running, keep)
+        check_healthy(running, old)
+
+        # The forced member returns by mistake, and the others restart.
+        old[0].stop()
+        forced.start()
+        running.wait_ready(forced)
+        before = old[0].log().count(YIELDS)
+        old[0].start()
+        wait_log(old[0], "the members belong to different histories", 2)
+        check_healthy(running, old)
+        assert old[0].log().count(YIELDS) == before
+
+        forced.stop()
+        run(running, f"raftctl member remove {forced.member_id:x}")
+        add_and_start(running, forced)
+        with forced.client() as client:
+            assert client.get("old side") is not None
+            assert client.get("forced side") is None
+
+
+def test_a_wiped_founder_yields_to_the_cluster_that_has_grown_from_it(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, *FAST) as running:
+        (founder,) = running.members
+        first_flags = list(founder.arguments)
+        write(running)
+        others = [running.add_member() for _ in range(2)]
+        founder.kill()
+        shutil.rmtree(founder.data)
+        founder.arguments[:] = first_flags
+        founder.start()
+        wait_yielded(founder)
+        check_one_side_serves(running)
+        check_healthy(running, others)
+        assert not any(YIELDS in member.log() for member in others)
+
+
+def test_a_member_that_yields_ends_its_streams_and_serves_only_operators(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as running, contextlib.ExitStack() as stack:
+        forced, member, other = running.members
+        write(running)
+        forced.stop()
+        # The others cannot reach this member while it is elsewhere, so they keep serving until it moves back.
+        urls = forced.peer_url
+        elsewhere = running.new_member("elsewhere")
+        for flag in ("--listen-peer-urls", "--initial-advertise-peer-urls"):
+            forced.set_flag(flag, elsewhere.flag(flag))
+        with member.paused(), other.paused():
+            force(running, forced)
+        check_healthy(running, [member, other])
+        assert YIELDS not in member.log() + other.log()
+        forced.stop()
+
+        channel = stack.enter_context(grpc.insecure_channel(member.endpoint))
+        create = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"a")).SerializeToString()
+        watch = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter([create]), timeout=CALL_SECONDS)
+        next(watch)
+        page = stack.enter_context(contextlib.closing(http.client.HTTPConnection(member.endpoint, timeout=60)))
+        page.request("POST", "/v3/watch", json.dumps({"create_request": {"key": "YQ=="}}))
+        json_watch = page.getresponse()
+        assert b'"created":true' in json_watch.readline()
+        for flag in ("--listen-peer-urls", "--initial-advertise-peer-urls"):
+            forced.set_flag(flag, urls)
+        forced.start()
+
+        with pytest.raises(grpc.RpcError, match="has yielded") as ended:
+            next(watch)
+        assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
+        assert b"has yielded" in json_watch.read()
+        wait_yielded(member, other)
+
+        # Yielding needs neither the other history nor a quorum to last.
+        running.kill()
+        member.start()
+        until(lambda: member.responds("/livez"), "the member runs")
+        assert not member.responds("/readyz")
+        assert 'raftkv_member_state{state="yielded"} 1' in get(member, "/metrics")[1]
+        with grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
+            for path in ("KV/Range", "KV/Txn", "KV/Compact", "Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Watch/Watch"):
+                with pytest.raises(grpc.RpcError, match="has yielded"):
+                    list(channel.unary_stream(f"/etcdserverpb.{path}")(b"", timeout=CALL_SECONDS))
+        with member.client(timeout=60) as client:
+            assert client.admin.status().member_id == member.member_id
+            client.admin.save_snapshot(tmp_path / "saved.db")
+        assert run(running, f"raftctl member list --consistency s --endpoints {member.endpoint}").count("\n") == 3
+        run(running, quoted(member.log(), "raftctl member keep-history"))
+        other.start()
+        check_healthy(running, [member, other])
+
+
+def test_root_can_log_in_to_save_and_keep_a_history(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as running:
+        forced, *old = running.members
+        for command in ("user add root:s3cret", "user grant-role root root", "auth enable"):
+            run(running, f"raftctl {command}")
+        running.kill()
+        forced.arguments.append("--force-new-cluster")
+        forced.start()
+        wait_log(forced, "continues alone")
+        for member in old:
+            member.start()
+        wait_yielded(*old)
+        at = f"--endpoints {old[0].endpoint}"
+        # The login needs a leader. After it, the member has certainly applied `auth enable`.
+        save = f"raftctl snapshot save {tmp_path}/saved.db {at} --user root:s3cret"
+        until(lambda: attempt(running, save).status == 0, "root has saved a snapshot")
+        assert "user name is empty" in attempt(running, f"raftctl member keep-history {at}").stderr
+        run(running, f"raftctl member keep-history {at} --user root:s3cret")
+        with old[1].client(user="root", password="s3cret") as client:
+            until(lambda: client.put("a", "b"), "the history serves")

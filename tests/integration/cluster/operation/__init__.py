@@ -1,0 +1,1 @@
+"""The commands and pages that operators' scripts use."""

@@ -1,0 +1,1 @@
+"""Members under too much load."""

@@ -1,0 +1,1 @@
+"""How a member starts, and what it says when it cannot."""

@@ -1,0 +1,1 @@
+"""The log and the store through kills, damage and full disks."""

@@ -1,0 +1,1 @@
+"""Watches through failures and under load."""

@@ -1,0 +1,1 @@
+"""Builds the data that tests start from: stores, files, archives and requests."""

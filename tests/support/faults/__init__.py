@@ -1,0 +1,1 @@
+"""Faults and limits of disks, networks, clocks and processes."""

@@ -1,0 +1,1 @@
+"""Builds and runs programs: members, raftctl, etcd, Kubernetes and others."""
