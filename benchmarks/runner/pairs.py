@@ -16,7 +16,7 @@ from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import Engine, EngineError, running, settle
 from raftkv.replica.persistence.flush import FLUSH_SECONDS
 from tests.support.load.errors import CheckFailed
-from tests.support.pairs.world import FLAGS, Pair, World
+from tests.support.pairs.world import FLAGS, LeaderClients, Pair
 
 QUIET_SECONDS = 0.25
 """Time without work that ends a measurement. etcd defers commits and watchers by 100 ms."""
@@ -45,7 +45,7 @@ def measure(pair: Pair, contender: Contender, base: Path) -> Cost:
         with (
             tempfile.TemporaryDirectory(dir=base) as directory,
             running(contender, pair.members, Path(directory), flags=FLAGS) as engine,
-            World(engine.leader().endpoint, partial(_measured, engine, cost)) as world,
+            LeaderClients(engine.leader().endpoint, partial(_measured, engine, cost)) as world,
         ):
             pair.run(world, pair.first, pair.second)
     except (CheckFailed, EngineError, OSError) as error:
@@ -54,7 +54,7 @@ def measure(pair: Pair, contender: Contender, base: Path) -> Cost:
 
 
 @contextlib.contextmanager
-def _measured(engine: Engine, cost: Cost, world: World) -> Iterator[None]:
+def _measured(engine: Engine, cost: Cost, world: LeaderClients) -> Iterator[None]:
     timed = [] if engine.contender is ETCD else [member.process for member in engine.members]
     first = world.header()
     # The flush of the preparation must not count, but that of the workload's own changes must.

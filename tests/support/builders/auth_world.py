@@ -21,7 +21,7 @@ from tests.support.builders.store_steps import apply_put
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
 
-class World:
+class RestrictedUser:
     """A user `u` who may read and write `own`, and only write `drop`. Lease 1 has a key of another user."""
 
     def __init__(self) -> None:

@@ -8,8 +8,8 @@ from raftkv.pb import rpc_pb2 as pb
 from tests.support.load.calls import Caller
 from tests.support.pairs.world import (
     ALL_KEYS,
+    LeaderClients,
     Pair,
-    World,
     expect,
     key,
     watch_keys,
@@ -17,35 +17,35 @@ from tests.support.pairs.world import (
 )
 
 
-def _watching_clients(world: World, connections: int, watchers: int) -> list[Caller]:
+def _watching_clients(world: LeaderClients, connections: int, watchers: int) -> list[Caller]:
     clients = [world.connect() for _ in range(connections)]
     for client in clients:
         watch_keys(client, watchers // connections)
     return clients
 
 
-def _disconnect(world: World, clients: list[Caller]) -> None:
+def _disconnect(world: LeaderClients, clients: list[Caller]) -> None:
     with world.measured():
         for client in clients:
             client.close()
     world.wait_for_watchers(0)
 
 
-def idle_connections(world: World, puts: int, connections: int) -> None:
+def idle_connections(world: LeaderClients, puts: int, connections: int) -> None:
     _watching_clients(world, connections, connections)
     with world.measured():
         for number in range(puts):
             expect(world.client.call("Put", pb.PutRequest(key=b"other")).header.revision, number + 2)
 
 
-def scrapes(world: World, times: int, streams: int) -> None:
+def scrapes(world: LeaderClients, times: int, streams: int) -> None:
     world.client.call_each("Watch", [watch_request(**ALL_KEYS)] * streams)
     with world.measured():
         for _ in range(times):
             expect(world.watchers(), streams)
 
 
-def _burst(world: World, connections: int, calls: int, method: str, request: Message) -> list[Any]:
+def _burst(world: LeaderClients, connections: int, calls: int, method: str, request: Message) -> list[Any]:
     clients = _watching_clients(world, connections, connections)
     started = [(client, client.start(method, request)) for client in clients for _ in range(calls // connections)]
     with world.measured():
@@ -54,18 +54,18 @@ def _burst(world: World, connections: int, calls: int, method: str, request: Mes
         return [client.response(call) for client, call in started]
 
 
-def burst_of_gets(world: World, connections: int, gets: int) -> None:
+def burst_of_gets(world: LeaderClients, connections: int, gets: int) -> None:
     world.fill([key(0)])
     responses = _burst(world, connections, gets, "Range", pb.RangeRequest(key=key(0)))
     expect({response.count for response in responses}, {1})
 
 
-def burst_of_puts(world: World, connections: int, puts: int) -> None:
+def burst_of_puts(world: LeaderClients, connections: int, puts: int) -> None:
     responses = _burst(world, connections, puts, "Put", pb.PutRequest(key=b"other"))
     expect(len({response.header.revision for response in responses}), len(responses))
 
 
-def burst_of_watchers(world: World, connections: int, watchers: int) -> None:
+def burst_of_watchers(world: LeaderClients, connections: int, watchers: int) -> None:
     clients, each = [world.connect() for _ in range(connections)], watchers // connections
     calls = {client: watch_keys(client, 1) for client in clients}
     for client, call in calls.items():
@@ -78,12 +78,12 @@ def burst_of_watchers(world: World, connections: int, watchers: int) -> None:
     expect(world.watchers(), connections * (1 + each))
 
 
-def burst_of_streams(world: World, connections: int, streams: int) -> None:
+def burst_of_streams(world: LeaderClients, connections: int, streams: int) -> None:
     responses = _burst(world, connections, streams, "Watch", watch_request(**ALL_KEYS))
     expect({(response.created, response.canceled) for response in responses}, {(True, False)})
 
 
-def cancelled_streams(world: World, cancelled: int, streams: int) -> None:
+def cancelled_streams(world: LeaderClients, cancelled: int, streams: int) -> None:
     calls = [watch_keys(world.client, 1) for _ in range(streams)]
     with world.measured():
         for call in calls[:cancelled]:
@@ -92,11 +92,11 @@ def cancelled_streams(world: World, cancelled: int, streams: int) -> None:
     world.wait_for_watchers(streams - cancelled)
 
 
-def lost_connections(world: World, connections: int, watchers: int) -> None:
+def lost_connections(world: LeaderClients, connections: int, watchers: int) -> None:
     _disconnect(world, _watching_clients(world, connections, watchers))
 
 
-def lost_streams(world: World, streams: int, watchers: int) -> None:
+def lost_streams(world: LeaderClients, streams: int, watchers: int) -> None:
     client = world.connect()
     client.call_each("Watch", [watch_request(**ALL_KEYS)] * streams)
     watch_keys(client, watchers)

@@ -3,15 +3,15 @@
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.pairs.world import (
     ALL_KEYS,
+    LeaderClients,
     Pair,
-    World,
     expect,
     key,
     prefix,
 )
 
 
-def old_ranges(world: World, reads: int, changes: int) -> None:
+def old_ranges(world: LeaderClients, reads: int, changes: int) -> None:
     revision = world.fill(b"/cfg/%d/%d" % divmod(number, 10) for number in range(10 * reads))
     world.fill(map(key, range(changes // 2)))
     world.write(pb.RequestOp(request_delete_range={"key": key(number)}) for number in range(changes // 2))
@@ -21,31 +21,31 @@ def old_ranges(world: World, reads: int, changes: int) -> None:
             expect((response.count, len(response.kvs)), (10, 10))
 
 
-def old_gets(world: World, reads: int, versions: int) -> None:
+def old_gets(world: LeaderClients, reads: int, versions: int) -> None:
     world.put_each([key(0)] * versions)
     with world.measured():
         for version in range(1, versions, versions // reads):
             expect(world.range(key=key(0), revision=version + 1).kvs[0].version, version)
 
 
-def _read_pages(world: World, reads: int, keys: int, revision: int) -> None:
+def _read_pages(world: LeaderClients, reads: int, keys: int, revision: int) -> None:
     with world.measured():
         for first in range(0, keys, keys // reads):
             page = world.range(key=key(first), range_end=key(keys), limit=10, revision=revision)
             expect((page.count, page.kvs[0].key, page.kvs[0].version), (keys - first, key(first), 1))
 
 
-def pages(world: World, reads: int, keys: int) -> None:
+def pages(world: LeaderClients, reads: int, keys: int) -> None:
     _read_pages(world, reads, keys, world.fill(map(key, range(keys))))
 
 
-def old_pages(world: World, reads: int, keys: int) -> None:
+def old_pages(world: LeaderClients, reads: int, keys: int) -> None:
     revision = world.fill(map(key, range(keys)))
     world.fill(map(key, range(keys)))
     _read_pages(world, reads, keys, revision)
 
 
-def tombstones(world: World, reads: int, deleted: int) -> None:
+def tombstones(world: LeaderClients, reads: int, deleted: int) -> None:
     world.fill(map(key, range(deleted + 1)))
     world.delete(key=key(0), range_end=key(deleted))
     with world.measured():
@@ -53,14 +53,14 @@ def tombstones(world: World, reads: int, deleted: int) -> None:
             expect(world.range(**ALL_KEYS, limit=1).kvs[0].key, key(deleted))
 
 
-def deletions(world: World, ranges: int, keys: int) -> None:
+def deletions(world: LeaderClients, ranges: int, keys: int) -> None:
     world.fill(map(key, range(keys)))
     with world.measured():
         for number in range(ranges):
             expect(world.delete(key=key(10 * number), range_end=key(10 * number + 10)), 10)
 
 
-def compactions(world: World, times: int, keys: int) -> None:
+def compactions(world: LeaderClients, times: int, keys: int) -> None:
     world.fill(map(key, range(keys)))
     with world.measured():
         for number in range(times):

@@ -5,8 +5,8 @@ from raftkv.pb import v3election_pb2, v3lock_pb2
 from tests.support.load.calls import Call
 from tests.support.pairs.world import (
     ALL_KEYS,
+    LeaderClients,
     Pair,
-    World,
     expect,
     expect_events,
     key,
@@ -19,7 +19,7 @@ NAME = b"/k"
 """The name of a lock or election. Its queue is in `ALL_KEYS`."""
 
 
-def renewals(world: World, renewed: int, leases: int) -> None:
+def renewals(world: LeaderClients, renewed: int, leases: int) -> None:
     ids = world.grant(leases)[:renewed]
     with world.measured():
         call = world.client.start("LeaseKeepAlive", *(pb.LeaseKeepAliveRequest(ID=lease) for lease in ids))
@@ -27,7 +27,7 @@ def renewals(world: World, renewed: int, leases: int) -> None:
     expect({response.ID for response in responses if response.TTL > 0}, set(ids))
 
 
-def revoked_leases(world: World, leases: int, watchers: int) -> None:
+def revoked_leases(world: LeaderClients, leases: int, watchers: int) -> None:
     owners = {key(number): lease for number, lease in enumerate(world.grant(leases))}
     world.write(pb.RequestOp(request_put={"key": one, "lease": lease}) for one, lease in owners.items())
     call = watch_keys(world.client, watchers)
@@ -36,7 +36,7 @@ def revoked_leases(world: World, leases: int, watchers: int) -> None:
         expect_events(world.client, call, list(owners))
 
 
-def large_lease(world: World, detached: int, keys: int) -> None:
+def large_lease(world: LeaderClients, detached: int, keys: int) -> None:
     [lease] = world.grant(1)
     world.fill(map(key, range(keys)), lease=lease)
     with world.measured():
@@ -45,7 +45,7 @@ def large_lease(world: World, detached: int, keys: int) -> None:
     world.wait_for_keys(detached)
 
 
-def _queue_up(world: World, waiters: int) -> list[Call]:
+def _queue_up(world: LeaderClients, waiters: int) -> list[Call]:
     """Start calls of Lock, and return them in the order of the queue. The first one has the lock."""
     calls = {
         lease: world.client.start("Lock", v3lock_pb2.LockRequest(name=NAME, lease=lease))
@@ -55,7 +55,7 @@ def _queue_up(world: World, waiters: int) -> list[Call]:
     return [calls[one.lease] for one in world.range(**ALL_KEYS, sort_target="CREATE", sort_order="ASCEND").kvs]
 
 
-def handovers(world: World, times: int, waiters: int) -> None:
+def handovers(world: LeaderClients, times: int, waiters: int) -> None:
     calls = _queue_up(world, waiters)
     with world.measured():
         for call in calls[:times]:
@@ -63,7 +63,7 @@ def handovers(world: World, times: int, waiters: int) -> None:
     world.wait_for_keys(len(calls) - times)
 
 
-def cancelled_waiters(world: World, cancelled: int, waiters: int) -> None:
+def cancelled_waiters(world: LeaderClients, cancelled: int, waiters: int) -> None:
     calls = _queue_up(world, waiters)
     queue = watch(world.client, [watch_request(**ALL_KEYS)])
     with world.measured():
@@ -74,7 +74,7 @@ def cancelled_waiters(world: World, cancelled: int, waiters: int) -> None:
     world.wait_for_keys(len(calls) - cancelled)
 
 
-def observers(world: World, streams: int, candidates: int) -> None:
+def observers(world: LeaderClients, streams: int, candidates: int) -> None:
     world.fill([NAME + b"/leader"])
     world.fill(map(key, range(candidates)))
     with world.measured():

@@ -5,8 +5,8 @@ from raftkv.pb import rpc_pb2 as pb
 from tests.support.load.calls import Caller
 from tests.support.pairs.world import (
     ALL_KEYS,
+    LeaderClients,
     Pair,
-    World,
     expect,
     key,
     prefix,
@@ -25,7 +25,7 @@ def _grant(start: bytes) -> pb.AuthRoleGrantPermissionRequest:
     )
 
 
-def _enable_auth(world: World) -> Caller:
+def _enable_auth(world: LeaderClients) -> Caller:
     """Log the world's client in as root. Return a connection of a user who has access to `ALL_KEYS`."""
     for name in ("root", "user"):
         world.client.call("UserAdd", pb.AuthUserAddRequest(name=name, password=name))
@@ -37,23 +37,23 @@ def _enable_auth(world: World) -> Caller:
     return _log_in(world.connect(), "user")
 
 
-def _add_roles(world: World, count: int) -> None:
+def _add_roles(world: LeaderClients, count: int) -> None:
     world.client.call_each("RoleAdd", (pb.AuthRoleAddRequest(name=str(number)) for number in range(count)))
 
 
-def _add_users(world: World, count: int) -> None:
+def _add_users(world: LeaderClients, count: int) -> None:
     requests = (pb.AuthUserAddRequest(name=str(number), options={"no_password": True}) for number in range(count))
     world.client.call_each("UserAdd", requests)
 
 
-def added_roles(world: World, roles: int, watchers: int) -> None:
+def added_roles(world: LeaderClients, roles: int, watchers: int) -> None:
     watch_keys(_enable_auth(world), watchers)
     with world.measured():
         _add_roles(world, roles)
     expect(world.watchers(), watchers)
 
 
-def revoked_permissions(world: World, permissions: int, watchers: int) -> None:
+def revoked_permissions(world: LeaderClients, permissions: int, watchers: int) -> None:
     user, starts = _enable_auth(world), [b"/other/%d/" % number for number in range(permissions)]
     world.client.call_each("RoleGrantPermission", map(_grant, starts))
     watch_keys(user, watchers)
@@ -63,7 +63,7 @@ def revoked_permissions(world: World, permissions: int, watchers: int) -> None:
     expect(world.watchers(), watchers)
 
 
-def shared_role(world: World, permissions: int, users: int) -> None:
+def shared_role(world: LeaderClients, permissions: int, users: int) -> None:
     _enable_auth(world)
     _add_users(world, users)
     grants = (pb.AuthUserGrantRoleRequest(user=str(number), role="user") for number in range(users))
@@ -74,7 +74,7 @@ def shared_role(world: World, permissions: int, users: int) -> None:
         world.client.call("RoleDelete", pb.AuthRoleDeleteRequest(role="user"))
 
 
-def deleted_roles(world: World, roles: int, users: int) -> None:
+def deleted_roles(world: LeaderClients, roles: int, users: int) -> None:
     _enable_auth(world)
     _add_roles(world, roles)
     _add_users(world, users)
@@ -83,7 +83,7 @@ def deleted_roles(world: World, roles: int, users: int) -> None:
     expect(world.client.call("RoleList", pb.AuthRoleListRequest()).roles, ["root", "user"])
 
 
-def deleted_users(world: World, users: int, tokens: int) -> None:
+def deleted_users(world: LeaderClients, users: int, tokens: int) -> None:
     user = _enable_auth(world)
     _add_users(world, users)
     user.call_each("Authenticate", [pb.AuthenticateRequest(name="user", password="user")] * tokens, in_flight=10)
@@ -92,7 +92,7 @@ def deleted_users(world: World, users: int, tokens: int) -> None:
     expect(world.client.call("UserList", pb.AuthUserListRequest()).users, ["root", "user"])
 
 
-def checked_puts(world: World, puts: int, permissions: int) -> None:
+def checked_puts(world: LeaderClients, puts: int, permissions: int) -> None:
     user = _enable_auth(world)
     world.client.call_each("RoleGrantPermission", (_grant(b"/other/%d/" % number) for number in range(permissions)))
     with world.measured():
@@ -102,7 +102,7 @@ def checked_puts(world: World, puts: int, permissions: int) -> None:
     world.wait_for_keys(puts)
 
 
-def leased_puts(world: World, puts: int, keys: int) -> None:
+def leased_puts(world: LeaderClients, puts: int, keys: int) -> None:
     user = _enable_auth(world)
     [lease] = world.grant(1)
     world.fill(map(key, range(keys)), lease=lease)

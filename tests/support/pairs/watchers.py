@@ -4,8 +4,8 @@ from raftkv.pb import rpc_pb2 as pb
 from tests.support.load.calls import Call
 from tests.support.pairs.world import (
     ALL_KEYS,
+    LeaderClients,
     Pair,
-    World,
     expect,
     expect_events,
     key,
@@ -16,7 +16,7 @@ from tests.support.pairs.world import (
 )
 
 
-def quiet_resume(world: World, watchers: int, versions: int) -> None:
+def quiet_resume(world: LeaderClients, watchers: int, versions: int) -> None:
     world.fill((b"/busy/%d" % (number % 1000) for number in range(versions)), bytes(2000))
     keys = [key(number) for number in range(watchers)]
     world.fill(keys)
@@ -25,7 +25,7 @@ def quiet_resume(world: World, watchers: int, versions: int) -> None:
         expect_events(world.client, call, keys)
 
 
-def scattered_resume(world: World, watchers: int, versions: int) -> None:
+def scattered_resume(world: LeaderClients, watchers: int, versions: int) -> None:
     last = world.fill(b"/busy/%d" % number for number in range(versions))
     world.fill([key(0)])
     with world.measured():
@@ -35,7 +35,7 @@ def scattered_resume(world: World, watchers: int, versions: int) -> None:
             expect_events(world.client, call, [key(0)])
 
 
-def busy_resume(world: World, watchers: int, versions: int) -> None:
+def busy_resume(world: LeaderClients, watchers: int, versions: int) -> None:
     keys = [key(number % watchers) for number in range(versions)]
     for start in range(0, versions, watchers):
         world.fill(keys[start : start + watchers], bytes(500))
@@ -44,7 +44,7 @@ def busy_resume(world: World, watchers: int, versions: int) -> None:
         expect_events(world.client, call, keys)
 
 
-def compacted_resume(world: World, streams: int, watchers: int) -> None:
+def compacted_resume(world: LeaderClients, streams: int, watchers: int) -> None:
     world.client.call("Compact", pb.CompactionRequest(revision=world.fill([key(0)])))
     requests = [watch_request(key=key(number), start_revision=1) for number in range(watchers // streams)]
     with world.measured():
@@ -52,7 +52,7 @@ def compacted_resume(world: World, streams: int, watchers: int) -> None:
             expect(sum(world.client.response(call).canceled for _ in 2 * requests), len(requests))
 
 
-def overlapping_ranges(world: World, watchers: int, events: int) -> None:
+def overlapping_ranges(world: LeaderClients, watchers: int, events: int) -> None:
     keys = events // watchers
     world.fill(map(key, range(keys)))
     call = watch(world.client, (watch_request(key=key(0), range_end=key(keys + n)) for n in range(watchers)))
@@ -62,30 +62,30 @@ def overlapping_ranges(world: World, watchers: int, events: int) -> None:
             expect(len(world.client.response(call).events), keys)
 
 
-def unread_watchers(world: World, puts: int, watchers: int) -> None:
+def unread_watchers(world: LeaderClients, puts: int, watchers: int) -> None:
     watch(world.connect(), [watch_request(**ALL_KEYS)] * watchers)
     with world.measured():
         world.put_each(map(key, range(puts)))
 
 
-def _put_watched(world: World, call: Call, keys: list[bytes]) -> None:
+def _put_watched(world: LeaderClients, call: Call, keys: list[bytes]) -> None:
     with world.measured():
         world.put_each(keys)
         expect_events(world.client, call, keys)
 
 
-def watched_ranges(world: World, puts: int, watchers: int) -> None:
+def watched_ranges(world: LeaderClients, puts: int, watchers: int) -> None:
     call = watch(world.client, (watch_request(key=key(2 * n), range_end=key(2 * n + 2)) for n in range(watchers)))
     _put_watched(world, call, [key(number) for number in range(puts)])
 
 
-def prefix_lengths(world: World, puts: int, watchers: int) -> None:
+def prefix_lengths(world: LeaderClients, puts: int, watchers: int) -> None:
     starts = [b"/" * length + b"k" for length in range(watchers)]
     call = watch(world.client, (watch_request(**prefix(start)) for start in starts))
     _put_watched(world, call, [starts[-1]] * puts)
 
 
-def watched_deletion(world: World, keys: int, watchers: int) -> None:
+def watched_deletion(world: LeaderClients, keys: int, watchers: int) -> None:
     world.fill(map(key, range(keys)))
     call = watch_keys(world.client, watchers)
     with world.measured():
@@ -93,7 +93,7 @@ def watched_deletion(world: World, keys: int, watchers: int) -> None:
         expect_events(world.client, call, [key(number) for number in range(watchers)])
 
 
-def cancelled_watchers(world: World, cancelled: int, watchers: int) -> None:
+def cancelled_watchers(world: LeaderClients, cancelled: int, watchers: int) -> None:
     call = watch(world.client, [watch_request(**ALL_KEYS)] * watchers)
     with world.measured():
         world.client.send(call, *(pb.WatchRequest(cancel_request={"watch_id": n}) for n in range(cancelled)))
@@ -101,7 +101,7 @@ def cancelled_watchers(world: World, cancelled: int, watchers: int) -> None:
     world.wait_for_watchers(watchers - cancelled)
 
 
-def progress(world: World, requests: int, watchers: int) -> None:
+def progress(world: LeaderClients, requests: int, watchers: int) -> None:
     call = watch_keys(world.client, watchers)
     revision = world.fill([b"other"])
     with world.measured():
@@ -110,7 +110,7 @@ def progress(world: World, requests: int, watchers: int) -> None:
             expect(world.client.response(call).header.revision, revision)
 
 
-def watched_compactions(world: World, times: int, watchers: int) -> None:
+def watched_compactions(world: LeaderClients, times: int, watchers: int) -> None:
     call = watch_keys(world.client, watchers)
     with world.measured():
         for _ in range(times):

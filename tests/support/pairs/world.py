@@ -24,7 +24,7 @@ LONG_TTL_SECONDS = 3600
 class Pair(NamedTuple):
     """A workload and its two full sizes, which `title` formats."""
 
-    run: Callable[["World", int, int], None]
+    run: Callable[["LeaderClients", int, int], None]
     first: int
     second: int
     title: str
@@ -66,10 +66,10 @@ def expect(found: object, wanted: object) -> None:
         raise CheckFailed(f"expected {wanted!r:.200}, but got {found!r:.200}")
 
 
-class World(ExitStack):
+class LeaderClients(ExitStack):
     """The clients of the leader of a new cluster. A workload enters `measured()` once, after its preparation."""
 
-    def __init__(self, url: str, measure: Callable[["World"], AbstractContextManager[None]]) -> None:
+    def __init__(self, url: str, measure: Callable[["LeaderClients"], AbstractContextManager[None]]) -> None:
         super().__init__()
         self._url = url
         self.measured = partial(measure, self)

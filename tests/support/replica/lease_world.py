@@ -1,6 +1,6 @@
 """Members that apply one log, each with its own lessor. Consensus is replaced by a list of entries.
 
-Store, leases, lessor and state are real. `World` chooses the leader, commits entries and controls the time.
+Store, leases, lessor and state are real. `LeaseCluster` chooses the leader, commits entries and controls the time.
 """
 
 from collections.abc import Sequence
@@ -36,7 +36,7 @@ class Member:
         self.leases = self.state.leases
 
 
-class World:
+class LeaseCluster:
     """Members, a committed log and a leader. A new leader applies all entries before it becomes primary."""
 
     def __init__(self, size: int = 3) -> None:

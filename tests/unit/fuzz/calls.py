@@ -28,7 +28,7 @@ from raftkv.store.mvcc import validate
 from raftkv.transport.http.revocations import Revocations
 from raftkv.transport.http.tls import common_name, matches_host
 from raftkv.transport.peer.codec import decode_batch, encode_framed
-from tests.support.builders.auth_world import World
+from tests.support.builders.auth_world import RestrictedUser
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.files import file_of
 from tests.unit.fuzz.target import Target
@@ -77,7 +77,7 @@ def requests(data: bytes) -> None:
         check(request)
     except (DecodeError, StatusError):
         return
-    world = World()
+    world = RestrictedUser()
     proposal = None
     if field != "range":
         proposal = log_pb2.Proposal(id=1, **{field: request})

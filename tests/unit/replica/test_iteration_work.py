@@ -53,7 +53,7 @@ def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ranking.take, "__defaults__", (BATCH_ITEMS // 4,))
 
 
-class World:
+class FilledServices:
     """The services of a cluster of one. Its keys have been updated, deleted and created since `old_revision`."""
 
     def __init__(self, replica: Replica, seed: int) -> None:
@@ -147,11 +147,11 @@ class World:
         return request
 
 
-async def new_world(directory: Path, seed: int, *, filled: bool = True) -> World:
+async def new_world(directory: Path, seed: int, *, filled: bool = True) -> FilledServices:
     replica = await leading_replica(
         directory, Store(Backend(), batch_keys=25), read_budget=25, apply_budget=6, watch_budget=25
     )
-    world = World(replica, seed)
+    world = FilledServices(replica, seed)
     if filled:
         world.fill()
     return world

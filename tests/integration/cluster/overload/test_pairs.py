@@ -13,7 +13,7 @@ from raftkv.testing.in_process import InProcessMember
 from raftkv.testing.loop_thread import LoopThread
 from tests.support.line_counts import counting_lines
 from tests.support.pairs import PAIRS
-from tests.support.pairs.world import FLAGS, Pair, World
+from tests.support.pairs.world import FLAGS, LeaderClients, Pair
 from tests.support.steps import GROWTH, assert_grows_with_sum
 
 pytestmark = pytest.mark.plain_python("counts the lines that are executed")
@@ -51,7 +51,7 @@ def steps_of(pair: Pair, first: int, second: int) -> int:
         return lines[0]
 
     @contextmanager
-    def measure(_: World) -> Iterator[None]:
+    def measure(_: LeaderClients) -> Iterator[None]:
         lines = thread.run(begin())
         try:
             yield
@@ -64,7 +64,7 @@ def steps_of(pair: Pair, first: int, second: int) -> int:
         patch("raftkv.store.watch.hub.BATCH_SECONDS", 3600.0),
         patch("raftkv.store.watch.history.BATCH_SECONDS", 3600.0),
         InProcessMember(flags=[*FLAGS, *PATIENT_FLAGS]) as member,
-        World(f"http://{member.endpoints}", measure) as world,
+        LeaderClients(f"http://{member.endpoints}", measure) as world,
     ):
         pair.run(world, first, second)
     return counts[0]

@@ -13,7 +13,7 @@ from raftkv.backup.archive.names import ArchiveSegment
 from raftkv.backup.snapshot import examine
 from raftkv.pb import archive_pb2
 from raftkv.store.lease import stored_leases
-from tests.unit.backup.archive.world import MemoryBucket, World, keys_of
+from tests.unit.backup.archive.world import ArchivedMember, MemoryBucket, keys_of
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -24,11 +24,11 @@ def put(key: bytes, **fields: object) -> dict[str, object]:
     return {"put": {"key": key, **fields}}
 
 
-def holding(world: World, revision: int) -> ArchiveSegment:
+def holding(world: ArchivedMember, revision: int) -> ArchiveSegment:
     return next(changes for changes in world.timeline.changes if changes.last.revision >= revision)
 
 
-def rewritten(world: World, name: str, change: Callable[[archive_pb2.ArchivedChanges], None]) -> bytes:
+def rewritten(world: ArchivedMember, name: str, change: Callable[[archive_pb2.ArchivedChanges], None]) -> bytes:
     (block,) = map(archive_pb2.ArchivedChanges.FromString, BlockDecoder().decode(name, world.bucket.objects[name]))
     change(block)
     return BlockEncoder().encode_object(name, [block.SerializeToString()])
@@ -45,7 +45,7 @@ def change_value(block: archive_pb2.ArchivedChanges) -> None:
 
 
 async def test_a_cut_inside_an_entry_keeps_transactions_and_leases_whole(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         txn = {"txn": {"success": [{"request_put": {"key": b"x"}}, {"request_put": {"key": b"y"}}]}}
         grant = {"lease_grant": {"ID": 7, "TTL": 600}}
         await world.entry(put(b"a"), txn, grant, put(b"b", lease=7), {"lease_revoke": {"ID": 7}}, put(b"c"))
@@ -60,7 +60,7 @@ async def test_a_cut_inside_an_entry_keeps_transactions_and_leases_whole(tmp_pat
 
 
 async def test_a_time_means_the_writes_until_then_and_no_lease_expires_in_a_replay(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.entry({"lease_grant": {"ID": 7, "TTL": 20}}, put(b"leased", lease=7))
         times = {}
         for _ in range(5):
@@ -82,7 +82,7 @@ async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(
         for entry in block.entries:
             entry.time_us += HOUR_US
 
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(6, pause=1)
         revision, time_us = world.store.revision, world.now_us()
         await world.write(2, pause=1)
@@ -102,7 +102,7 @@ async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(
 @pytest.mark.plain_python("replaces a constant")
 async def test_a_replay_compacts_as_the_cluster_did(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "FLUSH_BYTES", 50_000)
-    async with World(tmp_path, hash_seconds=0, maintenance_seconds=1000) as world:
+    async with ArchivedMember(tmp_path, hash_seconds=0, maintenance_seconds=1000) as world:
         for _ in range(20):
             await world.write(10, pause=0.1, value_bytes=5000)
             await world.entry({"delete_range": {"key": b"k1"}}, {"compaction": {"revision": world.store.revision}})
@@ -115,23 +115,23 @@ async def test_a_replay_compacts_as_the_cluster_did(tmp_path: Path, monkeypatch:
             assert found.store.revision == 30 < world.store.compacted_revision
 
 
-def remove(world: World, name: str) -> None:
+def remove(world: ArchivedMember, name: str) -> None:
     del world.bucket.objects[name]
 
 
-def flip(world: World, name: str) -> None:
+def flip(world: ArchivedMember, name: str) -> None:
     world.bucket.flip(name)
 
 
-def exchange(world: World, name: str) -> None:
+def exchange(world: ArchivedMember, name: str) -> None:
     world.bucket.objects[name] = world.bucket.objects[world.timeline.changes[0].name]
 
 
-def alienate(world: World, name: str) -> None:
+def alienate(world: ArchivedMember, name: str) -> None:
     world.bucket.objects[name] = rewritten(world, name, lambda one: setattr(one, "timeline", "0" * 16))
 
 
-def shorten(world: World, name: str) -> None:
+def shorten(world: ArchivedMember, name: str) -> None:
     world.bucket.objects[name] = rewritten(world, name, lambda one: one.entries.pop() and None)
 
 
@@ -139,9 +139,9 @@ def shorten(world: World, name: str) -> None:
 @pytest.mark.parametrize("fault", [remove, flip, exchange, alienate, shorten])
 @pytest.mark.parametrize("target", [Target(), Target(revision=10)])
 async def test_an_error_names_a_usable_restore_point(
-    tmp_path: Path, fault: Callable[[World, str], None], target: Target
+    tmp_path: Path, fault: Callable[[ArchivedMember, str], None], target: Target
 ) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(10, pause=1)
         fault(world, holding(world, 6).name)
         (out := tmp_path / "out").mkdir()
@@ -156,7 +156,7 @@ async def test_an_error_names_a_usable_restore_point(
 
 
 async def test_an_earlier_base_backup_stands_in_for_a_damaged_one(tmp_path: Path) -> None:
-    async with World(tmp_path, base_backup_seconds=50) as world:
+    async with ArchivedMember(tmp_path, base_backup_seconds=50) as world:
         await world.write(7, pause=10)
         flip(world, world.timeline.base_backups[1].names[0])
         with world.restored() as found:
@@ -167,7 +167,7 @@ async def test_an_earlier_base_backup_stands_in_for_a_damaged_one(tmp_path: Path
 
 
 async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         world.bucket.fail("after put")
         await world.write(5)
         world.bucket.fail()
@@ -186,7 +186,7 @@ async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) ->
 async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
     tmp_path: Path, options: dict[str, int], message: str
 ) -> None:
-    async with World(tmp_path, base_backup_seconds=50, **options) as world:
+    async with ArchivedMember(tmp_path, base_backup_seconds=50, **options) as world:
         await world.write(4, pause=10)
         name = holding(world, 3).name
         world.bucket.objects[name] = rewritten(world, name, change_value)
@@ -204,7 +204,7 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
 
 @pytest.mark.parametrize("by_time", [False, True])
 async def test_objects_may_be_merged_during_a_restore(tmp_path: Path, by_time: bool) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(10)
         run, trigger = world.timeline.changes, holding(world, 6).name
 
@@ -221,7 +221,7 @@ async def test_objects_may_be_merged_during_a_restore(tmp_path: Path, by_time: b
 
 async def test_the_bump_exceeds_all_that_clients_have_seen(tmp_path: Path) -> None:
     """It stays within the 14 digits of Lua, whatever the cluster's clock shows."""
-    world = World(tmp_path)
+    world = ArchivedMember(tmp_path)
     world.offset_us = 10**15
     async with world:
         await world.write(10)

@@ -108,7 +108,7 @@ class _WithPeers:
         return None if recipients is None else ArchiverDescription(time_us=true_time_us(), recipients=recipients)
 
 
-class World:
+class ArchivedMember:
     """The member, once started, and its archive."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
@@ -171,7 +171,7 @@ class World:
         await self.stop()
         await self.start(seconds)
 
-    async def __aenter__(self) -> "World":
+    async def __aenter__(self) -> "ArchivedMember":
         await self.start()
         return self
 

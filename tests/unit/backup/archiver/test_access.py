@@ -16,7 +16,7 @@ from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archiver import ArchiveStatus, Problem
 from raftkv.backup.archiver.access import ArchiveAccess
 from tests.unit.backup.archive.listings import ONE, add_timeline
-from tests.unit.backup.archive.world import MemoryBucket, World
+from tests.unit.backup.archive.world import ArchivedMember, MemoryBucket
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -28,7 +28,7 @@ KEY, OTHER_KEY = (str(x25519.Identity.generate().to_public()) for _ in range(2))
 async def test_other_recipients_upload_nothing_until_the_label_is_changed(
     tmp_path: Path, first: list[str], then: list[str]
 ) -> None:
-    world = World(tmp_path)
+    world = ArchivedMember(tmp_path)
     world.encoder = BlockEncoder(first)
     async with world:
         await world.stop()
@@ -45,7 +45,7 @@ async def test_other_recipients_upload_nothing_until_the_label_is_changed(
 
 
 async def test_new_recipients_get_a_base_backup_even_without_a_gap(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         world.encoder = BlockEncoder([KEY])
         label_archive(world.bucket, world.encoder, force=True)
         await world.restart()
@@ -53,7 +53,7 @@ async def test_new_recipients_get_a_base_backup_even_without_a_gap(tmp_path: Pat
 
 
 async def test_voters_that_disagree_create_no_archive(tmp_path: Path) -> None:
-    world = World(tmp_path)
+    world = ArchivedMember(tmp_path)
     world.peers |= {2: [KEY], 3: None}
     async with world:
         await asyncio.sleep(20)
@@ -66,7 +66,7 @@ async def test_voters_that_disagree_create_no_archive(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_an_archive_that_is_gone_is_only_created_again_on_request(tmp_path: Path, restarts: bool) -> None:
-    async with World(tmp_path, maintenance_seconds=1000) as world:
+    async with ArchivedMember(tmp_path, maintenance_seconds=1000) as world:
         assert world.status.intact
         world.bucket.objects.clear()
         await (world.restart(0.1) if restarts else asyncio.sleep(15))
@@ -81,7 +81,7 @@ async def test_an_archive_that_is_gone_is_only_created_again_on_request(tmp_path
 
 @pytest.mark.parametrize("damaged", [False, True])
 async def test_a_new_cluster_does_not_label_the_objects_of_another(tmp_path: Path, damaged: bool) -> None:
-    world = World(tmp_path)
+    world = ArchivedMember(tmp_path)
     add_timeline(world.bucket, ONE, 1, 5)
     world.bucket.objects |= {LABEL: b"?"} if damaged else {}
     before = dict(world.bucket.objects)
@@ -91,7 +91,7 @@ async def test_a_new_cluster_does_not_label_the_objects_of_another(tmp_path: Pat
 
 @pytest.mark.parametrize("foreign", [False, True])
 async def test_another_url_is_followed_only_to_a_new_archive(tmp_path: Path, foreign: bool) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         world.bucket = MemoryBucket()
         world.bucket.url = "elsewhere:"
         await world.restart()
@@ -106,7 +106,7 @@ async def test_another_url_is_followed_only_to_a_new_archive(tmp_path: Path, for
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["get", "put", "delete", "list", "unshared"])
 async def test_a_follower_proves_its_access_within_the_check_interval(tmp_path: Path, fault: str) -> None:
-    async with World(tmp_path, check_seconds=15) as world:
+    async with ArchivedMember(tmp_path, check_seconds=15) as world:
         own, status = MemoryBucket(), ArchiveStatus()
         own.objects = world.bucket.objects
         source: Any = SimpleNamespace(marker=world.source.marker, leads=lambda term: False)
@@ -127,7 +127,7 @@ async def test_a_follower_proves_its_access_within_the_check_interval(tmp_path: 
 
 
 async def test_nothing_is_uploaded_while_the_label_cannot_be_read(tmp_path: Path) -> None:
-    async with World(tmp_path, access_seconds=1) as world:
+    async with ArchivedMember(tmp_path, access_seconds=1) as world:
         world.bucket.fail("get", on=LABEL)
         await asyncio.sleep(2)
         await world.write(1, pause=2)

@@ -12,13 +12,13 @@ from raftkv.backup.archive import ArchiveError, BlockDecoder, verify
 from raftkv.backup.archiver import Problem
 from raftkv.store.auth import stored_auth
 from raftkv.store.lease import stored_leases
-from tests.unit.backup.archive.world import World, keys_of
+from tests.unit.backup.archive.world import ArchivedMember, keys_of
 
 pytestmark = pytest.mark.loop("virtual")
 
 
 async def test_leases_and_users_are_archived_although_they_take_no_revision(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.entry({"lease_grant": {"ID": 7, "TTL": 600}}, {"put": {"key": b"a", "lease": 7}})
         await world.entry({"lease_grant": {"ID": 8, "TTL": 600}}, {"user_add": {"name": "ann"}})
         await asyncio.sleep(world.options.upload_seconds)
@@ -29,7 +29,7 @@ async def test_leases_and_users_are_archived_although_they_take_no_revision(tmp_
 
 
 async def test_an_archive_has_no_login_tokens(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.entry({"user_add": {"name": "root"}}, {"role_add": {"name": "root"}})
         await world.entry({"user_grant_role": {"user": "root", "role": "root"}}, {"auth_enable": {}})
         revision = world.replica.state.auth.revision
@@ -42,7 +42,7 @@ async def test_an_archive_has_no_login_tokens(tmp_path: Path) -> None:
 
 
 async def test_an_upload_that_fails_after_all_leaves_a_harmless_overlap(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         world.bucket.fail("after put")
         await world.write(5)
         world.bucket.fail()
@@ -54,7 +54,7 @@ async def test_an_upload_that_fails_after_all_leaves_a_harmless_overlap(tmp_path
 
 
 async def test_a_short_outage_leaves_no_gap(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         assert world.archiver.age_seconds == 0
         world.bucket.fail("put", "list")
         await world.write(40)
@@ -69,7 +69,7 @@ async def test_a_short_outage_leaves_no_gap(tmp_path: Path, caplog: pytest.LogCa
 @pytest.mark.slow
 @pytest.mark.parametrize("frozen", [False, True])
 async def test_a_long_outage_costs_bounded_memory_and_ends_with_a_base_backup(tmp_path: Path, frozen: bool) -> None:
-    async with World(tmp_path, backlog_bytes=20_000) as world:
+    async with ArchivedMember(tmp_path, backlog_bytes=20_000) as world:
         await world.write(2)
         world.upload_thread.held = frozen
         world.bucket.fail(*() if frozen else ("put", "list"))
@@ -92,7 +92,7 @@ async def test_the_backup_is_old_until_a_base_backup_is_complete(tmp_path: Path)
         if operation == "put" and "-2of" in name:
             raise ArchiveError("full")
 
-    world = World(tmp_path, object_bytes=100, block_bytes=64)
+    world = ArchivedMember(tmp_path, object_bytes=100, block_bytes=64)
     world.bucket.fault = refuse_second_parts
     async with world:
         await world.write(60)
@@ -105,7 +105,7 @@ async def test_the_backup_is_old_until_a_base_backup_is_complete(tmp_path: Path)
 
 
 async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(3)
         world.bucket.delete([*world.timeline.sizes])
         await asyncio.sleep(world.options.maintenance_seconds)
@@ -114,7 +114,7 @@ async def test_an_archive_that_was_emptied_gets_a_new_base_backup(tmp_path: Path
 
 @pytest.mark.slow
 async def test_an_idle_cluster_is_covered_by_few_objects(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(1)
         await asyncio.sleep(600)
         assert len(world.bucket.objects) < 10
@@ -123,7 +123,7 @@ async def test_an_idle_cluster_is_covered_by_few_objects(tmp_path: Path) -> None
 
 
 async def test_a_stop_uploads_the_last_changes(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(3, pause=0)
         await world.stop()
         await world.start()
@@ -132,7 +132,7 @@ async def test_a_stop_uploads_the_last_changes(tmp_path: Path) -> None:
 
 
 async def test_a_stop_does_not_wait_for_a_frozen_archive(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         world.upload_thread.held = True
         await world.write(3)
         await asyncio.wait_for(world.stop(), 3)
@@ -145,7 +145,7 @@ async def test_a_stop_does_not_wait_for_a_frozen_archive(tmp_path: Path) -> None
 
 @pytest.mark.slow
 async def test_a_cluster_that_was_rolled_back_leaves_its_timeline_alone(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.stop()
         shutil.copytree(world.data, tmp_path / "earlier")
         await world.start()
@@ -173,7 +173,7 @@ async def test_a_cluster_that_was_rolled_back_leaves_its_timeline_alone(tmp_path
 
 
 async def test_the_age_does_not_follow_a_clock_that_is_set_back(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         world.bucket.fail("put")
         await world.write(10)
         world.offset_us = -3_600_000_000
@@ -183,7 +183,7 @@ async def test_the_age_does_not_follow_a_clock_that_is_set_back(tmp_path: Path) 
 async def test_a_long_interval_delays_neither_the_first_base_backup_nor_a_stop(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with World(tmp_path, upload_seconds=3600, base_backup_seconds=50) as world:
+    async with ArchivedMember(tmp_path, upload_seconds=3600, base_backup_seconds=50) as world:
         world.check_restores()
         uploads = world.bucket.record("put", "-changes-")
         await world.write(7, pause=10)
@@ -195,7 +195,7 @@ async def test_a_long_interval_delays_neither_the_first_base_backup_nor_a_stop(
 
 
 async def test_a_burst_does_not_wait_for_a_long_interval(tmp_path: Path) -> None:
-    async with World(tmp_path, upload_seconds=3600, backlog_bytes=20_000) as world:
+    async with ArchivedMember(tmp_path, upload_seconds=3600, backlog_bytes=20_000) as world:
         await world.write(30, pause=0.01, value_bytes=2000)
         world.check_restores(28)
         assert (world.status.gaps, world.status.base_backups) == (0, 1)
@@ -206,7 +206,7 @@ async def test_a_burst_does_not_wait_for_a_long_interval(tmp_path: Path) -> None
 async def test_pauses_between_uploads_lie_between_the_interval_and_the_promised_silence(
     tmp_path: Path, interval: float
 ) -> None:
-    async with World(tmp_path, upload_seconds=interval, maintenance_seconds=1000) as world:
+    async with ArchivedMember(tmp_path, upload_seconds=interval, maintenance_seconds=1000) as world:
         uploads = world.bucket.record("put", "-changes-")
         await world.write(5, pause=0.2)
         await asyncio.sleep(200)

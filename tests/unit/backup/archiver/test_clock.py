@@ -13,12 +13,12 @@ from raftkv.backup.archive.manifests import write_label
 from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.clock import ArchiveClock
-from tests.unit.backup.archive.world import DAY_US, EPOCH_US, World
+from tests.unit.backup.archive.world import DAY_US, EPOCH_US, ArchivedMember
 
 pytestmark = pytest.mark.loop("virtual")
 
 
-async def can_restore_by_time(world: World) -> bool:
+async def can_restore_by_time(world: ArchivedMember) -> bool:
     """Return whether the moment between two new writes is restored. If so, it must be exact."""
     await world.write(1)
     revision, time_us = world.store.revision, world.now_us() - 1000
@@ -32,7 +32,7 @@ async def can_restore_by_time(world: World) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_seconds_with_a_clock_a_year_ahead_do_no_harm(tmp_path: Path, restarts: bool) -> None:
-    world = World(tmp_path, retention_seconds=7 * 86_400, maintenance_seconds=2, base_backup_seconds=30)
+    world = ArchivedMember(tmp_path, retention_seconds=7 * 86_400, maintenance_seconds=2, base_backup_seconds=30)
     world.offset_us = -3 * DAY_US
     async with world:
         for days in (-2, -1, 365, 0):
@@ -48,7 +48,7 @@ async def test_seconds_with_a_clock_a_year_ahead_do_no_harm(tmp_path: Path, rest
 
 @pytest.mark.parametrize("offset_us", [-2 * MICROSECONDS, 2 * MICROSECONDS])
 async def test_a_leader_that_no_majority_agrees_with_records_no_exact_times(tmp_path: Path, offset_us: int) -> None:
-    world = World(tmp_path)
+    world = ArchivedMember(tmp_path)
     world.peers |= {2: [], 3: None}
     world.offset_us = offset_us
     async with world:
@@ -61,7 +61,7 @@ async def test_a_leader_that_no_majority_agrees_with_records_no_exact_times(tmp_
 
 
 async def test_silent_voters_confirm_no_clock_and_refute_none(tmp_path: Path) -> None:
-    world = World(tmp_path)
+    world = ArchivedMember(tmp_path)
     world.peers |= {2: None, 3: None}
     write_label(world.bucket, world.encoder)
     async with world:

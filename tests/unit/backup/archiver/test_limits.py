@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.backup.archive import ArchiveError, limits
 from raftkv.backup.archiver import Problem, backlog
-from tests.unit.backup.archive.world import MemoryBucket, World
+from tests.unit.backup.archive.world import ArchivedMember, MemoryBucket
 
 
 @pytest.mark.parametrize(("keys", "gaps"), [(30, 0), (80, 1)])
@@ -17,7 +17,7 @@ async def test_a_base_backup_stands_in_for_a_deletion_that_is_too_large(
 ) -> None:
     monkeypatch.setattr(backlog, "MAX_ENTRY_BYTES", 40_000)
     monkeypatch.setattr(limits, "MAX_BLOCK_BYTES", 50_000)
-    async with World(tmp_path, block_bytes=5000) as world:
+    async with ArchivedMember(tmp_path, block_bytes=5000) as world:
         for number in range(keys):
             await world.entry({"put": {"key": b"/%01000d" % number}})
         before = world.store.revision
@@ -43,7 +43,7 @@ class Inflated(MemoryBucket):
 
 @pytest.mark.loop("virtual")
 async def test_an_object_that_is_too_large_is_replaced_without_delay(tmp_path: Path) -> None:
-    world = World(tmp_path, maintenance_seconds=2)
+    world = ArchivedMember(tmp_path, maintenance_seconds=2)
     bucket = world.bucket = Inflated()
     async with world:
         await world.write(1)

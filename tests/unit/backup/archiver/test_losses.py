@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.backup.archive import ArchiveError
 from raftkv.backup.archiver import Problem
-from tests.unit.backup.archive.world import World
+from tests.unit.backup.archive.world import ArchivedMember
 
 
 @pytest.mark.slow
@@ -15,7 +15,7 @@ from tests.unit.backup.archive.world import World
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
 @pytest.mark.loop("virtual")
 async def test_an_old_object_that_vanishes_is_reported_for_a_while(tmp_path: Path, kind: str, returns: bool) -> None:
-    async with World(
+    async with ArchivedMember(
         tmp_path, maintenance_seconds=2, check_seconds=25, base_backup_seconds=8, object_bytes=600
     ) as world:
         await world.write(5, pause=3, value_bytes=300)
@@ -39,7 +39,7 @@ async def test_expiry_is_no_loss_even_if_its_deletions_seem_to_fail(
             del world.bucket.objects[name]
             raise ArchiveError("no response")
 
-    async with World(tmp_path, retention_seconds=8) as world:
+    async with ArchivedMember(tmp_path, retention_seconds=8) as world:
         world.bucket.fault = lose_the_response
         await world.write(10, pause=2)
         assert world.status.oldest_revision > 1

@@ -8,14 +8,14 @@ import pytest
 from raftkv.backup.archive import BlockDecoder, Catalog, verify
 from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.maintenance import ROUNDS_FOR_CHECKS
-from tests.unit.backup.archive.world import DAY_US, World
+from tests.unit.backup.archive.world import DAY_US, ArchivedMember
 
 pytestmark = pytest.mark.loop("virtual")
 
 
 @pytest.mark.slow
 async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: Path) -> None:
-    async with World(tmp_path, retention_seconds=40) as world:
+    async with ArchivedMember(tmp_path, retention_seconds=40) as world:
         for _ in range(8):
             await world.write(15, pause=1)
             world.check_restores(max(2, world.store.revision - 39))
@@ -28,7 +28,7 @@ async def test_merging_and_retention_keep_the_whole_period_restorable(tmp_path: 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", ["put", "after put", "delete"])
 async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str) -> None:
-    async with World(tmp_path, idle_seconds=1000, maintenance_seconds=25) as world:
+    async with ArchivedMember(tmp_path, idle_seconds=1000, maintenance_seconds=25) as world:
         await world.write(8)
         await asyncio.sleep(10)
         world.bucket.fail(operation)
@@ -42,14 +42,14 @@ async def test_an_interrupted_merge_loses_nothing(tmp_path: Path, operation: str
 
 
 async def test_many_changes_make_a_base_backup_due(tmp_path: Path) -> None:
-    async with World(tmp_path, base_backup_after_bytes=10_000) as world:
+    async with ArchivedMember(tmp_path, base_backup_after_bytes=10_000) as world:
         await world.write(20, value_bytes=1000)
         await asyncio.sleep(60)
         assert [span.base_backups for span in Catalog(world.listing()).spans] == [2]
 
 
 async def test_a_base_backup_that_is_due_waits_for_a_verification_but_not_forever(tmp_path: Path) -> None:
-    world = World(tmp_path, base_backup_after_bytes=10_000, maintenance_seconds=10)
+    world = ArchivedMember(tmp_path, base_backup_after_bytes=10_000, maintenance_seconds=10)
     world.verify = lambda timeline, since: asyncio.Future()
     async with world:
         await world.write(20, value_bytes=1000, pause=0)
@@ -65,7 +65,7 @@ async def test_a_merge_that_is_stored_damaged_keeps_its_inputs(tmp_path: Path) -
             world.bucket.flip(name)
             world.bucket.fail()
 
-    async with World(tmp_path, maintenance_seconds=20) as world:
+    async with ArchivedMember(tmp_path, maintenance_seconds=20) as world:
         await world.write(5)
         await asyncio.sleep(11)
         world.bucket.fault = damage
@@ -75,7 +75,7 @@ async def test_a_merge_that_is_stored_damaged_keeps_its_inputs(tmp_path: Path) -
 
 
 async def test_failing_deletions_cause_no_further_merges_or_listings(tmp_path: Path) -> None:
-    async with World(tmp_path, maintenance_seconds=4) as world:
+    async with ArchivedMember(tmp_path, maintenance_seconds=4) as world:
         world.bucket.fail("delete", on="-changes-")
         await world.write(40)
         assert (world.problems, world.status.failures) == ({Problem.DELETION}, 5)
@@ -84,7 +84,7 @@ async def test_failing_deletions_cause_no_further_merges_or_listings(tmp_path: P
 
 
 async def test_a_new_leader_makes_room_in_an_archive_that_is_too_full_for_a_base_backup(tmp_path: Path) -> None:
-    async with World(tmp_path, retention_seconds=20) as world:
+    async with ArchivedMember(tmp_path, retention_seconds=20) as world:
         await world.write(4, pause=5)
         world.bucket.fail("put", on="-base-")
         await asyncio.sleep(15)
@@ -99,7 +99,7 @@ async def test_a_new_leader_makes_room_in_an_archive_that_is_too_full_for_a_base
 async def test_only_the_time_that_markers_record_counts_across_restarts(
     tmp_path: Path, seconds: float, expires: bool
 ) -> None:
-    async with World(tmp_path, retention_seconds=8) as world:
+    async with ArchivedMember(tmp_path, retention_seconds=8) as world:
         for _ in range(7):
             await world.write(1, pause=0)
             world.offset_us += DAY_US
@@ -110,7 +110,7 @@ async def test_only_the_time_that_markers_record_counts_across_restarts(
 
 
 async def test_nothing_expires_while_no_later_base_backup_can_be_checked(tmp_path: Path) -> None:
-    async with World(tmp_path, retention_seconds=8) as world:
+    async with ArchivedMember(tmp_path, retention_seconds=8) as world:
         world.bucket.fail("get", on="-base-")
         await world.write(5, pause=5)
         world.bucket.fail()

@@ -9,7 +9,7 @@ import pytest
 from raftkv.backup.archive.errors import ObjectMissing
 from raftkv.backup.archive.names import DAMAGED, LABEL, MICROSECONDS
 from raftkv.backup.archiver import Problem
-from tests.unit.backup.archive.world import EPOCH_US, World
+from tests.unit.backup.archive.world import EPOCH_US, ArchivedMember
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -20,7 +20,7 @@ FAST = {"maintenance_seconds": 2, "check_seconds": 10}
 @pytest.mark.parametrize("fault", ["flipped", "emptied", "truncated", "exchanged"])
 @pytest.mark.parametrize("kind", ["-base-", "-changes-"])
 async def test_damage_is_reported_and_answered_with_a_base_backup(tmp_path: Path, kind: str, fault: str) -> None:
-    async with World(tmp_path, **FAST) as world:
+    async with ArchivedMember(tmp_path, **FAST) as world:
         await world.write(1, pause=1)
         objects = world.bucket.objects
         name = max(name for name in objects if kind in name)
@@ -35,7 +35,7 @@ async def test_damage_is_reported_and_answered_with_a_base_backup(tmp_path: Path
 
 @pytest.mark.parametrize("repaired", [False, True])
 async def test_damage_is_reported_until_the_object_is_repaired_or_deleted(tmp_path: Path, repaired: bool) -> None:
-    async with World(tmp_path, **FAST) as world:
+    async with ArchivedMember(tmp_path, **FAST) as world:
         (name,) = world.timeline.base_backups[0].names
         copy = world.bucket.get(name)
         world.bucket.flip(name)
@@ -48,7 +48,7 @@ async def test_damage_is_reported_until_the_object_is_repaired_or_deleted(tmp_pa
 
 
 async def test_damage_counts_even_if_it_cannot_be_recorded(tmp_path: Path) -> None:
-    async with World(tmp_path, **FAST) as world:
+    async with ArchivedMember(tmp_path, **FAST) as world:
         world.bucket.fail("put", on=DAMAGED)
         world.bucket.flip(world.timeline.base_backups[0].names[0])
         await asyncio.sleep(12)
@@ -57,7 +57,7 @@ async def test_damage_counts_even_if_it_cannot_be_recorded(tmp_path: Path) -> No
 
 
 async def test_an_unreadable_base_backup_is_no_longer_called_intact_and_is_replaced(tmp_path: Path) -> None:
-    async with World(tmp_path, **FAST) as world:
+    async with ArchivedMember(tmp_path, **FAST) as world:
         world.bucket.fail("get", on=world.timeline.base_backups[0].stem)
         await asyncio.sleep(8)
         assert (world.problems, world.status.intact, world.status.base_backups) == ({Problem.SCRUB}, None, 1)
@@ -67,7 +67,7 @@ async def test_an_unreadable_base_backup_is_no_longer_called_intact_and_is_repla
 
 
 async def test_an_object_is_read_once_in_each_interval_and_the_oldest_read_is_reported(tmp_path: Path) -> None:
-    world = World(tmp_path, **FAST)
+    world = ArchivedMember(tmp_path, **FAST)
     reads = world.bucket.record("get", "-base-")
     async with world:
         await world.write(6, pause=4)
@@ -81,7 +81,7 @@ async def test_an_object_is_read_once_in_each_interval_and_the_oldest_read_is_re
 
 
 async def test_reads_are_paced_and_nothing_is_claimed_before_the_last(tmp_path: Path) -> None:
-    world = World(tmp_path, object_bytes=100, maintenance_seconds=2, check_bytes_per_second=(64 << 10) / 6)
+    world = ArchivedMember(tmp_path, object_bytes=100, maintenance_seconds=2, check_bytes_per_second=(64 << 10) / 6)
     reads = world.bucket.record("get", "-base-")
     async with world:
         await asyncio.sleep(2)
@@ -98,7 +98,7 @@ async def test_storage_that_damages_everything_gets_ever_fewer_base_backups(tmp_
         if operation == "after put" and kind in name and not name.endswith(DAMAGED):
             world.bucket.flip(name)
 
-    world = World(tmp_path, **FAST)
+    world = ArchivedMember(tmp_path, **FAST)
     world.bucket.fault = damage
     async with world:
         await world.write(20, pause=2)
@@ -110,7 +110,7 @@ async def test_storage_that_damages_everything_gets_ever_fewer_base_backups(tmp_
 
 
 async def test_a_base_backup_that_is_listed_but_never_found_is_replaced(tmp_path: Path) -> None:
-    async with World(tmp_path, **FAST) as world:
+    async with ArchivedMember(tmp_path, **FAST) as world:
         lost = world.timeline.base_backups[0].names
 
         def fault(operation: str, name: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 from raftkv.backup.archive import ArchiveError
 from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.access import HUNG_SECONDS
-from tests.unit.backup.archive.world import World
+from tests.unit.backup.archive.world import ArchivedMember
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -19,7 +19,7 @@ def seconds_since(moment: float | None) -> float:
 
 
 async def test_an_archive_that_hangs_is_reported_until_it_responds(tmp_path: Path) -> None:
-    async with World(tmp_path, access_seconds=1) as world:
+    async with ArchivedMember(tmp_path, access_seconds=1) as world:
         world.upload_thread.held = True
         await asyncio.sleep(HUNG_SECONDS + 2)
         assert world.problems == {Problem.UNREACHABLE}
@@ -32,7 +32,7 @@ async def test_an_archive_that_hangs_is_reported_until_it_responds(tmp_path: Pat
 async def test_a_verdict_from_a_wrong_clock_is_as_old_as_its_base_backup(
     tmp_path: Path, error_days: int, seconds: int
 ) -> None:
-    async with World(tmp_path, maintenance_seconds=2) as world:
+    async with ArchivedMember(tmp_path, maintenance_seconds=2) as world:
         await asyncio.sleep(10)
         assert seconds_since(world.status.unverified_since) == pytest.approx(15, abs=1)
         world.offset_us = error_days * 86400 * 10**6
@@ -44,7 +44,7 @@ async def test_a_verdict_from_a_wrong_clock_is_as_old_as_its_base_backup(
 
 
 async def test_a_skipped_verification_is_repeated_before_the_next_interval(tmp_path: Path) -> None:
-    world, calls = World(tmp_path, maintenance_seconds=2, check_seconds=20), []
+    world, calls = ArchivedMember(tmp_path, maintenance_seconds=2, check_seconds=20), []
 
     async def verify(timeline: str, since: int) -> None:
         calls.append(since)

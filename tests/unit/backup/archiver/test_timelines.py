@@ -15,7 +15,7 @@ from raftkv.backup.archiver import ArchiveOptions, Problem
 from raftkv.backup.archiver.timelines import TimelineSurvey
 from raftkv.pb.log_pb2 import Ancestry, TimelineMarker
 from tests.unit.backup.archive.listings import ONE, OTHER, THIRD, add_timeline, archive
-from tests.unit.backup.archive.world import MemoryBucket, World
+from tests.unit.backup.archive.world import ArchivedMember, MemoryBucket
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -54,7 +54,7 @@ def problems(survey: TimelineSurvey) -> list[Problem]:
 
 
 async def test_a_member_that_has_lost_its_volume_reports_its_earlier_timeline(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(1)
         first = world.timeline.id
         await world.stop()
@@ -66,7 +66,7 @@ async def test_a_member_that_has_lost_its_volume_reports_its_earlier_timeline(tm
 
 
 async def test_a_second_writer_is_reported_until_it_has_been_silent_for_long(tmp_path: Path) -> None:
-    async with World(tmp_path, maintenance_seconds=2) as world:
+    async with ArchivedMember(tmp_path, maintenance_seconds=2) as world:
         add_timeline(world.bucket, ONE, 1, 5, silence_ms=4000)
         await asyncio.sleep(10)
         assert world.problems == {Problem.SECOND_WRITER}
@@ -141,7 +141,7 @@ def test_a_large_other_timeline_is_seldom_listed() -> None:
 
 
 async def test_an_unreadable_manifest_of_another_cluster_does_not_stop_the_maintenance(tmp_path: Path) -> None:
-    async with World(tmp_path, maintenance_seconds=2, base_backup_seconds=10) as world:
+    async with ArchivedMember(tmp_path, maintenance_seconds=2, base_backup_seconds=10) as world:
         add_timeline(world.bucket, ONE, 1, 5)
         world.bucket.fail("get", on=ONE)
         await asyncio.sleep(10)

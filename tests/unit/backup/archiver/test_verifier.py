@@ -9,12 +9,12 @@ import pytest
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, verify
 from raftkv.backup.archive.errors import Damaged
 from raftkv.backup.archiver import Problem
-from tests.unit.backup.archive.world import World
+from tests.unit.backup.archive.world import ArchivedMember
 
 pytestmark = pytest.mark.loop("virtual")
 
 
-class Verifying(World):
+class Verifying(ArchivedMember):
     """A member that verifies its archive. Each verification takes `seconds`, and raises `error` if there is one."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
@@ -50,7 +50,7 @@ async def test_each_base_backup_is_verified_from_the_one_before(tmp_path: Path) 
 
 
 async def test_a_failed_verdict_stands_until_a_new_base_backup_is_verified(tmp_path: Path) -> None:
-    async with World(tmp_path, maintenance_seconds=2) as world:
+    async with ArchivedMember(tmp_path, maintenance_seconds=2) as world:
         await world.replay(world.timeline.id, 0)
         await asyncio.sleep(2)
         assert world.status.verified

@@ -22,7 +22,7 @@ KEY = b"a secret of at least sixty-four bytes, the minimum length for HS512"
 COST = 5
 
 
-class World:
+class TwoUsers:
     """A store at revision 7 in which ann and bob have a password. Work for threads waits until the test runs it."""
 
     def __init__(self, tokens: SimpleTokens | JwtTokens, threads: int = 1) -> None:
@@ -102,7 +102,7 @@ async def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This includes the first login after a start."""
-    world, check = World(simple()), bcrypt.checkpw
+    world, check = TwoUsers(simple()), bcrypt.checkpw
     checked: list[bytes] = []
 
     def record(password: bytes, hashed: bytes) -> bool:
@@ -117,7 +117,7 @@ async def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(
 
 @pytest.mark.loop("virtual")
 async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     world.without_permissions = {"ann", "bob"}
     # A stranger's guess does not use up the allowance.
     assert await world.outcomes([world.log_in("ann", "wrong")]) == [False]
@@ -136,7 +136,7 @@ async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> N
 @pytest.mark.parametrize("threads", [1, 4])
 @pytest.mark.loop("virtual")
 async def test_a_storm_with_one_password_costs_one_bcrypt(threads: int) -> None:
-    world = World(simple(), threads)
+    world = TwoUsers(simple(), threads)
     for _ in range(2):
         assert all(await world.outcomes([world.log_in("ann", "right", f"host {n}") for n in range(1000)]))
     assert world.bcrypts == 1
@@ -144,14 +144,14 @@ async def test_a_storm_with_one_password_costs_one_bcrypt(threads: int) -> None:
 
 @pytest.mark.loop("virtual")
 async def test_a_storm_with_one_outdated_password_costs_one_bcrypt() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     assert not any(await world.outcomes([world.log_in("ann", "outdated", f"host {n}") for n in range(100)]))
     assert world.bcrypts == 1
 
 
 @pytest.mark.loop("virtual")
 async def test_only_the_same_user_password_and_hash_are_remembered() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     attempts = [("ann", "right"), ("ann", "wrong"), ("ann", "wrong"), ("bob", "right"), ("an", "nright")]
     assert [await world.outcomes([world.log_in(*one)]) for one in attempts] == [
         [True],
@@ -170,7 +170,7 @@ async def test_only_the_same_user_password_and_hash_are_remembered() -> None:
 @pytest.mark.parametrize("password_changes", [False, True])
 @pytest.mark.loop("virtual")
 async def test_a_login_is_checked_again_if_users_change_meanwhile(stage: str, password_changes: bool) -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     login = world.log_in("ann", "right")
     await (settle() if stage == "bcrypt" else world.run_bcrypt())
     world.store.revision += 1
@@ -191,7 +191,7 @@ async def test_a_login_is_checked_again_if_users_change_meanwhile(stage: str, pa
 )
 @pytest.mark.loop("virtual")
 async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int], tuple[str, str, str, str]]) -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     wrong = [world.log_in(*flood(n)) for n in range(100)]
     assert all(await world.outcomes([world.log_in("ann", "right", "host", str(n)) for n in range(100)]))
     assert sum(not login.cancel() and login.exception() is not None for login in wrong) <= 3
@@ -204,7 +204,7 @@ async def test_strangers_at_the_same_address_do_not_delay_clients_with_a_token(
 ) -> None:
     """The strangers use a connection for each guess, and fill all places that their host may use."""
     monkeypatch.setattr(module, "MAX_WAITING", 400)
-    world = World(simple())
+    world = TwoUsers(simple())
     if remembered:
         assert await world.outcomes([world.log_in("ann", "right")]) == [True]
     before = world.bcrypts
@@ -219,8 +219,8 @@ def test_only_a_valid_token_of_the_same_user_counts() -> None:
     known, signed = simple(), JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0)
     known.assign("prefix.1", "ann")
     for authenticator, token in (
-        (World(known).authenticator, "prefix.1"),
-        (World(signed).authenticator, signed.sign("ann", 7)),
+        (TwoUsers(known).authenticator, "prefix.1"),
+        (TwoUsers(signed).authenticator, signed.sign("ann", 7)),
     ):
         assert authenticator.token_user({"token": token}) == "ann"
         assert authenticator.token_user({"token": "x" + token}) is None
@@ -229,7 +229,7 @@ def test_only_a_valid_token_of_the_same_user_counts() -> None:
 
 @pytest.mark.loop("virtual")
 async def test_a_connection_gains_no_turns_by_inventing_users() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     for n in range(100):
         world.log_in(f"user {n}", "wrong", "host", "other port")
     assert await world.outcomes([world.log_in("ann", "right", "host", "port")]) == [True]
@@ -238,7 +238,7 @@ async def test_a_connection_gains_no_turns_by_inventing_users() -> None:
 
 @pytest.mark.loop("virtual")
 async def test_a_remembered_password_needs_no_turn() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
     world.log_in("bob", "wrong")
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
@@ -247,7 +247,7 @@ async def test_a_remembered_password_needs_no_turn() -> None:
 
 @pytest.mark.loop("virtual")
 async def test_abandoned_logins_cost_no_bcrypt() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     logins = [world.log_in("ann", f"wrong {n}") for n in range(100)]
     await settle()
     for login in logins:
@@ -259,7 +259,7 @@ async def test_abandoned_logins_cost_no_bcrypt() -> None:
 @pytest.mark.parametrize("logged_in", [False, True])
 @pytest.mark.loop("virtual")
 async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt(logged_in: bool) -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
     guesses = [
         world.log_in("ann", guess, logged_in=logged_in) for guess in ("wrong 1", "too long" * 10, "wrong 2", "right")
@@ -273,7 +273,7 @@ async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt(
 
 @pytest.mark.loop("virtual")
 async def test_few_logins_of_a_storm_are_ahead_of_a_write() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     logins = [world.log_in("ann", "right") for _ in range(1000)]
     await world.run_bcrypt()
     assert len(world.proposals) == module.MAX_PROPOSED_LOGINS
@@ -282,7 +282,7 @@ async def test_few_logins_of_a_storm_are_ahead_of_a_write() -> None:
 
 @pytest.mark.loop("virtual")
 async def test_few_tokens_are_signed_in_one_iteration() -> None:
-    world = World(JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0))
+    world = TwoUsers(JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0))
     logins = [world.log_in("ann", "right") for _ in range(200)]
     await world.run_bcrypt()
     while (before := sum(login.done() for login in logins)) < len(logins):
@@ -295,7 +295,7 @@ async def test_few_tokens_are_signed_in_one_iteration() -> None:
 async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 6)
     monkeypatch.setattr(module, "RESERVED_PER_CLIENT", 2)
-    world = World(simple())
+    world = TwoUsers(simple())
     for _ in range(2):
         logins = [world.log_in("ann", "wrong", host, str(port)) for port, host in enumerate("aaaabbbcc")]
         await settle()
@@ -307,14 +307,14 @@ async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(mo
 @pytest.mark.loop("virtual")
 async def test_one_connection_cannot_take_all_places_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 100)
-    world = World(simple())
+    world = TwoUsers(simple())
     wrong = [world.log_in("ann", f"wrong {n}", "proxy", "1") for n in range(100)]
     assert await world.outcomes([world.log_in("ann", "right", "proxy", "2")]) == [True]
     assert sum(not login.cancel() and isinstance(login.exception(), Overloaded) for login in wrong) == 75
 
 
 async def test_a_login_fails_if_users_changed_before_it_is_applied() -> None:
-    world = World(simple())
+    world = TwoUsers(simple())
     with pytest.raises(errors.AuthOldRevision):
         apply_login(cast(AuthStore, world.store), simple(), log_pb2.LogIn(name="ann", token_prefix="p", revision=6), 5)
     assert (
@@ -325,7 +325,7 @@ async def test_a_login_fails_if_users_changed_before_it_is_applied() -> None:
 
 async def test_a_token_with_a_future_revision_is_invalid() -> None:
     tokens = JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0)
-    world = World(tokens)
+    world = TwoUsers(tokens)
     assert await world.authenticator.identify({"token": tokens.sign("ann", 7)}) == Caller("ann", 7)
     with pytest.raises(errors.InvalidAuthToken):
         await world.authenticator.identify({"token": tokens.sign("ann", 8)})

@@ -11,7 +11,7 @@ ELECTION = 10
 LIMIT = 3 * ELECTION
 
 
-class World:
+class ObservedMembers:
     """Members 1 to `size`, of which 1 leads."""
 
     def __init__(self, size: int) -> None:
@@ -66,7 +66,7 @@ class World:
 
 @pytest.mark.parametrize("victim", [1, 2], ids=["leader", "follower"])
 def test_an_outage_begins_three_election_timeouts_after_the_cut_and_ends_with_it(victim: int) -> None:
-    world = World(3)
+    world = ObservedMembers(3)
     world.cut = {victim}
     world.run(LIMIT - 1)
     assert world.changes == []
@@ -79,7 +79,7 @@ def test_an_outage_begins_three_election_timeouts_after_the_cut_and_ends_with_it
 
 
 def test_an_election_is_no_outage_however_often_it_fails() -> None:
-    world = World(5)
+    world = ObservedMembers(5)
     world.cut, world.votes_arrive = {1}, False
     world.run(10 * LIMIT)
     assert not any(node.leader for node in world.group.nodes.values())
@@ -88,7 +88,7 @@ def test_an_election_is_no_outage_however_often_it_fails() -> None:
 
 @pytest.mark.parametrize("victim", [1, 2], ids=["leader", "follower"])
 def test_a_stalled_disk_is_an_outage_three_election_timeouts_after_the_others_commit(victim: int) -> None:
-    world = World(3)
+    world = ObservedMembers(3)
     world.stalled = {victim}
     world.write()
     world.run(LIMIT - 1)
@@ -101,7 +101,7 @@ def test_a_stalled_disk_is_an_outage_three_election_timeouts_after_the_others_co
 
 
 def test_a_stalled_disk_is_an_outage_if_the_others_elect_a_leader() -> None:
-    world = World(5)
+    world = ObservedMembers(5)
     world.stalled, world.cut = {5}, {1}
     world.run(2 * ELECTION + LIMIT + 2)
     assert world.group.nodes[5].log.commit == len(world.group.applied[5])
@@ -110,7 +110,7 @@ def test_a_stalled_disk_is_an_outage_if_the_others_elect_a_leader() -> None:
 
 @pytest.mark.parametrize(("size", "stalled"), [(1, {1}), (2, {2}), (3, {1, 2, 3}), (3, {2, 3})])
 def test_stalled_disks_are_no_outage_if_no_member_is_better_off(size: int, stalled: set[int]) -> None:
-    world = World(size)
+    world = ObservedMembers(size)
     world.stalled = stalled
     world.write()
     world.run(10 * LIMIT)
@@ -120,7 +120,7 @@ def test_stalled_disks_are_no_outage_if_no_member_is_better_off(size: int, stall
 
 @pytest.mark.parametrize(("size", "changes"), [(3, [(2, Outage.NO_ROOM), (2, None)]), (2, [])])
 def test_a_lack_of_room_is_an_outage_if_the_others_are_a_quorum(size: int, changes: list[object]) -> None:
-    world = World(size)
+    world = ObservedMembers(size)
     for shortage in ("no room for a snapshot", ""):
         world.disks[2].report(full=False, damaged=False, shortage=shortage, has_capacity=True)
         world.run(1)
@@ -128,7 +128,7 @@ def test_a_lack_of_room_is_an_outage_if_the_others_are_a_quorum(size: int, chang
 
 
 def test_one_of_two_members_has_nobody_to_send_clients_to() -> None:
-    world = World(2)
+    world = ObservedMembers(2)
     world.cut = {2}
     world.run(10 * LIMIT)
     assert world.changes == []

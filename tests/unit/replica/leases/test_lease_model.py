@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftkv.pb import log_pb2
-from tests.support.replica.lease_world import SLACK, Member, World
+from tests.support.replica.lease_world import SLACK, LeaseCluster, Member
 from tests.unit.store.mvcc.contents import contents
 
 SEEDS = range(60)
@@ -30,7 +30,7 @@ class Run:
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        self.world = World()
+        self.world = LeaseCluster()
         self.client = Client()
         self.late: list[log_pb2.Proposal] = []
         self.renewals: list[tuple[int, int, float]] = []

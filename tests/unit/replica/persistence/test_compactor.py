@@ -16,7 +16,7 @@ from raftkv.store.mvcc import Store
 pytestmark = pytest.mark.loop("virtual")
 
 
-class World:
+class GrowingKeyspace:
     """A keyspace that gains one revision per minute. It records the time in minutes and the revision of each
     compaction."""
 
@@ -45,7 +45,7 @@ class World:
         if self.error is not None:
             raise self.error
 
-    async def __aenter__(self) -> "World":
+    async def __aenter__(self) -> "GrowingKeyspace":
         compactor = AutoCompactor(cast(RaftView, self), cast(Store, self), cast(Proposer, self.propose), *self.settings)
         compactor.resume(self.schedule, asyncio.get_running_loop().time() - self._stopped_at)
         self._compactor, self._task = compactor, asyncio.create_task(compactor.run())
@@ -70,13 +70,13 @@ async def minutes(count: float) -> None:
     ],
 )
 async def test_the_history_of_the_retention_period_is_kept(retention: str, expected: list[tuple[float, int]]) -> None:
-    async with World("periodic", retention) as world:
+    async with GrowingKeyspace("periodic", retention) as world:
         await minutes(expected[-1][0])
         assert world.compactions == expected
 
 
 async def test_the_configured_number_of_revisions_is_kept() -> None:
-    async with World("revision", "12") as world:
+    async with GrowingKeyspace("revision", "12") as world:
         await minutes(25)
         # At 10 minutes, the revision is only 11, so nothing is compacted.
         assert world.compactions == [(15, 4), (20, 9), (25, 14)]
@@ -84,7 +84,7 @@ async def test_the_configured_number_of_revisions_is_kept() -> None:
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "5m"), ("revision", "3")])
 async def test_nothing_is_compacted_without_new_revisions(mode: str, retention: str) -> None:
-    world = World(mode, retention)
+    world = GrowingKeyspace(mode, retention)
     world.frozen = 100
     async with world:
         await minutes(60)
@@ -92,7 +92,7 @@ async def test_nothing_is_compacted_without_new_revisions(mode: str, retention: 
 
 
 async def test_a_new_leader_knows_earlier_revisions() -> None:
-    async with World("periodic", "10m") as world:
+    async with GrowingKeyspace("periodic", "10m") as world:
         world.leading = False
         await minutes(35)
         assert world.compactions == []
@@ -102,7 +102,7 @@ async def test_a_new_leader_knows_earlier_revisions() -> None:
 
 
 async def test_a_failed_compaction_is_repeated_unless_the_revision_is_already_compacted() -> None:
-    async with World("periodic", "10m") as world:
+    async with GrowingKeyspace("periodic", "10m") as world:
         world.error = errors.Timeout()
         await minutes(11)
         assert world.compactions == [(10, 1), (11, 1)]
@@ -122,7 +122,7 @@ async def test_a_failed_compaction_is_repeated_unless_the_revision_is_already_co
     ],
 )
 async def test_a_retention_of_zero_disables_compaction(mode: str, retention: str, enabled: bool) -> None:
-    async with World(mode, retention) as world:
+    async with GrowingKeyspace(mode, retention) as world:
         await minutes(24 * 60)
         assert bool(world.compactions) is enabled
 
@@ -130,7 +130,7 @@ async def test_a_retention_of_zero_disables_compaction(mode: str, retention: str
 @pytest.mark.slow
 @pytest.mark.parametrize("idle_minutes", [0, 1, 11, 25, 480])
 async def test_short_runs_keep_the_retention_and_no_more(idle_minutes: int) -> None:
-    world, written_at = World("periodic", "1h"), {}
+    world, written_at = GrowingKeyspace("periodic", "1h"), {}
     for revision in range(2, 300):
         async with world:
             await asyncio.sleep(1)
@@ -145,7 +145,7 @@ async def test_short_runs_keep_the_retention_and_no_more(idle_minutes: int) -> N
 
 @pytest.mark.parametrize(("retention", "damage"), [("20m", b""), ("10m", b"\xff")])
 async def test_a_schedule_that_is_damaged_or_has_another_period_begins_again(retention: str, damage: bytes) -> None:
-    async with World("periodic", "10m") as world:
+    async with GrowingKeyspace("periodic", "10m") as world:
         await minutes(9)
     world.settings, world.schedule = ("periodic", retention), world.schedule + damage
     async with world:

@@ -34,7 +34,7 @@ def filled(keys: int, value: bytes) -> Store:
     return store
 
 
-class World:
+class SlowStore:
     """A store whose reads take several event loop iterations."""
 
     def __init__(self, keys: int = 20, value: bytes = b"v") -> None:
@@ -69,7 +69,7 @@ def decoded(response: SharedMessage) -> pb.RangeResponse:
 
 
 async def test_a_range_is_read_once_while_other_keys_are_written() -> None:
-    world, responses = World(), []
+    world, responses = SlowStore(), []
     for _ in range(5):
         responses += await asyncio.gather(*[world.call() for _ in range(20)])
         assert decoded(responses[-1]).header.revision == world.store.revision
@@ -96,7 +96,7 @@ async def test_each_response_is_the_state_at_a_moment_of_its_call(steps: list[An
         except errors.Compacted:
             return None
 
-    world = World()
+    world = SlowStore()
     calls: list[tuple[asyncio.Future[Any], list[bytes | None]]] = []
     for step in steps:
         if isinstance(step, int):
@@ -124,7 +124,7 @@ async def test_each_caller_needs_its_own_permission() -> None:
     def refuse() -> None:
         raise errors.PermissionDenied
 
-    world = World()
+    world = SlowStore()
     for _ in range(2):
         first, refused, last = world.call(), world.call(authorize=refuse), world.call()
         assert (await first).body is (await last).body
@@ -134,7 +134,7 @@ async def test_each_caller_needs_its_own_permission() -> None:
 
 @pytest.mark.parametrize("during_the_read", [False, True])
 async def test_a_snapshot_replaces_the_body(during_the_read: bool) -> None:
-    world = World()
+    world = SlowStore()
     call = world.call()
     if not during_the_read:
         await call
@@ -146,7 +146,7 @@ async def test_a_snapshot_replaces_the_body(during_the_read: bool) -> None:
 
 
 async def test_responses_are_spread_over_iterations_and_ranges_take_turns() -> None:
-    world, other = World(value=bytes(5000)), pb.RangeRequest(key=b"k", range_end=b"l", limit=1)
+    world, other = SlowStore(value=bytes(5000)), pb.RangeRequest(key=b"k", range_end=b"l", limit=1)
     size = len(await world.call())
     await world.call(other)
     calls = [world.call() for _ in range(1000)]
@@ -161,7 +161,7 @@ async def test_responses_are_spread_over_iterations_and_ranges_take_turns() -> N
 
 async def test_kept_bodies_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 50_000)
-    world = World(value=bytes(1000))
+    world = SlowStore(value=bytes(1000))
     requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
     for request in requests * 2:
         await world.call(request)
@@ -176,14 +176,14 @@ async def test_kept_bodies_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatc
 
 async def test_only_repeated_requests_are_shared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_RANGES", 1)
-    world = World()
+    world = SlowStore()
     assert [world.shared.is_repeated(request) for request in (b"a", b"b", b"a")] == [False, False, True]
     await world.call()
     assert not world.shared.is_repeated(b"a")
 
 
 async def test_a_read_ends_only_when_all_its_calls_are_cancelled() -> None:
-    world = World(keys=200)
+    world = SlowStore(keys=200)
     first, *others = [world.call() for _ in range(4)]
     first.cancel()
     for _ in range(5):
@@ -196,7 +196,7 @@ async def test_a_read_ends_only_when_all_its_calls_are_cancelled() -> None:
 
 
 async def test_calls_end_when_the_member_stops() -> None:
-    world = World()
+    world = SlowStore()
     calls = [world.call(), world.call()]
     world.shared.close()
     assert all(isinstance(call.exception(), errors.Stopped) for call in calls)
@@ -205,7 +205,7 @@ async def test_calls_end_when_the_member_stops() -> None:
 async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
     monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
-    world = World(keys=2, value=bytes(100_000))
+    world = SlowStore(keys=2, value=bytes(100_000))
     requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
     calls = [world.call(request) for request in requests * 300]
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
@@ -217,7 +217,7 @@ async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.Monke
 async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 0)
     monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
-    world = World(value=bytes(10_000))
+    world = SlowStore(value=bytes(10_000))
     others = [world.call(pb.RangeRequest(key=b"absent%d" % (number % 10))) for number in range(1000)]
     world.call().cancel()
     large, used_at_response = world.call(), list[int]()
@@ -236,7 +236,7 @@ async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: py
 
 
 async def test_a_body_is_kept_despite_the_reservation_for_its_first_response() -> None:
-    world = World(keys=20, value=bytes(10_000))
+    world = SlowStore(keys=20, value=bytes(10_000))
     world.memory.max_bytes = 500_000
     for _ in range(2):
         await world.call()
@@ -251,7 +251,7 @@ async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
             self.callbacks += 1
             super().add_done_callback(*arguments, **options)
 
-    world, calls = World(keys=200), list[Counting]()
+    world, calls = SlowStore(keys=200), list[Counting]()
     while world.shared.reads < 10:
         world.put(b"k")
         calls.append(Counting())
@@ -262,7 +262,7 @@ async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
 
 
 async def test_kept_bodies_give_way_to_any_other_use() -> None:
-    world = World(value=bytes(1000))
+    world = SlowStore(value=bytes(1000))
     await world.call(pb.RangeRequest(key=b"k", range_end=b"l"))
     assert world.memory.used_bytes
     assert world.memory.has_room(world.memory.max_bytes)
@@ -271,7 +271,7 @@ async def test_kept_bodies_give_way_to_any_other_use() -> None:
 async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
     monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
-    world = World(keys=2, value=bytes(100_000))
+    world = SlowStore(keys=2, value=bytes(100_000))
     world.memory.page_bytes = 300_000
     requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
     responses = await asyncio.gather(*[world.call(request) for request in requests * 100])
@@ -280,7 +280,7 @@ async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.Monk
 
 
 async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
-    world, greedy = World(value=bytes(10_000)), Account()
+    world, greedy = SlowStore(value=bytes(10_000)), Account()
     greedy.response_bytes = world.memory.max_bytes * 7 // 8
     world.memory.reserve(greedy.response_bytes)
     capped = world.call(account=greedy)
@@ -295,7 +295,7 @@ async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
 
 
 async def test_another_connection_does_not_restart_a_read_while_memory_is_free() -> None:
-    world = World(keys=200)
+    world = SlowStore(keys=200)
     calls = [world.call(account=Account()), world.call(account=Account())]
     world.shared.tick()
     await asyncio.gather(*calls)

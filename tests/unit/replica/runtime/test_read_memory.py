@@ -24,7 +24,7 @@ pytestmark = pytest.mark.loop("virtual")
 UNIT = MEASURED_BYTES
 
 
-class World:
+class SmallBudget:
     """The budget has seven units and a reserve of one, and one response may have six."""
 
     def __init__(self, fits: Callable[[int], bool] = lambda size: True) -> None:
@@ -54,13 +54,13 @@ def large(units: float = 0.25) -> Task[None]:
 
 
 async def test_reads_take_turns_and_leave_room_for_requests() -> None:
-    world = World()
+    world = SmallBudget()
     await asyncio.gather(*[world.read(2) for _ in range(20)])
     assert (world.most, world.memory.used_bytes, world.scheduler.memory.refused) == (6, 0, 0)
 
 
 async def test_a_read_that_waits_for_its_own_connection_delays_no_other() -> None:
-    world, slow = World(), Account()
+    world, slow = SmallBudget(), Account()
     world.memory.reserve(6 * UNIT)
     slow.response_bytes = 6 * UNIT
     page, large = world.read(0.25, account=slow), world.read(0.75, account=slow)
@@ -75,7 +75,7 @@ async def test_a_read_that_waits_for_its_own_connection_delays_no_other() -> Non
 
 
 async def test_a_read_that_waits_for_its_own_connection_prevents_no_eviction() -> None:
-    world, slow = World(), Account()
+    world, slow = SmallBudget(), Account()
     world.memory.reserve(6 * UNIT)
     slow.response_bytes = 6 * UNIT
     world.memory.evictors.append(world.memory.release)
@@ -85,7 +85,7 @@ async def test_a_read_that_waits_for_its_own_connection_prevents_no_eviction() -
 
 
 async def test_a_connection_that_waits_for_its_cap_leaves_a_place_for_large_reads() -> None:
-    world, slow = World(), Account()
+    world, slow = SmallBudget(), Account()
     world.memory.reserve(6 * UNIT)
     slow.response_bytes = 6 * UNIT
     pages = [world.scheduler.run(large, account=slow) for _ in range(5)]
@@ -98,7 +98,7 @@ async def test_a_connection_that_waits_for_its_cap_leaves_a_place_for_large_read
 
 
 async def test_a_large_page_passes_a_list_of_its_connection_that_waits() -> None:
-    world, account = World(), Account()
+    world, account = SmallBudget(), Account()
     world.memory.reserve(4 * UNIT)
     account.response_bytes = UNIT
     waiting = world.scheduler.run(partial(large, 5), account=account)
@@ -108,7 +108,7 @@ async def test_a_large_page_passes_a_list_of_its_connection_that_waits() -> None
 
 
 async def test_large_reads_without_a_connection_get_a_turn_each() -> None:
-    world, accounts = World(), [Account() for _ in range(10)]
+    world, accounts = SmallBudget(), [Account() for _ in range(10)]
     others = [world.scheduler.run(large, account=account) for account in 10 * accounts]
     await asyncio.gather(*[world.scheduler.run(large) for _ in range(10)])
     assert sum(other.done() for other in others) < 30
@@ -116,7 +116,7 @@ async def test_large_reads_without_a_connection_get_a_turn_each() -> None:
 
 
 async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_it() -> None:
-    world = World()
+    world = SmallBudget()
     await world.read(6)
     second = world.read(6)
     assert world.scheduler.waiting_for_memory == 1
@@ -124,7 +124,7 @@ async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_i
 
 
 async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
-    world, clock = World(), asyncio.get_running_loop().time
+    world, clock = SmallBudget(), asyncio.get_running_loop().time
     world.memory.used_bytes, started = 4 * UNIT, clock()
     large = world.read(6)
     await world.read(1)
@@ -135,7 +135,7 @@ async def test_a_small_read_passes_one_that_waits_until_it_is_refused() -> None:
 
 
 async def test_a_release_wakes_a_waiting_read() -> None:
-    world = World()
+    world = SmallBudget()
     world.memory.reserve(4 * UNIT)
     read = world.read(6)
     await asyncio.sleep(EVICT_SECONDS / 2)
@@ -144,20 +144,20 @@ async def test_a_release_wakes_a_waiting_read() -> None:
 
 
 async def test_pages_take_turns_in_the_reserve() -> None:
-    world = World(lambda size: False)
+    world = SmallBudget(lambda size: False)
     world.memory.reserve(7 * UNIT)
     await asyncio.gather(*[world.read(0.5) for _ in range(10)])
     assert world.most == 7
 
 
 async def test_the_largest_page_fits_beside_calls_that_stay_in_the_reserve() -> None:
-    world = World()
+    world = SmallBudget()
     world.memory.reserve(7 * UNIT + UNIT // 4)
     await asyncio.gather(world.read(0.5), world.read(0.25, 0.25))
 
 
 async def test_a_page_is_not_refused_while_the_queue_moves() -> None:
-    world = World()
+    world = SmallBudget()
     world.memory.reserve(8 * UNIT)
     world.memory.evictors.append(world.memory.release)
     pages = [world.read(0.5) for _ in range(30)]
@@ -168,7 +168,7 @@ async def test_a_page_is_not_refused_while_the_queue_moves() -> None:
 
 
 async def test_a_read_evicts_others_only_after_it_has_waited() -> None:
-    world = World()
+    world = SmallBudget()
     world.memory.reserve(8 * UNIT)
     world.memory.evictors.append(world.memory.release)
     read = world.read(2)
@@ -179,27 +179,27 @@ async def test_a_read_evicts_others_only_after_it_has_waited() -> None:
 
 
 async def test_a_response_that_can_never_fit_fails_at_once() -> None:
-    world = World()
+    world = SmallBudget()
     with pytest.raises(StatusError, match="in pages") as caught:
         await world.read(4, 3)
     assert (caught.value.code, world.memory.used_bytes) == (Code.RESOURCE_EXHAUSTED, 0)
 
 
 async def test_two_reads_do_not_wait_for_each_other() -> None:
-    world = World()
+    world = SmallBudget()
     outcomes = await asyncio.wait_for(asyncio.gather(world.read(3, 3), world.read(3, 3), return_exceptions=True), 1)
     assert [outcome and outcome.code for outcome in outcomes] == [None, Code.UNAVAILABLE]
 
 
 async def test_responses_to_writes_neither_fail_nor_wait_for_each_other() -> None:
-    world = World()
+    world = SmallBudget()
     await asyncio.wait_for(asyncio.gather(*[world.respond_to_write(3, 3) for _ in range(2)]), 1)
     await world.respond_to_write(4, 3)
     assert (world.memory.used_bytes, world.scheduler.memory.refused) == (0, 0)
 
 
 async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> None:
-    world = World(lambda size: False)
+    world = SmallBudget(lambda size: False)
     world.memory.used_bytes = 4 * UNIT
     responses = asyncio.gather(*[world.respond_to_write(6) for _ in range(5)])
     await asyncio.sleep(WAIT_SECONDS - 1)
@@ -215,7 +215,7 @@ async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> N
 
 async def test_a_read_waits_for_the_measured_memory() -> None:
     spare = UNIT
-    world = World(lambda size: size <= spare)
+    world = SmallBudget(lambda size: size <= spare)
     read = world.read(2)
     await asyncio.sleep(1)
     assert not read.done()
@@ -224,7 +224,7 @@ async def test_a_read_waits_for_the_measured_memory() -> None:
 
 
 async def test_a_cancellation_and_a_stop_end_the_wait() -> None:
-    world = World(lambda size: size <= 2 * UNIT)
+    world = SmallBudget(lambda size: size <= 2 * UNIT)
     cancelled, stopped = world.read(1, 5), world.read(5)
     await asyncio.sleep(1)
     cancelled.cancel()
@@ -249,7 +249,7 @@ def test_a_range_reserves_its_memory_before_it_fills_its_response(fields: dict[s
 
 @pytest.mark.parametrize("held", [UNIT * 3 // 4, UNIT], ids=["small", "urgent"])
 async def test_pages_pass_calls_that_never_become_fewer(held: int) -> None:
-    world = World()
+    world = SmallBudget()
     world.memory.reserve(7 * UNIT + held)
     await asyncio.wait_for(asyncio.gather(*[world.read(0.125, 0.125, 0.25) for _ in range(20)]), 21 * EVICT_SECONDS)
     assert world.most == 8

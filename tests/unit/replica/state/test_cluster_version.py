@@ -21,7 +21,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from tests.support.builders.store_steps import open_backend
-from tests.unit.backup.archive.world import World
+from tests.unit.backup.archive.world import ArchivedMember
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -163,7 +163,7 @@ def test_a_member_that_is_rolled_back_too_late_stops_before_the_cluster_version(
     assert log.cluster_version == 1
 
 
-async def raise_cluster_version(world: World) -> None:
+async def raise_cluster_version(world: ArchivedMember) -> None:
     await world.entry({"member_attributes": {"member_id": 1, "cluster_version": 2}})
     await world.entry({"cluster_version_confirmation": {"member_id": 1, "cluster_version": 2}})
 
@@ -172,7 +172,7 @@ async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, mon
     monkeypatch.setitem(cluster_version.OPERATION_VERSIONS, "put", 2)
     monkeypatch.setitem(cluster_version.OPERATION_VERSIONS, "add", 2)
     add = peer_pb2.MemberChange(add={"peerURLs": ["http://new:2380"], "isLearner": True})
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         last = world.replica.node.log.last_index
         with pytest.raises(StatusError, match="put needs cluster version 2, but the cluster is at version 1"):
             await world.write(1)
@@ -185,7 +185,7 @@ async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, mon
 
 
 async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) -> None:
-    async with World(tmp_path) as newer:
+    async with ArchivedMember(tmp_path) as newer:
         await raise_cluster_version(newer)
         await asyncio.sleep(5)
         with closing(StoreCopy(newer.store.backend)) as copy:
@@ -194,7 +194,7 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
     with pytest.raises(UnsupportedFormat, match=TOO_NEW):
         open_backend(newer.data / "store")
     (tmp_path / "older").mkdir()
-    async with World(tmp_path / "older") as older:
+    async with ArchivedMember(tmp_path / "older") as older:
         incoming = older.replica.components.incoming.begin(message)
         with pytest.raises(StatusError, match=TOO_NEW):
             await incoming.write(data)
@@ -204,7 +204,7 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
 
 
 async def test_an_archive_is_restored_only_up_to_a_cluster_version_that_is_too_new(tmp_path: Path) -> None:
-    async with World(tmp_path) as world:
+    async with ArchivedMember(tmp_path) as world:
         await world.write(2)
         await raise_cluster_version(world)
         await world.write(2)

@@ -23,7 +23,7 @@ RANGE = "/etcdserverpb.KV/Range"
 LOGIN = "/etcdserverpb.Auth/Authenticate"
 
 
-class World:
+class MemberWithUsers:
     """A member with users. The token of each caller is its user name."""
 
     def __init__(self, replica: Replica) -> None:
@@ -54,14 +54,14 @@ async def caller_name(request: bytes, context: Context) -> bytes:
 
 
 async def test_no_caller_is_authenticated_while_authentication_is_disabled() -> None:
-    world = World(await idle_replica())
+    world = MemberWithUsers(await idle_replica())
     method = with_call_checks(world.replica.api, RANGE, Method.unary(caller_name))
     assert await method.handler(b"", context("ann")) == b""
     assert not world.identified
 
 
 async def test_every_caller_is_authenticated_once_authentication_is_enabled() -> None:
-    world = World(await idle_replica())
+    world = MemberWithUsers(await idle_replica())
     method = with_call_checks(world.replica.api, RANGE, Method.unary(caller_name))
     world.auth.enable()
     assert await method.handler(b"", context("ann")) == b"ann"
@@ -70,14 +70,14 @@ async def test_every_caller_is_authenticated_once_authentication_is_enabled() ->
 
 
 async def test_logging_in_requires_no_token() -> None:
-    world = World(await idle_replica())
+    world = MemberWithUsers(await idle_replica())
     world.auth.enable()
     assert await with_call_checks(world.replica.api, LOGIN, Method.unary(caller_name)).handler(b"", context()) == b""
 
 
 @pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule is Rule.ROOT])
 async def test_methods_for_root_do_not_start_for_other_users(path: str) -> None:
-    world = World(await idle_replica())
+    world = MemberWithUsers(await idle_replica())
     world.auth.enable()
     started: list[bytes] = []
 
@@ -128,7 +128,7 @@ async def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
     kind: Kind, rule: Rule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Some of these kinds are not used yet. The first method of such a kind must not be unprotected by accident."""
-    world, handler = World(await idle_replica()), Handler()
+    world, handler = MemberWithUsers(await idle_replica()), Handler()
     world.auth.enable()
     monkeypatch.setitem(RULES, RANGE, rule)
     unchecked = rule in (Rule.ANYONE, Rule.EACH_REQUEST)
@@ -151,7 +151,7 @@ async def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
 
 @pytest.mark.parametrize("kind", [Kind.UNARY, Kind.SERVER_STREAM, Kind.BIDI])
 async def test_a_learner_refuses_calls_of_every_kind(kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
-    world, handler = World(await idle_replica()), Handler()
+    world, handler = MemberWithUsers(await idle_replica()), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
     method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
     world.replica.components.conf_changes.learner = True
@@ -165,7 +165,7 @@ def requiring_leader() -> Context:
 
 
 async def test_a_unary_call_that_requires_a_leader_is_refused_without_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    world, handler = World(await idle_replica()), Handler()
+    world, handler = MemberWithUsers(await idle_replica()), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
     method = with_call_checks(world.replica.api, RANGE, handler.method(Kind.UNARY))
     world.node.leader = 0
@@ -181,7 +181,7 @@ async def test_a_stream_that_requires_a_leader_waits_for_one_and_is_checked_then
     kind: Kind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The checks run when the handler begins, because a starting member may not have applied its whole log before."""
-    world, handler = World(await idle_replica()), Handler()
+    world, handler = MemberWithUsers(await idle_replica()), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
     method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
     for learner in (False, True):
@@ -200,7 +200,7 @@ async def test_a_stream_that_requires_a_leader_waits_for_one_and_is_checked_then
 
 
 async def test_a_call_is_retried_after_users_or_roles_change() -> None:
-    world = World(await idle_replica())
+    world = MemberWithUsers(await idle_replica())
     world.auth.enable()
     seen: list[int] = []
 
@@ -217,7 +217,7 @@ async def test_a_call_is_retried_after_users_or_roles_change() -> None:
 
 
 async def test_a_token_with_an_old_auth_revision_is_refused() -> None:
-    world = World(await idle_replica())
+    world = MemberWithUsers(await idle_replica())
     world.auth.enable()
     world.stale = world.auth.revision - 1
 
@@ -230,7 +230,7 @@ async def test_a_token_with_an_old_auth_revision_is_refused() -> None:
 
 
 async def test_closing_a_stream_closes_its_handler() -> None:
-    world = World(await idle_replica())
+    world = MemberWithUsers(await idle_replica())
     world.auth.enable()
     held: list[bool] = []
 
@@ -253,7 +253,7 @@ async def test_closing_a_stream_closes_its_handler() -> None:
 async def test_a_login_fails_if_users_change_before_it_is_applied() -> None:
     """The password may change before the log entry is applied."""
     tokens = SimpleTokens(300.0, lambda: 0.0)
-    world = World(await idle_replica(tokens=tokens))
+    world = MemberWithUsers(await idle_replica(tokens=tokens))
     world.auth.enable()
     request = log_pb2.LogIn(name="ann", token_prefix="x", revision=world.auth.revision)
     assert apply_login(world.auth, tokens, request, 7) == "x.7"

@@ -23,7 +23,7 @@ KV = "/etcdserverpb.KV/"
 PUT = pb.PutRequest(key=b"/ann/a").SerializeToString()
 
 
-class World:
+class ClosedMember:
     """A sole member with --fail-closed and authentication. ann may write her prefix."""
 
     def __init__(self, replica: Replica) -> None:
@@ -49,13 +49,13 @@ def connection_of(user: str) -> Context:
 
 @pytest.fixture
 @asynccontextmanager
-async def world(tmp_path: Path) -> AsyncIterator[World]:
-    made = World(await leading_replica(tmp_path, Store(Backend())))
+async def world(tmp_path: Path) -> AsyncIterator[ClosedMember]:
+    made = ClosedMember(await leading_replica(tmp_path, Store(Backend())))
     yield made
     assert made.api.memory.client_bytes == 0
 
 
-async def write(world: World) -> None:
+async def write(world: ClosedMember) -> None:
     await world.call(KV + "Put", PUT)
     revision = world.api.state.store.revision
     disabling = world.api.consensus.propose("auth_disable", b"", MEMBER)
@@ -67,7 +67,7 @@ async def write(world: World) -> None:
         assert world.api.state.store.revision == revision
 
 
-async def read(world: World) -> None:
+async def read(world: ClosedMember) -> None:
     async def handler(request: bytes, context: Context) -> bytes:
         world.auth.disable()
         return b"a value that no permission was checked for"
@@ -76,7 +76,7 @@ async def read(world: World) -> None:
     await method.handler(b"", connection_of("ann"))
 
 
-async def download(world: World) -> None:
+async def download(world: ClosedMember) -> None:
     """This stream has no cancel scope, like one that a later event loop iteration will end."""
     for key in (b"/ann/a", b"/ann/b"):
         await world.call(KV + "Put", pb.PutRequest(key=key, value=bytes(600)).SerializeToString())
@@ -87,13 +87,13 @@ async def download(world: World) -> None:
 
 
 @pytest.mark.parametrize("call", [write, read, download])
-async def test_a_call_in_progress_gains_nothing_when_authentication_is_disabled(world: World, call) -> None:
+async def test_a_call_in_progress_gains_nothing_when_authentication_is_disabled(world: ClosedMember, call) -> None:
     with pytest.raises(errors.AuthenticationOff):
         await call(world)
     await world.call(KV + "Put", PUT, "root")
 
 
-async def test_an_open_stream_gets_no_new_watcher(world: World) -> None:
+async def test_an_open_stream_gets_no_new_watcher(world: ClosedMember) -> None:
     async def requests() -> AsyncIterator[bytes]:
         world.auth.disable()
         yield pb.WatchRequest(create_request={"key": b"/payroll/ann"}).SerializeToString()
@@ -102,7 +102,7 @@ async def test_an_open_stream_gets_no_new_watcher(world: World) -> None:
         assert errors.AuthenticationOff.TEXT.encode() in (await anext(responses)).data
 
 
-async def test_a_member_catches_up_before_it_refuses(world: World) -> None:
+async def test_a_member_catches_up_before_it_refuses(world: ClosedMember) -> None:
     world.auth.disable()
     waiting = world.call(KV + "Put", PUT)
     world.auth.enable()

@@ -45,7 +45,7 @@ def put(key: bytes) -> pb.RequestOp:
     return pb.RequestOp(request_put=pb.PutRequest(key=key))
 
 
-class World:
+class SoleKV:
     """The KV service of a cluster of one."""
 
     def __init__(self, replica: Replica) -> None:
@@ -71,13 +71,13 @@ def joined(response: object) -> bytes:
 
 @pytest.fixture
 @asynccontextmanager
-async def world(tmp_path: Path) -> AsyncIterator[World]:
+async def world(tmp_path: Path) -> AsyncIterator[SoleKV]:
     replica = await leading_replica(tmp_path, filled(), read_budget=100, apply_budget=10)
-    yield World(replica)
+    yield SoleKV(replica)
     assert not replica.state.store._readers
 
 
-async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
+async def test_small_reads_do_not_wait_for_large_ones(world: SoleKV) -> None:
     large = [world.range(request) for request in [ALL, NEWEST] * 5]
     await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -88,7 +88,7 @@ async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
     assert [len(response.kvs) for response in await asyncio.gather(*large)] == [KEYS, 1] * 5
 
 
-async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(world: World) -> None:
+async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(world: SoleKV) -> None:
     store = world.replica.state.store
     revision, expected = store.revision, pb.RangeResponse.FromString(b"".join(store.range(ALL)))
     reads = [world.range(distinct(number)) for number in range(2 * MAX_LARGE_READS)]
@@ -102,13 +102,13 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
     assert store.counts.compacted == 2 * KEYS
 
 
-async def test_equal_ranges_share_a_read(world: World) -> None:
+async def test_equal_ranges_share_a_read(world: SoleKV) -> None:
     responses = await asyncio.gather(*[world.range(ALL) for _ in range(10)])
     assert [response.count for response in responses] == [KEYS] * 10
     assert (world.replica.api.reader.shared.reads, world.replica.api.reader.shared.responses) == (1, 9)
 
 
-async def test_the_check_of_a_large_write_does_not_wait_for_reads(world: World) -> None:
+async def test_the_check_of_a_large_write_does_not_wait_for_reads(world: SoleKV) -> None:
     reads = [world.range(pb.RangeRequest(key=b"k", range_end=b"l", limit=500 + number)) for number in range(200)]
     write = world.txn(pb.TxnRequest(success=[put(b"a" * 1000)]))
     for _ in range(50):
@@ -119,7 +119,7 @@ async def test_the_check_of_a_large_write_does_not_wait_for_reads(world: World) 
     await asyncio.sleep(0.001)
 
 
-async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
+async def test_a_read_starts_again_after_a_snapshot(world: SoleKV) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
     other = filled(b"other")
@@ -130,7 +130,7 @@ async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
     assert [kv.value for kv in response.kvs] == [b"other"] * KEYS
 
 
-async def test_cancelled_reads_end(world: World) -> None:
+async def test_cancelled_reads_end(world: SoleKV) -> None:
     reads = [world.range(distinct(number)) for number in range(5)]
     while not world.replica.api.scheduler._waiting:
         await asyncio.sleep(0)
@@ -139,7 +139,7 @@ async def test_cancelled_reads_end(world: World) -> None:
     assert len((await reads[-1]).kvs) == KEYS
 
 
-async def test_reads_end_when_the_member_fails(world: World) -> None:
+async def test_reads_end_when_the_member_fails(world: SoleKV) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
     world.replica.fail_stop.fail(OSError("the log cannot be written"))
@@ -147,7 +147,7 @@ async def test_reads_end_when_the_member_fails(world: World) -> None:
         await read
 
 
-async def test_no_flush_begins_while_a_compare_pauses(world: World) -> None:
+async def test_no_flush_begins_while_a_compare_pauses(world: SoleKV) -> None:
     """It would store writes of an entry that is applied again after a crash."""
     state, store = world.replica.state, world.replica.state.store
     requests = [[put(b"before")], [put(b"guarded")], [put(b"k000001")]]
@@ -168,7 +168,7 @@ async def test_no_flush_begins_while_a_compare_pauses(world: World) -> None:
     ]
 
 
-async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: World) -> None:
+async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: SoleKV) -> None:
     listing = pb.RequestOp(request_range=ALL)
     call = world.txn(pb.TxnRequest(success=[listing, put(b"k-first"), listing, put(b"k-second")]))
     await asyncio.sleep(0)
@@ -196,7 +196,7 @@ async def test_the_number_of_large_responses_in_progress_is_limited() -> None:
     assert most == MAX_LARGE_READS
 
 
-async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(world: World) -> None:
+async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(world: SoleKV) -> None:
     """Each compare decodes a value that may have a megabyte, and an entry may hold a thousand transactions."""
     request = pb.TxnRequest(compare=[pb.Compare(key=b"a")] * 60, success=[put(b"b")])
     calls, counts = [world.txn(request) for _ in range(50)], world.replica.state.store.counts
@@ -207,7 +207,7 @@ async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(
     assert all(call.result().succeeded for call in calls)
 
 
-async def test_the_filtered_gets_of_a_write_are_read_in_steps(world: World) -> None:
+async def test_the_filtered_gets_of_a_write_are_read_in_steps(world: SoleKV) -> None:
     """Unlike a plain get, each decodes its key and counts the changes that follow it."""
     get = pb.RequestOp(request_range=pb.RangeRequest(key=b"k000000", min_mod_revision=1))
     call = world.txn(pb.TxnRequest(success=[*[get] * 120, put(b"a")]))

@@ -37,7 +37,7 @@ def put(key: bytes = b"new", **fields: Any) -> pb.RequestOp:
     return pb.RequestOp(request_put=pb.PutRequest(key=key, **fields))
 
 
-class World:
+class LimitedKV:
     """A cluster of one with ten values, of which four fit into a response."""
 
     def __init__(self, replica: Replica) -> None:
@@ -53,14 +53,14 @@ class World:
 
 
 @asynccontextmanager
-async def limited_world(directory: Path) -> AsyncIterator[World]:
+async def limited_world(directory: Path) -> AsyncIterator[LimitedKV]:
     store = Store(Backend())
     for number in range(10):
         apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
     memory = MemoryBudget(130_000, 30_000, limited=True)
     # This store cannot be flushed.
     memory.window_bytes = 1 << 30
-    world = World(await leading_replica(directory, store, memory))
+    world = LimitedKV(await leading_replica(directory, store, memory))
     yield world
     assert world.memory.client_bytes == 0
 

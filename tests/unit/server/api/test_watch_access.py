@@ -15,10 +15,10 @@ from raftkv.store.auth.tokens import SimpleTokens
 from raftkv.store.watch import WatchStream, watched_interval
 from raftkv.store.watch.hub import SMALL_GROUP
 from tests.support.steps import assert_grows_with_sum, count_steps
-from tests.unit.store.watch.world import World, watching
+from tests.unit.store.watch.world import WatchedStore, watching
 
 
-class Tenants(World):
+class Tenants(WatchedStore):
     """The user ann may read from "a" to "c", through the roles a and b."""
 
     def __init__(self, path: Path) -> None:

@@ -11,7 +11,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.store.cooperative import finish
 from raftkv.store.mvcc.validate import put_cost
 from raftkv.store.watch import watched_interval
-from tests.support.builders.auth_world import READWRITE, World
+from tests.support.builders.auth_world import READWRITE, RestrictedUser
 
 
 def op(request: pb.PutRequest | pb.RangeRequest | pb.DeleteRangeRequest | pb.TxnRequest) -> pb.RequestOp:
@@ -37,7 +37,7 @@ FORBIDDEN = [
 @pytest.mark.parametrize("depth", [0, 1, 2, 7])
 @pytest.mark.parametrize("case", range(len(FORBIDDEN)))
 def test_cve_2026_33343_nested_transactions_are_checked(case: int, depth: int, failure: bool) -> None:
-    world = World()
+    world = RestrictedUser()
     assert not world.allows(txn=deep(FORBIDDEN[case], depth, failure=failure))
     assert world.allows(txn=deep(op(pb.PutRequest(key=b"own")), depth, failure=failure))
 
@@ -45,12 +45,12 @@ def test_cve_2026_33343_nested_transactions_are_checked(case: int, depth: int, f
 @pytest.mark.parametrize("depth", [0, 1, 5])
 def test_cve_2026_33343_compares_of_nested_transactions_require_read_permission(depth: int) -> None:
     txn = pb.TxnRequest(compare=[pb.Compare(key=b"secret", target=pb.Compare.VALUE, value=b"s")])
-    assert not World().allows(txn=deep(op(txn), depth, failure=True))
+    assert not RestrictedUser().allows(txn=deep(op(txn), depth, failure=True))
 
 
 @pytest.mark.parametrize("depth", [0, 1, 5])
 def test_cve_2026_44283_prev_kv_requires_read_permission(depth: int) -> None:
-    world = World()
+    world = RestrictedUser()
     assert not world.allows(put=pb.PutRequest(key=b"drop", prev_kv=True))
     assert not world.allows(delete_range=pb.DeleteRangeRequest(key=b"drop", prev_kv=True))
     for request in (pb.PutRequest(key=b"drop", prev_kv=True), pb.DeleteRangeRequest(key=b"drop", prev_kv=True)):
@@ -61,7 +61,7 @@ def test_cve_2026_44283_prev_kv_requires_read_permission(depth: int) -> None:
 
 @pytest.mark.parametrize("depth", [0, 1, 5])
 def test_cve_2026_44283_attaching_a_key_requires_permission_for_all_keys_of_the_lease(depth: int) -> None:
-    world = World()
+    world = RestrictedUser()
     foreign, own = (pb.PutRequest(key=b"own", lease=lease) for lease in (1, 2))
     assert not world.allows(put=foreign)
     assert not world.allows(txn=deep(op(foreign), depth, failure=False))
@@ -72,7 +72,7 @@ def test_cve_2026_44283_attaching_a_key_requires_permission_for_all_keys_of_the_
 
 
 def test_ghsa_xg4h_6gfc_h4m8_an_open_ended_watch_requires_permission_for_the_whole_range() -> None:
-    world = World()
+    world = RestrictedUser()
 
     def may_watch(key: bytes, range_end: bytes) -> bool:
         try:
@@ -90,7 +90,7 @@ def test_ghsa_xg4h_6gfc_h4m8_an_open_ended_watch_requires_permission_for_the_who
 
 @pytest.mark.parametrize("name", ["compaction", "alarm", "auth_disable", "user_add", "role_grant_permission"])
 def test_cve_2026_33413_operations_on_the_cluster_require_root(name: str) -> None:
-    world = World()
+    world = RestrictedUser()
     proposal = log_pb2.Proposal()
     getattr(proposal, name).SetInParent()
     if name == "alarm":
@@ -105,7 +105,7 @@ def test_cve_2026_33413_operations_on_the_cluster_require_root(name: str) -> Non
 
 
 def test_cve_2026_33413_listing_alarms_requires_a_user() -> None:
-    world = World()
+    world = RestrictedUser()
     proposal = log_pb2.Proposal(alarm=pb.AlarmRequest(action=pb.AlarmRequest.GET))
     with pytest.raises(errors.UserEmpty):
         finish(world.authorizer.check_proposal("alarm", proposal))
@@ -120,13 +120,13 @@ def test_an_operation_without_a_rule_is_refused() -> None:
     proposal = log_pb2.Proposal()
     proposal.caller.user, proposal.caller.revision = "root", 1000
     with pytest.raises(errors.PermissionDenied):
-        finish(World().authorizer.check_proposal("something_new", proposal))
+        finish(RestrictedUser().authorizer.check_proposal("something_new", proposal))
 
 
 def test_every_operation_of_the_log_has_a_rule() -> None:
     """Without a caller, only operations proposed by members themselves pass, and logins, whose password has been
     checked."""
-    world = World()
+    world = RestrictedUser()
     passed = set()
     for field in log_pb2.Proposal.DESCRIPTOR.oneofs_by_name["operation"].fields:
         proposal = log_pb2.Proposal()
@@ -140,14 +140,14 @@ def test_every_operation_of_the_log_has_a_rule() -> None:
 
 
 def test_pr_15815_the_keys_of_a_lease_require_read_permission() -> None:
-    world = World()
+    world = RestrictedUser()
     with pytest.raises(errors.PermissionDenied):
         world.authorizer.check_keys_read(world.caller(), [b"own", b"secret"])
     world.authorizer.check_keys_read(world.caller(), [b"own"])
 
 
 def test_renewing_a_lease_requires_the_same_permissions_as_revoking_it() -> None:
-    world = World()
+    world = RestrictedUser()
     with pytest.raises(errors.PermissionDenied):
         finish(world.authorizer.check_renewal(world.caller(), 1))
     finish(world.authorizer.check_renewal(world.caller(), 2))
@@ -166,7 +166,7 @@ def old_caller(proposal: log_pb2.Proposal) -> None:
 def test_pr_22386_permissions_are_checked_during_an_alarm(
     alarm: "pb.AlarmType", forge: Callable[[log_pb2.Proposal], None]
 ) -> None:
-    world = World()
+    world = RestrictedUser()
     if alarm != pb.NONE:
         world.state.alarms.apply(pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=1, alarm=alarm))
     proposals = [log_pb2.Proposal(id=1, delete_range=pb.DeleteRangeRequest(key=b"own", range_end=b"\0"))]
@@ -184,7 +184,7 @@ def test_pr_22386_permissions_are_checked_during_an_alarm(
 
 def test_pr_15619_a_role_without_permissions_grants_nothing() -> None:
     """Missing or empty permissions used to crash members when they looked up the permissions of a user."""
-    world = World()
+    world = RestrictedUser()
     for role in ("none", "emptied", "of nothing"):
         world.auth.role_add(role)
     permission = auth_pb2.Permission(permType=READWRITE, key=b"x", range_end=b"\0")
@@ -208,7 +208,7 @@ def test_pr_15619_a_role_without_permissions_grants_nothing() -> None:
 def test_pr_22139_puts_in_nested_transactions_count_towards_the_quota(depth: int, failure: bool) -> None:
     put = op(pb.PutRequest(key=b"own", value=b"v" * 10_000))
     assert put_cost(deep(put, depth, failure=failure)) == put_cost(pb.TxnRequest(success=[put])) > 10_000
-    world = World()
+    world = RestrictedUser()
     full = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=1, alarm=pb.NOSPACE)
     world.state.alarms.apply(full)
     revision = world.store.revision

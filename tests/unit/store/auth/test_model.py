@@ -19,7 +19,7 @@ REQUESTS = 100
 """Number of requests for each random set of users."""
 
 
-class World:
+class RandomUsers:
     """Random users and roles, and leases with keys."""
 
     def __init__(self, seed: int) -> None:
@@ -66,7 +66,7 @@ class World:
 
 
 def compare(seed: int) -> Counter[tuple[str, bool]]:
-    world = World(seed)
+    world = RandomUsers(seed)
     counts: Counter[tuple[str, bool]] = Counter()
     for _ in range(REQUESTS):
         user, request = world.cases.rng.choice(sorted(world.granted)), world.cases.request()
@@ -97,7 +97,7 @@ def test_permissions_match_the_model_for_200000_requests() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_root_has_all_permissions(seed: int) -> None:
-    world = World(seed)
+    world = RandomUsers(seed)
     world.store.user_add(pb.AuthUserAddRequest(name="admin"), b"")
     world.store.user_grant_role("admin", "root")
     assert all(world.permits("admin", world.cases.request()) for _ in range(50))

@@ -8,16 +8,16 @@ from raftkv.replica.persistence.quota import LEASE_BYTES
 from raftkv.store.cooperative import Ranking, Task, finish
 from raftkv.store.lease import checkpoint_interval
 from raftkv.store.lease.lessor import LOOK_LEASES
-from tests.support.replica.lease_world import SLACK, World
+from tests.support.replica.lease_world import SLACK, LeaseCluster
 from tests.support.steps import assert_grows_with_sum, count_steps
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> LeaseCluster:
+    return LeaseCluster()
 
 
-def expired_at(world: World, lease_id: int, limit: float, step: float = 0.1) -> float:
+def expired_at(world: LeaseCluster, lease_id: int, limit: float, step: float = 0.1) -> float:
     """Return the time at which the lease expires, within `limit` seconds."""
     end = world.now + limit
     while world.now < end:
@@ -28,7 +28,7 @@ def expired_at(world: World, lease_id: int, limit: float, step: float = 0.1) -> 
     raise AssertionError(f"lease {lease_id} still exists after {limit} s")
 
 
-def test_a_lease_expires_on_time(world: World) -> None:
+def test_a_lease_expires_on_time(world: LeaseCluster) -> None:
     world.grant(7, 10)
     world.put(b"k", 7)
     world.run(9.8)
@@ -37,7 +37,7 @@ def test_a_lease_expires_on_time(world: World) -> None:
     assert not world.leader.store.newest(b"k")
 
 
-def test_a_renewal_restores_the_full_ttl(world: World) -> None:
+def test_a_renewal_restores_the_full_ttl(world: LeaseCluster) -> None:
     world.grant(7, 10)
     world.run(9.0)
     world.renew(7)
@@ -46,7 +46,7 @@ def test_a_renewal_restores_the_full_ttl(world: World) -> None:
     assert expired_at(world, 7, 1.0) >= 19
 
 
-def test_a_renewed_lease_does_not_expire_at_its_first_expiry(world: World) -> None:
+def test_a_renewed_lease_does_not_expire_at_its_first_expiry(world: LeaseCluster) -> None:
     world.grant(7, 10)
     world.run(0.2)
     world.renew(7)
@@ -54,7 +54,7 @@ def test_a_renewed_lease_does_not_expire_at_its_first_expiry(world: World) -> No
     assert expired_at(world, 7, 12, step=0.05) >= renewed + 10
 
 
-def test_a_new_leader_extends_leases_by_the_election_timeout(world: World) -> None:
+def test_a_new_leader_extends_leases_by_the_election_timeout(world: LeaseCluster) -> None:
     world.grant(7, 9)
     world.run(8.0)
     world.elect(1)
@@ -62,7 +62,7 @@ def test_a_new_leader_extends_leases_by_the_election_timeout(world: World) -> No
     assert expired_at(world, 7, 12) >= started + 9 + SLACK
 
 
-def test_a_new_leader_starts_timers_in_batches_or_on_demand(world: World) -> None:
+def test_a_new_leader_starts_timers_in_batches_or_on_demand(world: LeaseCluster) -> None:
     for lease_id in range(1, 11):
         world.grant(lease_id, 9)
     world.elect(1, start_timers=False)
@@ -85,7 +85,7 @@ def test_a_new_leader_starts_timers_in_batches_or_on_demand(world: World) -> Non
     assert not world.leader.leases
 
 
-def test_a_former_leader_expires_no_leases(world: World) -> None:
+def test_a_former_leader_expires_no_leases(world: LeaseCluster) -> None:
     world.grant(7, 10)
     old = world.leader
     old.lessor.demote()
@@ -94,7 +94,7 @@ def test_a_former_leader_expires_no_leases(world: World) -> None:
     assert old.lessor.take_checkpoints(10) == []
 
 
-def test_a_former_leader_has_no_more_work(world: World) -> None:
+def test_a_former_leader_has_no_more_work(world: LeaseCluster) -> None:
     """It used to look for expired leases every few milliseconds until its next election."""
     for lease_id in (7, 8):
         world.grant(lease_id, 10)
@@ -106,7 +106,7 @@ def test_a_former_leader_has_no_more_work(world: World) -> None:
     assert not lessor.has_due()
 
 
-def test_an_expiry_is_void_in_later_terms(world: World) -> None:
+def test_an_expiry_is_void_in_later_terms(world: LeaseCluster) -> None:
     world.grant(7, 10)
     world.sleep(0.9)
     for _ in range(12):
@@ -122,7 +122,7 @@ def test_an_expiry_is_void_in_later_terms(world: World) -> None:
     assert world.exists(7)
 
 
-def test_a_checkpoint_is_void_in_later_terms(world: World) -> None:
+def test_a_checkpoint_is_void_in_later_terms(world: LeaseCluster) -> None:
     world.grant(7, 100)
     world.run(59, step=0.9)
     world.sleep(0.9)
@@ -139,7 +139,7 @@ def test_a_checkpoint_is_void_in_later_terms(world: World) -> None:
     assert not lease.deadline
 
 
-def test_an_expiry_does_not_affect_a_later_lease_with_the_same_id(world: World) -> None:
+def test_an_expiry_does_not_affect_a_later_lease_with_the_same_id(world: LeaseCluster) -> None:
     world.grant(7, 2)
     world.run(1.9)
     world.sleep(0.5)
@@ -151,7 +151,7 @@ def test_an_expiry_does_not_affect_a_later_lease_with_the_same_id(world: World) 
     assert world.exists(7)
 
 
-def test_a_checkpoint_does_not_affect_a_later_lease_with_the_same_id(world: World) -> None:
+def test_a_checkpoint_does_not_affect_a_later_lease_with_the_same_id(world: LeaseCluster) -> None:
     world.grant(7, 100)
     mark = world.checkpoints(world.leader, [(7, 3)])
     world.revoke(7)
@@ -162,7 +162,7 @@ def test_a_checkpoint_does_not_affect_a_later_lease_with_the_same_id(world: Worl
     assert not lease.deadline
 
 
-def test_elections_do_not_keep_a_lease_alive_forever(world: World) -> None:
+def test_elections_do_not_keep_a_lease_alive_forever(world: LeaseCluster) -> None:
     """Without checkpoints, an election every 100 s would keep a lease of 1,000 s alive forever.
 
     Each election may extend it by one checkpoint interval and the election timeout.
@@ -177,7 +177,7 @@ def test_elections_do_not_keep_a_lease_alive_forever(world: World) -> None:
     assert world.now >= 1000
 
 
-def test_a_renewal_resets_an_applied_checkpoint(world: World) -> None:
+def test_a_renewal_resets_an_applied_checkpoint(world: LeaseCluster) -> None:
     world.grant(7, 100)
     world.run(95, step=0.9)
     lease = world.leader.leases.get(7)
@@ -189,7 +189,7 @@ def test_a_renewal_resets_an_applied_checkpoint(world: World) -> None:
     assert expired_at(world, 7, 200, step=0.9) >= renewed + 100
 
 
-def test_a_renewal_resets_a_proposed_checkpoint(world: World) -> None:
+def test_a_renewal_resets_a_proposed_checkpoint(world: LeaseCluster) -> None:
     world.grant(7, 100)
     mark = None
     while mark is None:
@@ -205,7 +205,7 @@ def test_a_renewal_resets_a_proposed_checkpoint(world: World) -> None:
 
 
 @pytest.mark.parametrize("ttl", [2, 5, 10, 11, 12, 15, 30, 60, 90])
-def test_late_renewals_after_half_of_the_ttl_need_no_log_entries(world: World, ttl: int) -> None:
+def test_late_renewals_after_half_of_the_ttl_need_no_log_entries(world: LeaseCluster, ttl: int) -> None:
     world.grant(7, ttl)
     for leader in (1, 2, 0):
         length = len(world.log)
@@ -216,7 +216,7 @@ def test_late_renewals_after_half_of_the_ttl_need_no_log_entries(world: World, t
         world.elect(leader)
 
 
-def test_the_clock_is_logged_only_while_a_lease_has_a_checkpoint(world: World) -> None:
+def test_the_clock_is_logged_only_while_a_lease_has_a_checkpoint(world: LeaseCluster) -> None:
     world.grant(7, 90)
     world.grant(8, 90)
     world.run(70, step=0.5)
@@ -232,7 +232,7 @@ def test_the_clock_is_logged_only_while_a_lease_has_a_checkpoint(world: World) -
 @pytest.mark.plain_python("counts the lines that are executed")
 def test_idle_leases_cost_nothing_per_minute() -> None:
     def cost(leases: int, minutes: int) -> int:
-        world = World(1)
+        world = LeaseCluster(1)
         for lease_id in range(1, leases + 1):
             world.grant(lease_id, 86_400)
         return count_steps(lambda: world.run(60 * minutes + 30, step=1.0))
@@ -240,7 +240,7 @@ def test_idle_leases_cost_nothing_per_minute() -> None:
     assert_grows_with_sum(cost, 200, 2)
 
 
-def test_an_expiring_lease_is_not_renewed(world: World) -> None:
+def test_an_expiring_lease_is_not_renewed(world: LeaseCluster) -> None:
     world.grant(7, 2)
     world.run(1.9)
     world.sleep(0.5)
@@ -253,7 +253,7 @@ def test_an_expiring_lease_is_not_renewed(world: World) -> None:
     assert not world.leader.lessor.is_expiring(7)
 
 
-def test_a_failed_revocation_is_proposed_again(world: World) -> None:
+def test_a_failed_revocation_is_proposed_again(world: LeaseCluster) -> None:
     world.grant(7, 2)
     world.run(1.9)
     world.sleep(0.5)
@@ -266,7 +266,7 @@ def test_a_failed_revocation_is_proposed_again(world: World) -> None:
     assert not world.exists(7)
 
 
-def test_a_lost_checkpoint_needs_only_one_reset(world: World) -> None:
+def test_a_lost_checkpoint_needs_only_one_reset(world: LeaseCluster) -> None:
     lessor = world.leader.lessor
     world.grant(7, 30)
     while world.checkpoints(world.leader) is None:
@@ -279,7 +279,7 @@ def test_a_lost_checkpoint_needs_only_one_reset(world: World) -> None:
     assert not lessor.renew(7)
 
 
-def test_a_pause_of_the_leader_does_not_count(world: World) -> None:
+def test_a_pause_of_the_leader_does_not_count(world: LeaseCluster) -> None:
     world.grant(7, 10)
     world.run(5)
     world.sleep(1000)
@@ -291,7 +291,7 @@ def test_a_pause_of_the_leader_does_not_count(world: World) -> None:
     assert not world.exists(7)
 
 
-def test_expiry_comes_in_batches_of_keys(world: World) -> None:
+def test_expiry_comes_in_batches_of_keys(world: LeaseCluster) -> None:
     for lease_id in range(1, 31):
         world.grant(lease_id, 2)
         for number in range(9):
@@ -305,7 +305,7 @@ def test_expiry_comes_in_batches_of_keys(world: World) -> None:
     assert sorted(lease_id for ids in batches for lease_id in ids) == list(range(1, 31))
 
 
-def test_a_lease_larger_than_a_batch_expires_alone(world: World) -> None:
+def test_a_lease_larger_than_a_batch_expires_alone(world: LeaseCluster) -> None:
     world.grant(1, 2)
     world.grant(2, 2)
     for number in range(60):
@@ -317,7 +317,7 @@ def test_a_lease_larger_than_a_batch_expires_alone(world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", ["expiries", "checkpoints"])
-def test_each_call_handles_a_limited_number_of_renewed_leases(world: World, kind: str) -> None:
+def test_each_call_handles_a_limited_number_of_renewed_leases(world: LeaseCluster, kind: str) -> None:
     lessor = world.leader.lessor
     # A short lease has no checkpoints. The first checkpoint of a long one is due after a minute.
     ttl, due_seconds = (8, 8.0) if kind == "expiries" else (100, 60.0)
@@ -338,7 +338,7 @@ def test_each_call_handles_a_limited_number_of_renewed_leases(world: World, kind
 
 @pytest.mark.slow
 def test_leases_revoked_early_leave_no_memory() -> None:
-    member = World(1).leader
+    member = LeaseCluster(1).leader
     tracemalloc.start()
     try:
         for lease_id in range(1, 20_001):
@@ -358,7 +358,7 @@ def test_leases_revoked_early_leave_no_memory() -> None:
 
 @pytest.mark.slow
 def test_a_lease_takes_about_the_memory_that_is_counted() -> None:
-    member, count = World(1).leader, 6000
+    member, count = LeaseCluster(1).leader, 6000
     tracemalloc.start()
     try:
         for lease_id in range(1 << 62, (1 << 62) + count):
@@ -370,7 +370,7 @@ def test_a_lease_takes_about_the_memory_that_is_counted() -> None:
         tracemalloc.stop()
 
 
-def test_the_remaining_time_is_never_negative(world: World) -> None:
+def test_the_remaining_time_is_never_negative(world: LeaseCluster) -> None:
     world.grant(7, 10)
     world.sleep(0.5)
     lease = world.leader.leases.get(7)
@@ -385,7 +385,7 @@ def listed(task: Task[Ranking[tuple[float, int]]]) -> list[int]:
     return [lease_id for _, lease_id in finish(task).take()]
 
 
-def test_leases_are_listed_soonest_first_at_the_leader(world: World) -> None:
+def test_leases_are_listed_soonest_first_at_the_leader(world: LeaseCluster) -> None:
     for lease_id, ttl in ((1, 30), (2, 10), (3, 20)):
         world.grant(lease_id, ttl)
     started = world.leader.lessor.soonest_first(world.leader.leases.leases)

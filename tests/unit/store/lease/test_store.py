@@ -11,7 +11,7 @@ from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.store.mvcc import Events, Store
 from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
-from tests.support.replica.lease_world import World
+from tests.support.replica.lease_world import LeaseCluster
 from tests.unit.store.mvcc.contents import contents
 
 
@@ -167,7 +167,7 @@ def test_leases_and_their_keys_survive_a_restart(tmp_path: Path) -> None:
 
 
 def test_followers_have_the_same_leases() -> None:
-    world = World()
+    world = LeaseCluster()
     for lease_id in range(1, 6):
         world.grant(lease_id, 30 * lease_id)
         world.put(b"%d" % lease_id, lease_id)

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.store.watch.world import World
+from tests.unit.store.watch.world import WatchedStore
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    world = World(tmp_path / "store")
+def world(tmp_path: Path) -> Iterator[WatchedStore]:
+    world = WatchedStore(tmp_path / "store")
     yield world
     world.close()

@@ -11,12 +11,12 @@ from raftkv.store.mvcc import responses
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch.hub import BACKLOG_BYTES, SMALL_GROUP, WRITE_COST
 from tests.support.line_counts import counting_lines
-from tests.unit.store.watch.world import Client, World, flat, revisions, watching
+from tests.unit.store.watch.world import Client, WatchedStore, flat, revisions, watching
 
 EVERYTHING = 1 << 30
 
 
-def group(world: World, **fields: bool) -> list[Client]:
+def group(world: WatchedStore, **fields: bool) -> list[Client]:
     clients = [world.client() for _ in range(SMALL_GROUP + 2)]
     for client in clients:
         client.create(watching(b"k", b"l", 0, **fields))
@@ -33,7 +33,7 @@ def lines(action: Callable[[], object]) -> int:
 
 def work_of_a_change(directory: Path, watchers: int, start: int) -> tuple[int, int]:
     """Return the work of one change before the next may be applied, and the work per watcher until all have it."""
-    with closing(World(directory / str(watchers))) as world:
+    with closing(WatchedStore(directory / str(watchers))) as world:
         streams = [world.hub.open(lambda: None) for _ in range(watchers)]
         if start:
             world.put(b"k")
@@ -68,7 +68,7 @@ def test_the_work_of_catching_up_is_linear(tmp_path: Path, monkeypatch: pytest.M
     assert work_of_a_change(tmp_path, 2000, 2)[1] <= 1.1 * work_of_a_change(tmp_path, 400, 2)[1]
 
 
-def test_a_watcher_receives_all_that_it_lacks_in_one_turn(world: World) -> None:
+def test_a_watcher_receives_all_that_it_lacks_in_one_turn(world: WatchedStore) -> None:
     clients = group(world)
     world.put(b"k")
     world.hub.fan_out(1)
@@ -83,7 +83,7 @@ def test_a_watcher_receives_all_that_it_lacks_in_one_turn(world: World) -> None:
     assert world.hub.memory.queued_bytes == 0
 
 
-def test_a_watcher_may_start_within_the_backlog(world: World) -> None:
+def test_a_watcher_may_start_within_the_backlog(world: WatchedStore) -> None:
     group(world)
     future = world.client()
     future.create(watching(b"k", b"l", 3))
@@ -93,7 +93,7 @@ def test_a_watcher_may_start_within_the_backlog(world: World) -> None:
     assert flat(future) == [3, 4]
 
 
-def test_progress_neither_overtakes_the_backlog_nor_waits_for_it(world: World) -> None:
+def test_progress_neither_overtakes_the_backlog_nor_waits_for_it(world: WatchedStore) -> None:
     asking, quiet, *_ = group(world, progress_notify=True)
     world.put(b"k")
     asking.stream.request_progress()
@@ -103,7 +103,7 @@ def test_progress_neither_overtakes_the_backlog_nor_waits_for_it(world: World) -
     assert not quiet.take()
 
 
-def test_a_backlog_is_bounded_and_counts_as_queued(world: World) -> None:
+def test_a_backlog_is_bounded_and_counts_as_queued(world: WatchedStore) -> None:
     clients = group(world)
     world.put(b"k", bytes(BACKLOG_BYTES // 2))
     assert world.hub.memory.queued_bytes > BACKLOG_BYTES // 2
@@ -119,7 +119,7 @@ def test_a_backlog_is_bounded_and_counts_as_queued(world: World) -> None:
 
 
 def test_the_responses_of_a_backlog_are_fragmented(tmp_path: Path) -> None:
-    with closing(World(tmp_path / "small", fragment_bytes=1000)) as world:
+    with closing(WatchedStore(tmp_path / "small", fragment_bytes=1000)) as world:
         first, *_ = group(world, fragment=True)
         for _ in range(2):
             world.put_all({b"k%d" % number: bytes(300) for number in range(5)})
@@ -128,9 +128,9 @@ def test_the_responses_of_a_backlog_are_fragmented(tmp_path: Path) -> None:
         assert max(response.ByteSize() for response in first.responses) <= 1000
 
 
-def test_a_snapshot_loses_nothing_of_the_backlog(world: World, tmp_path: Path) -> None:
+def test_a_snapshot_loses_nothing_of_the_backlog(world: WatchedStore, tmp_path: Path) -> None:
     first, *_ = group(world)
-    other = World(tmp_path / "other")
+    other = WatchedStore(tmp_path / "other")
     for each in (world, other, other):
         each.put(b"k")
     world.install(other)
@@ -138,7 +138,7 @@ def test_a_snapshot_loses_nothing_of_the_backlog(world: World, tmp_path: Path) -
     assert flat(first) == [2, 3]
 
 
-def test_the_backlog_precedes_an_error(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_backlog_precedes_an_error(world: WatchedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(responses, "MAX_RESPONSE_BYTES", 5000)
     first, *_ = group(world)
     world.put(b"k")
@@ -150,7 +150,7 @@ def test_the_backlog_precedes_an_error(world: World, monkeypatch: pytest.MonkeyP
 
 @pytest.mark.parametrize("from_history", [False, True])
 def test_a_revision_above_the_memory_limit_cancels_only_its_watchers(tmp_path: Path, from_history: bool) -> None:
-    world = World(tmp_path, max_bytes=4 * 5000, limited=True)
+    world = WatchedStore(tmp_path, max_bytes=4 * 5000, limited=True)
     client = Client(world)
     world.clients.append(client)
 
@@ -169,7 +169,7 @@ def test_a_revision_above_the_memory_limit_cancels_only_its_watchers(tmp_path: P
     assert any("memory limit" in response.cancel_reason for response in client.responses)
 
 
-def test_a_canceled_watcher_and_its_successor_receive_nothing_of_the_backlog(world: World) -> None:
+def test_a_canceled_watcher_and_its_successor_receive_nothing_of_the_backlog(world: WatchedStore) -> None:
     *_, last = group(world)
     world.put(b"k")
     world.hub.fan_out(1)
@@ -180,7 +180,7 @@ def test_a_canceled_watcher_and_its_successor_receive_nothing_of_the_backlog(wor
     assert flat(last) == [3]
 
 
-def test_a_compaction_loses_nothing_of_the_backlog(world: World) -> None:
+def test_a_compaction_loses_nothing_of_the_backlog(world: WatchedStore) -> None:
     first, *_ = group(world, prev_kv=True)
     for value in (b"1", b"2", b"3"):
         world.put(b"k", value)

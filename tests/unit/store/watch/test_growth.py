@@ -12,25 +12,25 @@ from raftkv.store.mvcc import index
 from raftkv.store.watch import WatchStream
 from raftkv.store.watch import history as watch_history
 from tests.support.steps import assert_grows_with_sum, count_steps
-from tests.unit.store.watch.world import Client, World, flat, watching
+from tests.unit.store.watch.world import Client, WatchedStore, flat, watching
 
 pytestmark = pytest.mark.plain_python("counts the lines that are executed")
-NewWorld = Callable[[], World]
+NewWorld = Callable[[], WatchedStore]
 
 
 @pytest.fixture
 def new_world(tmp_path: Path) -> Iterator[NewWorld]:
     numbers = itertools.count()
     with ExitStack() as stack:
-        yield lambda: stack.enter_context(closing(World(tmp_path / str(next(numbers)))))
+        yield lambda: stack.enter_context(closing(WatchedStore(tmp_path / str(next(numbers)))))
 
 
-def catch_up(world: World) -> None:
+def catch_up(world: WatchedStore) -> None:
     while world.catch_up():
         pass
 
 
-def crowded(world: World, watchers: int, start: int = 0) -> Client:
+def crowded(world: WatchedStore, watchers: int, start: int = 0) -> Client:
     client = world.client()
     for number in range(watchers):
         client.create(watching(b"%d" % number, start=start, progress_notify=True))
@@ -64,7 +64,7 @@ def test_quiet_watchers_do_not_pay_for_the_history_of_other_keys(
     assert_grows_with_sum(cost, 10, 150)
 
 
-def test_a_lookup_skips_the_pages_of_unchanged_keys(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lookup_skips_the_pages_of_unchanged_keys(world: WatchedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(index, "PAGE_KEYS", 8)
     world.put_all({b"k%03d" % number: b"" for number in range(400)})
     position = world.store.position
@@ -72,7 +72,7 @@ def test_a_lookup_skips_the_pages_of_unchanged_keys(world: World, monkeypatch: p
     assert world.store.index.changed((b"k", None), position)[:2] == ([position], None)
 
 
-def test_the_values_of_other_keys_do_not_end_a_scan(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_values_of_other_keys_do_not_end_a_scan(world: WatchedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_history, "LOOKUP_SHARE", 0.0)
     for _ in range(5):
         world.put(b"busy", bytes(watch_history.BATCH_BYTES))
@@ -117,7 +117,7 @@ def test_chores_take_small_steps(new_world: NewWorld, chore: Callable[[WatchStre
     assert longest(200) < 1.5 * longest(50)
 
 
-def test_the_watchers_of_a_closed_stream_receive_nothing_and_give_way_to_new_ones(world: World) -> None:
+def test_the_watchers_of_a_closed_stream_receive_nothing_and_give_way_to_new_ones(world: WatchedStore) -> None:
     closed = crowded(world, 50).stream
     closed.close()
     world.put(b"0")
@@ -129,7 +129,7 @@ def test_the_watchers_of_a_closed_stream_receive_nothing_and_give_way_to_new_one
     assert flat(new) == [3]
 
 
-def test_compacted_watchers_are_canceled_in_steps(world: World) -> None:
+def test_compacted_watchers_are_canceled_in_steps(world: WatchedStore) -> None:
     world.put(b"k")
     world.compact(2)
     client = crowded(world, 100, start=1)

@@ -10,12 +10,12 @@ from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
 from raftkv.store.watch.stream import TOO_MANY, WATCHER_BYTES
-from tests.unit.store.watch.world import World, flat, overflow, revisions, watching
+from tests.unit.store.watch.world import WatchedStore, flat, overflow, revisions, watching
 
 NOPUT, NODELETE = pb.WatchCreateRequest.NOPUT, pb.WatchCreateRequest.NODELETE
 
 
-def test_events_are_ordered(world: World) -> None:
+def test_events_are_ordered(world: WatchedStore) -> None:
     """Also between events read from history and new ones."""
     for number in range(10):
         world.put(b"k", b"%d" % number)
@@ -30,7 +30,7 @@ def test_events_are_ordered(world: World) -> None:
     assert flat(client) == list(range(4, 22))
 
 
-def test_events_are_unique_and_reliable_for_a_reader_that_pauses(world: World) -> None:
+def test_events_are_unique_and_reliable_for_a_reader_that_pauses(world: WatchedStore) -> None:
     """Its watcher becomes unsynced and synced again, several times."""
     client = world.client()
     watcher = client.create(watching(b"k"))
@@ -43,7 +43,7 @@ def test_events_are_unique_and_reliable_for_a_reader_that_pauses(world: World) -
 
 
 @pytest.mark.parametrize("start", [0, 1])
-def test_revisions_are_atomic(world: World, start: int) -> None:
+def test_revisions_are_atomic(world: WatchedStore, start: int) -> None:
     """All changes of a revision are in one response, even if it is larger than a queue."""
     client = world.client()
     if not start:
@@ -58,7 +58,7 @@ def test_revisions_are_atomic(world: World, start: int) -> None:
     assert all(found.count(2) in (0, 10) and found.count(3) in (0, 10) for found in revisions(client))
 
 
-def test_watches_are_resumable(world: World) -> None:
+def test_watches_are_resumable(world: WatchedStore) -> None:
     """A new watcher can continue from any revision."""
     for number in range(20):
         world.put(b"k%d" % (number % 3), b"")
@@ -69,7 +69,7 @@ def test_watches_are_resumable(world: World) -> None:
         assert flat(client) == list(range(max(start, 2), 22))
 
 
-def test_progress_is_bookmarkable(world: World) -> None:
+def test_progress_is_bookmarkable(world: WatchedStore) -> None:
     """A progress response follows all events up to its revision, also if they are still queued."""
     client = world.client()
     client.create(watching(b"k", progress_notify=True))
@@ -82,7 +82,7 @@ def test_progress_is_bookmarkable(world: World) -> None:
     assert kinds == [(0, 1, 0), (0, 2, 1), (0, 2, 0), (-1, 2, 0)]
 
 
-def test_no_events_before_the_start_revision(world: World) -> None:
+def test_no_events_before_the_start_revision(world: WatchedStore) -> None:
     client = world.client()
     client.create(watching(b"k", b"l", start=5))
     world.put(b"k")
@@ -93,7 +93,7 @@ def test_no_events_before_the_start_revision(world: World) -> None:
     assert revisions(client) == [[5, 5]]
 
 
-def test_no_events_before_the_start_revision_within_a_batch(world: World) -> None:
+def test_no_events_before_the_start_revision_within_a_batch(world: WatchedStore) -> None:
     """Revisions that are applied together share a batch, and a watcher may start in the middle of it."""
     clients = [world.client() for _ in range(2)]
     for client, start in zip(clients, (0, 3), strict=True):
@@ -115,7 +115,7 @@ def test_no_events_before_the_start_revision_within_a_batch(world: World) -> Non
         (watching(b"b", start=-1), errors.Compacted.TEXT),
     ],
 )
-def test_invalid_requests_are_refused(world: World, request_: pb.WatchCreateRequest, reason: str) -> None:
+def test_invalid_requests_are_refused(world: WatchedStore, request_: pb.WatchCreateRequest, reason: str) -> None:
     client = world.client()
     client.create(watching(b"x", watch_id=3))
     client.create(request_)
@@ -126,7 +126,7 @@ def test_invalid_requests_are_refused(world: World, request_: pb.WatchCreateRequ
     assert answer.header.revision == 1
 
 
-def test_watch_ids_are_the_next_free_ones(world: World) -> None:
+def test_watch_ids_are_the_next_free_ones(world: WatchedStore) -> None:
     client = world.client()
     for watch_id in (0, 1, 0, 7, 0):
         client.create(watching(b"k", watch_id=watch_id))
@@ -136,7 +136,7 @@ def test_watch_ids_are_the_next_free_ones(world: World) -> None:
     assert [response.watch_id for response in client.responses if response.created] == [0, 1, 2, 7, 3, 4]
 
 
-def test_a_canceled_watcher_receives_nothing_more(world: World) -> None:
+def test_a_canceled_watcher_receives_nothing_more(world: WatchedStore) -> None:
     client = world.client()
     client.create(watching(b"k"))
     client.create(watching(b"k"))
@@ -149,7 +149,7 @@ def test_a_canceled_watcher_receives_nothing_more(world: World) -> None:
     assert client.responses[-1].watch_id == 1
 
 
-def test_filters_exclude_types_of_events(world: World) -> None:
+def test_filters_exclude_types_of_events(world: WatchedStore) -> None:
     client = world.client()
     for filters in ([NOPUT], [NODELETE], [NOPUT, NODELETE], []):
         client.create(watching(b"k", filters=filters))
@@ -163,7 +163,7 @@ def test_filters_exclude_types_of_events(world: World) -> None:
 @pytest.mark.parametrize("fragment", [True, False])
 def test_large_responses_are_fragmented_on_request(tmp_path: Path, fragment: bool) -> None:
     """Fragments are below the limit, except for a single larger event, and only the last has no `fragment` flag."""
-    world = World(tmp_path / "fragments", fragment_bytes=1000)
+    world = WatchedStore(tmp_path / "fragments", fragment_bytes=1000)
     client = world.client()
     client.create(watching(b"k", b"l", fragment=fragment))
     world.put_all({b"k%02d" % number: bytes(100) for number in range(30)})
@@ -181,7 +181,7 @@ def test_large_responses_are_fragmented_on_request(tmp_path: Path, fragment: boo
 # Compaction
 
 
-def test_previous_values_survive_compaction_with_their_event(world: World) -> None:
+def test_previous_values_survive_compaction_with_their_event(world: WatchedStore) -> None:
     """Change the key at 2, 3 and 4, delete it at 5, and compact at each: a watcher that starts there gets all
     `prev_kv`."""
     world.put(b"k", b"2")
@@ -198,7 +198,7 @@ def test_previous_values_survive_compaction_with_their_event(world: World) -> No
         assert previous == [b"", b"2", b"3", b"4"][compacted - 2 :]
 
 
-def test_queued_events_survive_compaction(world: World) -> None:
+def test_queued_events_survive_compaction(world: WatchedStore) -> None:
     client = world.client()
     watcher = client.create(watching(b"k", prev_kv=True))
     for number in range(5):
@@ -209,7 +209,7 @@ def test_queued_events_survive_compaction(world: World) -> None:
 
 
 @pytest.mark.parametrize("start", [3, 4, 5])
-def test_a_watcher_of_compacted_revisions_is_canceled(world: World, start: int) -> None:
+def test_a_watcher_of_compacted_revisions_is_canceled(world: WatchedStore, start: int) -> None:
     """A watcher that starts below the compacted revision is canceled. One that starts at that revision gets all
     events."""
     for _ in range(4):
@@ -228,7 +228,7 @@ def test_a_watcher_of_compacted_revisions_is_canceled(world: World, start: int) 
     assert client.responses[1].header.revision == (0 if start < 4 else 5)
 
 
-def test_compaction_cancels_a_reader_that_it_overtakes(world: World) -> None:
+def test_compaction_cancels_a_reader_that_it_overtakes(world: WatchedStore) -> None:
     client = world.client()
     client.create(watching(b"k"))
     overflow(world, client)
@@ -246,9 +246,9 @@ def test_compaction_cancels_a_reader_that_it_overtakes(world: World) -> None:
 
 
 @pytest.mark.parametrize("unsynced", [False, True])
-def test_a_snapshot_neither_loses_nor_repeats_events(world: World, tmp_path: Path, unsynced: bool) -> None:
+def test_a_snapshot_neither_loses_nor_repeats_events(world: WatchedStore, tmp_path: Path, unsynced: bool) -> None:
     """Watchers that start now, in the past and in the future, and one whose history is compacted."""
-    other = World(tmp_path / "other")
+    other = WatchedStore(tmp_path / "other")
     for number in range(20):
         for each in (world, other) if number < 10 else (other,):
             each.put(b"k", b"%d" % number)
@@ -270,7 +270,7 @@ def test_a_snapshot_neither_loses_nor_repeats_events(world: World, tmp_path: Pat
     assert [len(watcher.received) for watcher in client.watchers.values()] == [11, 18, 8, 2, 0]
 
 
-def test_batches_are_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batches_are_bounded(world: WatchedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each batch is limited in revisions and in watchers."""
     monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 10)
     monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 7)
@@ -288,7 +288,7 @@ def test_batches_are_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> N
     world.settle()
 
 
-def test_a_distant_watcher_does_not_delay_a_close_one(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_distant_watcher_does_not_delay_a_close_one(world: WatchedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """The watcher that has nearly caught up is synced within two batches."""
     monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 10)
     for _ in range(200):
@@ -305,7 +305,7 @@ def test_a_distant_watcher_does_not_delay_a_close_one(world: World, monkeypatch:
 
 
 @pytest.mark.slow
-def test_the_queue_of_a_paused_reader_is_bounded(world: World) -> None:
+def test_the_queue_of_a_paused_reader_is_bounded(world: WatchedStore) -> None:
     client, quick = world.client(), world.client()
     for each in (client, quick):
         for _ in range(10):
@@ -321,7 +321,7 @@ def test_the_queue_of_a_paused_reader_is_bounded(world: World) -> None:
 
 
 def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
-    world = World(tmp_path / "few", max_bytes=10 * WATCHER_BYTES)
+    world = WatchedStore(tmp_path / "few", max_bytes=10 * WATCHER_BYTES)
     clients = [world.client() for _ in range(4)]
     many = [client.create(watching(b"k%d" % number)) for client in clients for number in range(20)]
     for client in clients:
@@ -354,7 +354,7 @@ def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
 def test_the_memory_of_all_queues_is_bounded_without_losing_events(tmp_path: Path) -> None:
     """Each stream still receives all its events once it is read."""
     most = 400_000
-    world = World(tmp_path / "slow", max_bytes=2 * most + 21 * WATCHER_BYTES)
+    world = WatchedStore(tmp_path / "slow", max_bytes=2 * most + 21 * WATCHER_BYTES)
     clients = [world.client() for _ in range(20)]
     for number, client in enumerate(clients):
         client.create(watching(b"%d" % number))
@@ -373,7 +373,7 @@ def test_the_memory_of_all_queues_is_bounded_without_losing_events(tmp_path: Pat
 
 def test_a_value_in_many_queues_counts_once(tmp_path: Path) -> None:
     """One large value for many watchers neither exhausts the limit nor makes them unsynced."""
-    world = World(tmp_path / "same", max_bytes=400_000)
+    world = WatchedStore(tmp_path / "same", max_bytes=400_000)
     clients = [world.client() for _ in range(50)]
     for number, client in enumerate(clients):
         client.create(watching(b"k", bytes((ord("l") + number % 5,))))
@@ -393,7 +393,7 @@ def test_a_value_in_many_queues_counts_once(tmp_path: Path) -> None:
     world.close()
 
 
-def test_the_hub_counts_streams_watchers_and_events(world: World) -> None:
+def test_the_hub_counts_streams_watchers_and_events(world: WatchedStore) -> None:
     clients = [world.client() for _ in range(3)]
     for client in clients:
         client.create(watching(b"k"))
@@ -407,7 +407,7 @@ def test_the_hub_counts_streams_watchers_and_events(world: World) -> None:
     assert world.hub.count().unsynced == 3
 
 
-def test_progress_does_not_overtake_events_that_are_sent_while_the_queue_fills(world: World) -> None:
+def test_progress_does_not_overtake_events_that_are_sent_while_the_queue_fills(world: WatchedStore) -> None:
     client = world.client(prompt=True)
     for _ in range(2):
         client.create(watching(b"k", start=2))
@@ -417,7 +417,7 @@ def test_progress_does_not_overtake_events_that_are_sent_while_the_queue_fills(w
     assert client.progress == [2]
 
 
-def test_a_batch_ends_when_its_time_is_up(world: World) -> None:
+def test_a_batch_ends_when_its_time_is_up(world: WatchedStore) -> None:
     """The size of a batch does not count previous values."""
     world.put_all({b"k%d" % number: bytes(150_000) for number in range(12)})
     for number in range(12):
@@ -430,7 +430,7 @@ def test_a_batch_ends_when_its_time_is_up(world: World) -> None:
     world.settle()
 
 
-def test_the_time_of_a_batch_also_limits_its_watchers(world: World) -> None:
+def test_the_time_of_a_batch_also_limits_its_watchers(world: WatchedStore) -> None:
     """Selecting the events of an interval takes time, even if the watcher then receives few of them."""
     world.put(b"z")
     for number in range(100):
@@ -442,7 +442,7 @@ def test_the_time_of_a_batch_also_limits_its_watchers(world: World) -> None:
 
 
 def test_deep_queues_leave_most_of_the_memory_to_others(tmp_path: Path) -> None:
-    world = World(tmp_path / "deep", max_bytes=24 << 20)
+    world = WatchedStore(tmp_path / "deep", max_bytes=24 << 20)
     streams = [world.hub.open(lambda: None, deep=True) for _ in range(5)]
     for number, stream in enumerate(streams):
         stream.create(watching(b"%d" % number))

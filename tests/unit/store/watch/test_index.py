@@ -10,7 +10,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
 from raftkv.store.mvcc.interval import Interval, contains, interval
 from raftkv.store.watch.index import IntervalTree, WatcherIndex
-from tests.unit.store.watch.world import World
+from tests.unit.store.watch.world import WatchedStore
 
 KEYS = [bytes(key) for key in ((97,), (97, 98), (97, 255), (98,), (255,), (255, 255), (0,), (97, 0), (97,) * 200)]
 ENDS = [None, *KEYS, b"b\0", b"c"]
@@ -108,7 +108,7 @@ SPANS: list[Callable[[bytes], tuple[bytes, bytes]]] = [
 @pytest.mark.parametrize("unsynced", [False, True])
 @pytest.mark.parametrize("span", SPANS)
 def test_a_watcher_costs_at_most_two_kilobytes(
-    world: World, span: Callable[[bytes], tuple[bytes, bytes]], unsynced: bool
+    world: WatchedStore, span: Callable[[bytes], tuple[bytes, bytes]], unsynced: bool
 ) -> None:
     """On average over 1,000 watchers of one stream without queued responses, either all synced or all unsynced."""
     world.put(b"other", b"")
@@ -130,7 +130,7 @@ def test_a_watcher_costs_at_most_two_kilobytes(
 
 
 @pytest.mark.parametrize("prev_kv", [True, False])
-def test_queues_share_one_encoded_event(world: World, prev_kv: bool) -> None:
+def test_queues_share_one_encoded_event(world: WatchedStore, prev_kv: bool) -> None:
     """500 queues hold the same buffer, though their watchers have different intervals."""
     clients = [world.client() for _ in range(500)]
     for number, client in enumerate(clients):

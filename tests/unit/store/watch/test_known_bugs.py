@@ -9,7 +9,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
-from tests.unit.store.watch.world import Client, World, flat, overflow, watching
+from tests.unit.store.watch.world import Client, WatchedStore, flat, overflow, watching
 
 
 def progress(client: Client) -> list[int]:
@@ -18,7 +18,7 @@ def progress(client: Client) -> list[int]:
     return client.progress
 
 
-def test_requested_progress_does_not_overtake_queued_events(world: World) -> None:
+def test_requested_progress_does_not_overtake_queued_events(world: WatchedStore) -> None:
     """etcd 15220, kine 602, kine 731, t4 183."""
     client = world.client()
     client.create(watching(b"k"))
@@ -30,7 +30,7 @@ def test_requested_progress_does_not_overtake_queued_events(world: World) -> Non
     assert received == [(watch_id, revision) for revision in range(2, 7) for watch_id in (0, -1)]
 
 
-def test_requested_progress_waits_for_unsynced_watchers(world: World) -> None:
+def test_requested_progress_waits_for_unsynced_watchers(world: WatchedStore) -> None:
     """etcd 15220, kine 731: one of two watchers is unsynced."""
     for _ in range(5):
         world.put(b"k")
@@ -44,7 +44,7 @@ def test_requested_progress_waits_for_unsynced_watchers(world: World) -> None:
     assert client.responses[-1].watch_id == -1
 
 
-def test_periodic_progress_does_not_overtake_queued_events(world: World) -> None:
+def test_periodic_progress_does_not_overtake_queued_events(world: WatchedStore) -> None:
     """etcd 15220."""
     client = world.client()
     client.create(watching(b"k", progress_notify=True))
@@ -59,7 +59,7 @@ def test_periodic_progress_does_not_overtake_queued_events(world: World) -> None
     assert client.responses[-1].header.revision == world.store.revision
 
 
-def test_periodic_progress_waits_for_unsynced_watchers(world: World) -> None:
+def test_periodic_progress_waits_for_unsynced_watchers(world: WatchedStore) -> None:
     """etcd 15220: the queue is empty, but the watcher is unsynced."""
     for _ in range(5):
         world.put(b"k")
@@ -78,7 +78,7 @@ def test_periodic_progress_waits_for_unsynced_watchers(world: World) -> None:
     assert client.responses[-1].header.revision == 6
 
 
-def test_a_new_watcher_without_events_receives_progress(world: World) -> None:
+def test_a_new_watcher_without_events_receives_progress(world: WatchedStore) -> None:
     """etcd 17507: it starts in the past, without any events for it."""
     world.put(b"elsewhere")
     client = world.client()
@@ -88,7 +88,7 @@ def test_a_new_watcher_without_events_receives_progress(world: World) -> None:
     assert progress(client) == [2]
 
 
-def test_progress_requests_are_answered(world: World) -> None:
+def test_progress_requests_are_answered(world: WatchedStore) -> None:
     """Xline 309, kine 267."""
     client = world.client()
     client.create(watching(b"k"))
@@ -96,7 +96,7 @@ def test_progress_requests_are_answered(world: World) -> None:
     assert progress(client) == [1]
 
 
-def test_progress_of_a_future_watcher_never_goes_back(world: World) -> None:
+def test_progress_of_a_future_watcher_never_goes_back(world: WatchedStore) -> None:
     """etcd 20221: its client has read a later revision from another member."""
     client = world.client()
     client.create(watching(b"k", start=4, progress_notify=True))
@@ -112,9 +112,9 @@ def test_progress_of_a_future_watcher_never_goes_back(world: World) -> None:
     assert [response.header.revision for response in client.responses] == [1, 4, 4]
 
 
-def test_a_future_watcher_receives_no_past_events_after_a_snapshot(world: World, tmp_path: Path) -> None:
+def test_a_future_watcher_receives_no_past_events_after_a_snapshot(world: WatchedStore, tmp_path: Path) -> None:
     """etcd 20221: the snapshot ends before the revision it waits for."""
-    other = World(tmp_path / "other")
+    other = WatchedStore(tmp_path / "other")
     client = world.client()
     client.create(watching(b"k", start=5))
     client.stream.request_progress()
@@ -131,7 +131,7 @@ def test_a_future_watcher_receives_no_past_events_after_a_snapshot(world: World,
     assert progress(client) == [5]
 
 
-def test_progress_is_never_zero_and_never_goes_back(world: World) -> None:
+def test_progress_is_never_zero_and_never_goes_back(world: WatchedStore) -> None:
     """kine 568: at revision 0, Kubernetes' cache waits forever."""
     client = world.client()
     client.create(watching(b"k"))
@@ -142,7 +142,7 @@ def test_progress_is_never_zero_and_never_goes_back(world: World) -> None:
     assert progress(client) == [1, 2, 3]
 
 
-def test_progress_requests_do_not_pile_up_for_a_paused_reader(world: World) -> None:
+def test_progress_requests_do_not_pile_up_for_a_paused_reader(world: WatchedStore) -> None:
     client = world.client()
     client.create(watching(b"k"))
     overflow(world, client)
@@ -154,7 +154,7 @@ def test_progress_requests_do_not_pile_up_for_a_paused_reader(world: World) -> N
     assert progress(client) == [world.store.revision]
 
 
-def test_progress_no_longer_waits_for_a_canceled_watcher(world: World) -> None:
+def test_progress_no_longer_waits_for_a_canceled_watcher(world: WatchedStore) -> None:
     for _ in range(3):
         world.put(b"k")
     client = world.client()
@@ -165,7 +165,7 @@ def test_progress_no_longer_waits_for_a_canceled_watcher(world: World) -> None:
     assert progress(client) == [4]
 
 
-def test_progress_does_not_wait_for_a_compacted_watcher(world: World) -> None:
+def test_progress_does_not_wait_for_a_compacted_watcher(world: WatchedStore) -> None:
     """etcd waits for it before it reports progress."""
     for _ in range(3):
         world.put(b"k")
@@ -178,7 +178,7 @@ def test_progress_does_not_wait_for_a_compacted_watcher(world: World) -> None:
     assert progress(client) == [4]
 
 
-def test_no_event_is_lost_when_a_stream_starves(world: World) -> None:
+def test_no_event_is_lost_when_a_stream_starves(world: WatchedStore) -> None:
     """etcd 17529: the watchers of a paused stream become unsynced at different times."""
     client = world.client()
     for number in range(8):
@@ -192,7 +192,7 @@ def test_no_event_is_lost_when_a_stream_starves(world: World) -> None:
     assert sorted(flat(client)) == list(range(2, 202))
 
 
-def test_a_deletion_at_the_compacted_revision_is_delivered(world: World) -> None:
+def test_a_deletion_at_the_compacted_revision_is_delivered(world: WatchedStore) -> None:
     """etcd 18089, 19179."""
     world.put(b"k", b"last")
     world.delete(b"k")
@@ -211,7 +211,7 @@ def test_a_deletion_at_the_compacted_revision_is_delivered(world: World) -> None
     assert [revision for revision, _, _ in world.store.view().changes()] == [4]
 
 
-def test_no_event_is_repeated_during_a_flush(world: World) -> None:
+def test_no_event_is_repeated_during_a_flush(world: WatchedStore) -> None:
     """etcd 17247: events of a transaction were read both from the buffer and from disk."""
     for value in (b"durable", b"being written", b"buffered"):
         world.put_all({b"a": value, b"b": value, b"c": value})
@@ -228,7 +228,7 @@ def test_no_event_is_repeated_during_a_flush(world: World) -> None:
     assert flat(unsynced) == [2, 2, 2, 3, 3, 3, 4, 4, 4, 5, 5]
 
 
-def test_a_watch_can_start_at_the_compacted_revision(world: World) -> None:
+def test_a_watch_can_start_at_the_compacted_revision(world: WatchedStore) -> None:
     """t4 163: off by one."""
     world.put(b"k")
     world.put(b"k")
@@ -239,7 +239,7 @@ def test_a_watch_can_start_at_the_compacted_revision(world: World) -> None:
     assert flat(client) == [2, 3]
 
 
-def test_the_revision_does_not_go_back_after_a_crash_during_compaction(world: World) -> None:
+def test_the_revision_does_not_go_back_after_a_crash_during_compaction(world: WatchedStore) -> None:
     """etcd 17780: after all keys were deleted, compaction removed the last record of the revision."""
     for _ in range(3):
         world.put(b"k")
@@ -249,7 +249,7 @@ def test_the_revision_does_not_go_back_after_a_crash_during_compaction(world: Wo
     world.store.compaction_step()
     world.flush()
     world.close()
-    again = World(Path(world.path))
+    again = WatchedStore(Path(world.path))
     client = again.client()
     client.create(watching(b"k"))
     client.stream.request_progress()
@@ -258,7 +258,7 @@ def test_the_revision_does_not_go_back_after_a_crash_during_compaction(world: Wo
     again.close()
 
 
-def test_a_transaction_with_a_compacted_read_changes_nothing(world: World) -> None:
+def test_a_transaction_with_a_compacted_read_changes_nothing(world: WatchedStore) -> None:
     """etcd 18667: it must fail on all members, before any change."""
     world.put(b"k")
     world.put(b"k")

@@ -22,7 +22,7 @@ from raftkv.store.watch import queue as watch_queue
 from raftkv.store.watch.lag import PATIENCE_SECONDS
 from raftkv.store.watch.stream import WATCHER_BYTES, WatchStream
 from raftkv.system.resources import UNLIMITED
-from tests.unit.store.watch.world import World
+from tests.unit.store.watch.world import WatchedStore
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"b\xff", b"c/x", b"c/y", b"\xff\xff"]
 SPANS = [
@@ -46,7 +46,7 @@ class Watching(RuleBasedStateMachine):
     @initialize(max_bytes=st.sampled_from([UNLIMITED, 4 * WATCHER_BYTES, 1]))
     def begin(self, max_bytes: int) -> None:
         self.directory = tempfile.mkdtemp()
-        self.world = World(Path(self.directory), fragment_bytes=160, max_bytes=max_bytes)
+        self.world = WatchedStore(Path(self.directory), fragment_bytes=160, max_bytes=max_bytes)
         self.world.client()
 
     def teardown(self) -> None:

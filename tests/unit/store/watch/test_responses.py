@@ -8,7 +8,7 @@ import pytest
 from raftkv.store.watch import queue as watch_queue
 from raftkv.store.watch.hub import SMALL_GROUP
 from raftkv.store.watch.lag import PATIENCE_SECONDS
-from tests.unit.store.watch.world import Client, World, flat, revisions, watching
+from tests.unit.store.watch.world import Client, WatchedStore, flat, revisions, watching
 
 VALUE = bytes(500)
 
@@ -18,7 +18,7 @@ def one_each(numbers: Iterable[int]) -> list[list[int]]:
 
 
 @pytest.fixture
-def behind(world: World, monkeypatch: pytest.MonkeyPatch) -> Client:
+def behind(world: WatchedStore, monkeypatch: pytest.MonkeyPatch) -> Client:
     """A client whose queue a burst of writes has filled."""
     for name, size in (("QUEUE_BYTES", 2000), ("RESUME_BYTES", 1000), ("SEND_BYTES", 2000)):
         monkeypatch.setattr(watch_queue, name, size)
@@ -31,7 +31,7 @@ def behind(world: World, monkeypatch: pytest.MonkeyPatch) -> Client:
 
 
 @pytest.mark.parametrize("watchers", [1, SMALL_GROUP + 2])
-def test_revisions_that_are_applied_together_share_a_write_but_no_response(world: World, watchers: int) -> None:
+def test_revisions_that_are_applied_together_share_a_write_but_no_response(world: WatchedStore, watchers: int) -> None:
     client = world.client()
     for number in range(watchers):
         client.create(watching(b"k", watch_id=number**3))
@@ -42,7 +42,7 @@ def test_revisions_that_are_applied_together_share_a_write_but_no_response(world
     assert revisions(client) == one_each([2, 3, 4]) * watchers
 
 
-def test_only_the_revisions_before_the_creation_of_a_watcher_are_merged(world: World) -> None:
+def test_only_the_revisions_before_the_creation_of_a_watcher_are_merged(world: WatchedStore) -> None:
     early, late = world.client(), world.client()
     for client in (early, late):
         world.put_together([b"k"] * 2)
@@ -52,8 +52,8 @@ def test_only_the_revisions_before_the_creation_of_a_watcher_are_merged(world: W
     assert [revisions(early), revisions(late)] == [[[2, 3], [4], [5], [6], [7]], [[2, 3, 4, 5], [6], [7]]]
 
 
-def test_the_revisions_in_a_snapshot_are_not_merged(world: World, tmp_path: Path) -> None:
-    client, other = world.client(), World(tmp_path / "other")
+def test_the_revisions_in_a_snapshot_are_not_merged(world: WatchedStore, tmp_path: Path) -> None:
+    client, other = world.client(), WatchedStore(tmp_path / "other")
     client.create(watching(b"k"))
     other.put_together([b"k"] * 3)
     world.install(other)
@@ -62,7 +62,7 @@ def test_the_revisions_in_a_snapshot_are_not_merged(world: World, tmp_path: Path
 
 
 @pytest.mark.slow
-def test_a_client_that_gains_ground_may_take_any_time(world: World, behind: Client) -> None:
+def test_a_client_that_gains_ground_may_take_any_time(world: WatchedStore, behind: Client) -> None:
     world.put_together([b"k"] * 200, VALUE)
     waits = 0
     while behind.stream.unsynced:
@@ -75,14 +75,14 @@ def test_a_client_that_gains_ground_may_take_any_time(world: World, behind: Clie
     assert revisions(behind) == one_each(range(2, 402))
 
 
-def test_a_pause_of_the_member_does_not_count_against_a_client(world: World, behind: Client) -> None:
+def test_a_pause_of_the_member_does_not_count_against_a_client(world: WatchedStore, behind: Client) -> None:
     world.wait(10 * PATIENCE_SECONDS, ticks=1)
     world.settle()
     assert revisions(behind) == one_each(range(2, 202))
 
 
 def test_the_backlog_of_a_client_that_does_not_read_is_merged_until_it_has_caught_up(
-    world: World, behind: Client
+    world: WatchedStore, behind: Client
 ) -> None:
     world.wait(PATIENCE_SECONDS)
     world.settle()
@@ -95,7 +95,7 @@ def test_the_backlog_of_a_client_that_does_not_read_is_merged_until_it_has_caugh
     assert revisions(behind) == one_each(range(202, 222))
 
 
-def test_the_backlog_of_a_client_that_loses_ground_is_merged(world: World, behind: Client) -> None:
+def test_the_backlog_of_a_client_that_loses_ground_is_merged(world: WatchedStore, behind: Client) -> None:
     for _ in range(4):
         assert len(revisions(behind)) == len(flat(behind))
         world.put_together([b"k"] * 20, VALUE)
@@ -107,7 +107,7 @@ def test_the_backlog_of_a_client_that_loses_ground_is_merged(world: World, behin
 
 
 @pytest.mark.parametrize("cause", ["the member catches up", "a new watcher"])
-def test_a_client_loses_no_ground_through_old_revisions(world: World, behind: Client, cause: str) -> None:
+def test_a_client_loses_no_ground_through_old_revisions(world: WatchedStore, behind: Client, cause: str) -> None:
     world.catching_up = cause == "the member catches up"
     for step in range(4):
         if world.catching_up:

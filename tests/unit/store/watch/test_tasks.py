@@ -16,14 +16,14 @@ from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
 from tests.support.builders.store_steps import reclaim
 from tests.support.replica.controlled import ColdDisk, damage
-from tests.unit.store.watch.world import Client, World, flat, watching
+from tests.unit.store.watch.world import Client, WatchedStore, flat, watching
 
 KEYS = [b"a", b"b", b"c", b"d"]
 
 
 @pytest.fixture
-def cold(tmp_path: Path) -> Iterator[World]:
-    with closing(World(tmp_path / "cold", disk=ColdDisk())) as world:
+def cold(tmp_path: Path) -> Iterator[WatchedStore]:
+    with closing(WatchedStore(tmp_path / "cold", disk=ColdDisk())) as world:
         yield world
 
 
@@ -33,7 +33,7 @@ class Chaos:
     def __init__(self, directory: Path, seed: int) -> None:
         self.rng = random.Random(seed)
         self.directory = directory
-        self.world = World(directory / "0", disk=ColdDisk(), fragment_bytes=200)
+        self.world = WatchedStore(directory / "0", disk=ColdDisk(), fragment_bytes=200)
         self.world.run = self._run
         self.batches: list[list[dict[bytes, bytes] | bytes]] = []
         self.snapshots = self.jobs = 0
@@ -107,7 +107,7 @@ class Chaos:
         )
         return self.batches[-1]
 
-    def write(self, world: World, batch: list[dict[bytes, bytes] | bytes]) -> None:
+    def write(self, world: WatchedStore, batch: list[dict[bytes, bytes] | bytes]) -> None:
         """Apply revisions without notifying anybody."""
         run, world.run = world.run, lambda task: None
         for change in batch:
@@ -119,7 +119,7 @@ class Chaos:
 
     def install(self) -> None:
         self.snapshots += 1
-        other = World(self.directory / str(self.snapshots), disk=ColdDisk())
+        other = WatchedStore(self.directory / str(self.snapshots), disk=ColdDisk())
         self.new_batch()
         for batch in self.batches:
             self.write(other, batch)
@@ -157,8 +157,10 @@ def test_clients_and_snapshots_between_steps_lose_nothing(
     world.close()
 
 
-def test_a_watcher_that_has_caught_up_may_leave_before_a_snapshot_ends_its_batch(world: World, tmp_path: Path) -> None:
-    other = World(tmp_path / "other")
+def test_a_watcher_that_has_caught_up_may_leave_before_a_snapshot_ends_its_batch(
+    world: WatchedStore, tmp_path: Path
+) -> None:
+    other = WatchedStore(tmp_path / "other")
     for each in (world, other):
         each.put(b"k")
     first, second = world.client(), world.client()
@@ -179,7 +181,7 @@ def reasons(client: Client) -> list[str]:
 
 
 @pytest.mark.parametrize("synced", [True, False])
-def test_damage_cancels_only_the_watchers_that_need_the_value(cold: World, synced: bool) -> None:
+def test_damage_cancels_only_the_watchers_that_need_the_value(cold: WatchedStore, synced: bool) -> None:
     cold.put(b"k", b"precious")
     cold.flush()
     path = damage(Path(cold.path), b"precious")
@@ -201,7 +203,7 @@ def test_damage_cancels_only_the_watchers_that_need_the_value(cold: World, synce
 
 @pytest.mark.parametrize("start", [0, 2])
 def test_a_revision_that_fits_no_message_cancels_its_watcher(
-    world: World, start: int, monkeypatch: pytest.MonkeyPatch
+    world: WatchedStore, start: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(responses, "MAX_RESPONSE_BYTES", 5000)
     wide, narrow = world.client(), world.client()
@@ -218,7 +220,7 @@ def test_a_revision_that_fits_no_message_cancels_its_watcher(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("synced", [True, False])
-def test_a_huge_revision_takes_small_steps_and_arrives_whole(cold: World, synced: bool) -> None:
+def test_a_huge_revision_takes_small_steps_and_arrives_whole(cold: WatchedStore, synced: bool) -> None:
     costs: list[int] = []
 
     def measured(task: Task[None]) -> Task[None]:

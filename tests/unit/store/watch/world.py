@@ -92,7 +92,7 @@ class ClientWatcher:
 class Client:
     """One stream. Every response is checked against etcd's guarantees."""
 
-    def __init__(self, world: "World", *, prompt: bool = False) -> None:
+    def __init__(self, world: "WatchedStore", *, prompt: bool = False) -> None:
         """A `prompt` client reads while the hub fills its queue."""
         self.world = world
         self.stream = world.hub.open(lambda: None, self.read_all if prompt else None)
@@ -193,7 +193,7 @@ class Client:
         watcher.received += received
 
 
-class World:
+class WatchedStore:
     """A store, its hub, and clients."""
 
     def __init__(
@@ -253,7 +253,7 @@ class World:
     def notify(self) -> None:
         self.run(self.hub.notify())
 
-    def install(self, other: "World") -> None:
+    def install(self, other: "WatchedStore") -> None:
         """Take over the store and the history of another world, as a snapshot does."""
         self.close()
         self.store.replace(other.store)
@@ -344,7 +344,7 @@ def flat(client: Client) -> list[int]:
     return list(chain.from_iterable(revisions(client)))
 
 
-def overflow(world: World, client: Client, key: bytes = b"k") -> None:
+def overflow(world: WatchedStore, client: Client, key: bytes = b"k") -> None:
     """Write until a watcher of the client is unsynced."""
     while not client.stream.unsynced:
         world.put(key, bytes(10_000))

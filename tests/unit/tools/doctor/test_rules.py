@@ -30,7 +30,7 @@ SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 CHANGES = "etcd_server_leader_changes_seen_total"
 
 
-class World:
+class HealthyCluster:
     """A healthy cluster of m1, m2 and so on, which m1 leads. Tests change it."""
 
     def __init__(self, size: int = 3, *, raftkv: bool = True) -> None:
@@ -132,15 +132,15 @@ def _received(sender: int) -> str:
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> HealthyCluster:
+    return HealthyCluster()
 
 
 @pytest.mark.parametrize(
     ("size", "dead", "tolerated"), [(1, 0, 0), (2, 0, 0), (3, 0, 1), (3, 1, 0), (4, 0, 1), (5, 0, 2), (5, 1, 1)]
 )
 def test_tolerated_failures(size: int, dead: int, tolerated: int) -> None:
-    world = World(size)
+    world = HealthyCluster(size)
     if dead:
         world.kill(size)
     report = judge(world.facts())
@@ -156,14 +156,14 @@ def test_tolerated_failures(size: int, dead: int, tolerated: int) -> None:
         (["https://balancer:2379"], False),
     ],
 )
-def test_only_embedded_members_may_share_a_loopback_url(world: World, urls: list[str], reported: bool) -> None:
+def test_only_embedded_members_may_share_a_loopback_url(world: HealthyCluster, urls: list[str], reported: bool) -> None:
     for number in (1, 2):
         world.members[number] = replace(world.members[number], client_urls=urls)
     assert world.found() == ["warning unreachable m1 m2"] * reported
 
 
 def test_a_learner_is_no_problem_and_no_voter() -> None:
-    world = World(4)
+    world = HealthyCluster(4)
     world.members[4] = replace(world.members[4], is_learner=True)
     world.seen[4].reads = [ReadProbe(0, "etcdserver: rpc not supported for learner")] * 7
     assert world.found() == ["note learner m4"]
@@ -171,7 +171,7 @@ def test_a_learner_is_no_problem_and_no_voter() -> None:
     assert (report.health, report.voters, report.working_voters) == ("healthy", 3, 3)
 
 
-def test_mixed_versions_of_raftkv(world: World) -> None:
+def test_mixed_versions_of_raftkv(world: HealthyCluster) -> None:
     def publish(n: int, version: str, number: int) -> None:
         world.metric(n, f'raftkv_member_cluster_version{{member_id="{n:x}",version="{version}"}}', number)
         world.metric(n, "raftkv_cluster_version", 1)
@@ -191,7 +191,7 @@ def test_mixed_versions_of_raftkv(world: World) -> None:
 
 
 @pytest.mark.parametrize(("error", "code"), [("connection refused", "down"), ("no response", "unresponsive")])
-def test_a_silent_member(world: World, error: str, code: str) -> None:
+def test_a_silent_member(world: HealthyCluster, error: str, code: str) -> None:
     world.kill(3, error)
     assert world.found() == [f"warning {code} m3"]
     assert world.findings()[0].commands == [
@@ -200,13 +200,13 @@ def test_a_silent_member(world: World, error: str, code: str) -> None:
     ]
 
 
-def test_a_member_behind_a_firewall_still_counts(world: World) -> None:
+def test_a_member_behind_a_firewall_still_counts(world: HealthyCluster) -> None:
     world.hide(3, "no response")
     assert world.found() == ["warning unreachable m3"]
     assert judge(world.facts()).tolerated_failures == 1
 
 
-def test_a_follower_that_only_the_hidden_leader_could_hear_is_not_called_down(world: World) -> None:
+def test_a_follower_that_only_the_hidden_leader_could_hear_is_not_called_down(world: HealthyCluster) -> None:
     """This is the view through a tunnel to one follower."""
     world.hide(1)
     world.kill(3)
@@ -217,7 +217,7 @@ def test_a_follower_that_only_the_hidden_leader_could_hear_is_not_called_down(wo
 
 def test_one_endpoint_without_a_member_list_does_not_prove_a_lost_quorum() -> None:
     """A member that is being repaired has no member list, while the others may be healthy."""
-    world = World(1)
+    world = HealthyCluster(1)
     world.hide(1, "raftkv: this member is being repaired")
     world.metric(1, 'raftkv_member_state{state="repairing"}', 1)
     world.others["unlisted"] = "raftkv: use another member"
@@ -227,21 +227,21 @@ def test_one_endpoint_without_a_member_list_does_not_prove_a_lost_quorum() -> No
     assert "restore" not in report
 
 
-def test_a_member_that_dies_during_the_observation_does_not_count(world: World) -> None:
+def test_a_member_that_dies_during_the_observation_does_not_count(world: HealthyCluster) -> None:
     facts = world.facts()
     world.seen[3].error, world.seen[3].after = "connection refused", MetricsPage()
     report = judge(facts)
     assert ([one.code for one in report.findings], report.tolerated_failures) == (["down"], 0)
 
 
-def test_a_member_that_never_started(world: World) -> None:
+def test_a_member_that_never_started(world: HealthyCluster) -> None:
     world.kill(3, "")
     world.members[3] = replace(world.members[3], name="", client_urls=[])
     assert world.found() == ["warning not-started 3"]
 
 
 @pytest.mark.parametrize("stranger", ["leads", "has no leader", "is not reached"])
-def test_a_stranger_is_no_voter_no_leader_and_has_no_other_finding(world: World, stranger: str) -> None:
+def test_a_stranger_is_no_voter_no_leader_and_has_no_other_finding(world: HealthyCluster, stranger: str) -> None:
     for n in (1, 2):
         world.metric(n, 'raftkv_history{id="founded-1"}', 1)
         world.metric(n, 'raftkv_strangers{member="3"}', 1)
@@ -257,7 +257,7 @@ def test_a_stranger_is_no_voter_no_leader_and_has_no_other_finding(world: World,
 
 
 @pytest.mark.parametrize("asked", ["the side that has yielded", "the side that serves"])
-def test_a_history_that_has_yielded_is_no_split_brain_and_needs_no_restore(world: World, asked: str) -> None:
+def test_a_history_that_has_yielded_is_no_split_brain_and_needs_no_restore(world: HealthyCluster, asked: str) -> None:
     old = (1, 2) if asked == "the side that has yielded" else (3,)
     for n in (1, 2, 3):
         world.metric(n, f'raftkv_history{{id="{"founded" if n in old else "forced"}-1"}}', 1)
@@ -268,7 +268,7 @@ def test_a_history_that_has_yielded_is_no_split_brain_and_needs_no_restore(world
 
 
 @pytest.mark.parametrize("other", ["serves", "is not examined", "yields", "is gone"])
-def test_the_side_that_serves_is_offered_only_if_there_is_one(world: World, other: str) -> None:
+def test_the_side_that_serves_is_offered_only_if_there_is_one(world: HealthyCluster, other: str) -> None:
     for n in (1, 2):
         world.metric(n, 'raftkv_history{id="founded-1"}', 1)
         world.metric(n, 'raftkv_yields_to{id="forced-1"}', 1)
@@ -284,7 +284,7 @@ def test_the_side_that_serves_is_offered_only_if_there_is_one(world: World, othe
     assert all("keep-history" in one for one in advice)
 
 
-def test_two_forced_members_beside_a_history_that_has_yielded_are_a_split_brain(world: World) -> None:
+def test_two_forced_members_beside_a_history_that_has_yielded_are_a_split_brain(world: HealthyCluster) -> None:
     world.metric(1, 'raftkv_history{id="founded-1"}', 1)
     world.metric(1, 'raftkv_yields_to{id="forced-2"}', 1)
     for n in (2, 3):
@@ -295,7 +295,7 @@ def test_two_forced_members_beside_a_history_that_has_yielded_are_a_split_brain(
     assert found["strangers"].startswith("Split brain: 2 histories")
 
 
-def test_a_member_still_counts_if_a_stranger_has_its_id(world: World) -> None:
+def test_a_member_still_counts_if_a_stranger_has_its_id(world: HealthyCluster) -> None:
     world.metric(1, 'raftkv_history{id="restored-1"}', 1)
     world.metric(1, 'raftkv_strangers{member="3"}', 1)
     world.hide(3)
@@ -303,20 +303,20 @@ def test_a_member_still_counts_if_a_stranger_has_its_id(world: World) -> None:
     assert judge(world.facts()).working_voters == 3
 
 
-def test_an_isolated_member_is_not_also_lagging(world: World) -> None:
+def test_an_isolated_member_is_not_also_lagging(world: HealthyCluster) -> None:
     world.isolate(3)
     world.progress(3, [10] * 7)
     assert world.found() == ["warning isolated m3"]
 
 
-def test_a_deposed_leader_that_does_not_know_it_yet(world: World) -> None:
+def test_a_deposed_leader_that_does_not_know_it_yet(world: HealthyCluster) -> None:
     world.isolate(3)
     world.status(3, leader_id=3, raft_term=1)
     assert world.found() == ["warning isolated m3"]
     assert [one.role for one in judge(world.facts()).members].count("leader") == 1
 
 
-def test_without_a_quorum_no_removal_is_suggested(world: World) -> None:
+def test_without_a_quorum_no_removal_is_suggested(world: HealthyCluster) -> None:
     world.kill(1)
     world.kill(2)
     world.isolate(3)
@@ -326,7 +326,7 @@ def test_without_a_quorum_no_removal_is_suggested(world: World) -> None:
 
 
 @pytest.mark.parametrize("code", ["not-started", "differs", "full"])
-def test_only_a_cluster_with_a_quorum_is_told_to_remove_a_member(world: World, code: str) -> None:
+def test_only_a_cluster_with_a_quorum_is_told_to_remove_a_member(world: HealthyCluster, code: str) -> None:
     """Without one, the removal cannot be committed."""
     if code == "differs":
         world.seen[3].hash = KeyHash(8, 50, -1)
@@ -343,7 +343,7 @@ def test_only_a_cluster_with_a_quorum_is_told_to_remove_a_member(world: World, c
     assert "remove" not in str(world.findings())
 
 
-def test_a_busy_machine_is_no_problem(world: World) -> None:
+def test_a_busy_machine_is_no_problem(world: HealthyCluster) -> None:
     for n in world.numbers:
         world.seen[n].reads = [ReadProbe(seconds) for seconds in (2, 0.9, 0.3, 0.06, 1.5, 0.4)] + [
             ReadProbe(5, "no response")
@@ -356,7 +356,7 @@ def test_a_busy_machine_is_no_problem(world: World) -> None:
     assert world.found() == []
 
 
-def test_a_lagging_member(world: World) -> None:
+def test_a_lagging_member(world: HealthyCluster) -> None:
     world.progress(1, [100, 200, 300, 400, 500, 600, 700])
     world.progress(2, [100, 200, 300, 400, 500, 600, 700])
     world.progress(3, [10, 20, 30, 40, 50, 60, 70])
@@ -375,13 +375,13 @@ def test_a_lagging_member(world: World) -> None:
     ],
 )
 def test_only_present_syncs_are_a_problem(
-    world: World, earlier: list[float], during: list[float], found: list[str]
+    world: HealthyCluster, earlier: list[float], during: list[float], found: list[str]
 ) -> None:
     world.syncs(2, earlier, during)
     assert world.found() == found
 
 
-def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(world: World) -> None:
+def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(world: HealthyCluster) -> None:
     world.syncs(1, [], [0.3] * 9)
     world.syncs(2, [], [0.3] * 9)
     world.seen[3].reads = [ReadProbe(0.3)] * 7
@@ -399,13 +399,15 @@ def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(w
         ([0.002] * 99 + [0.7], [0.002] * 99 + [0.4], False),
     ],
 )
-def test_a_disk_is_compared_with_the_others(world: World, own: list[float], others: list[float], noted: bool) -> None:
+def test_a_disk_is_compared_with_the_others(
+    world: HealthyCluster, own: list[float], others: list[float], noted: bool
+) -> None:
     for n in world.numbers:
         world.syncs(n, [], own if n == 2 else others)
     assert world.found() == ["note slow-disk m2"] * noted
 
 
-def test_a_full_link_is_told_from_a_burst_a_slow_link_and_a_dead_member(world: World) -> None:
+def test_a_full_link_is_told_from_a_burst_a_slow_link_and_a_dead_member(world: HealthyCluster) -> None:
     unsent = 'raftkv_peer_unsent_bytes{To="3"}'
     world.metric(1, unsent, 0, 1 << 20)
     assert world.found() == []
@@ -435,19 +437,19 @@ def test_a_full_link_is_told_from_a_burst_a_slow_link_and_a_dead_member(world: W
     ],
 )
 def test_a_leader_is_distant_if_another_is_closer_to_a_majority(positions: list[float], better: int | None) -> None:
-    world = World(len(positions))
+    world = HealthyCluster(len(positions))
     world.place(*positions)
     commands = [one.commands for one in world.findings() if one.code == "distant-leader"]
     assert commands == ([[f"raftctl move-leader {better} --endpoints m1:2379"]] if better else [])
 
 
-def test_a_dead_neighbour_does_not_make_a_better_leader(world: World) -> None:
+def test_a_dead_neighbour_does_not_make_a_better_leader(world: HealthyCluster) -> None:
     world.place(0, 0.05, 0.05)
     world.kill(3)
     assert world.found() == ["warning down m3"]
 
 
-def test_a_stalled_disk(world: World) -> None:
+def test_a_stalled_disk(world: HealthyCluster) -> None:
     world.metric(2, "raftkv_disk_stalled", 0, 1)
     world.metric(2, "raftkv_draining_clients", 0, 1)
     world.seen[2].reads = [ReadProbe(0, DRAIN_MESSAGE)] * 7
@@ -456,14 +458,14 @@ def test_a_stalled_disk(world: World) -> None:
     assert judge(world.facts()).tolerated_failures == 0
 
 
-def test_a_member_that_catches_up_is_not_advised_to_restart_again(world: World) -> None:
+def test_a_member_that_catches_up_is_not_advised_to_restart_again(world: HealthyCluster) -> None:
     world.seen[2].reads = [ReadProbe(0, DRAIN_MESSAGE)] * 7
     assert world.found() == ["warning not-serving m2"]
     world.metric(2, 'raftkv_member_state{state="catching-up"}', 1)
     assert world.found() == ["warning starting m2"]
 
 
-def test_a_slow_link_is_told_from_a_busy_leader(world: World) -> None:
+def test_a_slow_link_is_told_from_a_busy_leader(world: HealthyCluster) -> None:
     world.seen[3].reads = [ReadProbe(0.25)] * 7
     assert world.found() == ["warning slow-link m3"]
     world.seen[1].samples[1:] = [one._replace(seconds=0.1) for one in world.seen[1].samples[1:]]
@@ -471,7 +473,9 @@ def test_a_slow_link_is_told_from_a_busy_leader(world: World) -> None:
 
 
 @pytest.mark.parametrize(("seconds", "heartbeat"), [(0.11, 200), (0.6, 800), (4.5, 5000)])
-def test_a_link_is_not_slow_once_the_advised_timers_are_set(world: World, seconds: float, heartbeat: int) -> None:
+def test_a_link_is_not_slow_once_the_advised_timers_are_set(
+    world: HealthyCluster, seconds: float, heartbeat: int
+) -> None:
     world.seen[3].reads = [ReadProbe(seconds)] * 7
     (finding,) = world.findings()
     assert re.findall(r"\d+", finding.advice) == [str(10 * heartbeat), str(heartbeat)]
@@ -479,7 +483,7 @@ def test_a_link_is_not_slow_once_the_advised_timers_are_set(world: World, second
     assert world.found() == []
 
 
-def test_followers_are_not_blamed_for_the_round_of_the_leader(world: World) -> None:
+def test_followers_are_not_blamed_for_the_round_of_the_leader(world: HealthyCluster) -> None:
     for n in world.numbers:
         world.seen[n].reads = [ReadProbe(0.25)] * 7
     assert world.found() == ["warning slow-link m1"]
@@ -487,7 +491,7 @@ def test_followers_are_not_blamed_for_the_round_of_the_leader(world: World) -> N
 
 @pytest.mark.parametrize(("raftkv", "found"), [(True, ["warning slow-link m3"]), (False, [])])
 def test_only_the_reads_of_etcds_followers_include_the_round_of_the_leader(raftkv: bool, found: list[str]) -> None:
-    world = World(raftkv=raftkv)
+    world = HealthyCluster(raftkv=raftkv)
     for n, seconds in zip(world.numbers, (0.06, 0.06, 0.15), strict=True):
         world.seen[n].reads = [ReadProbe(seconds)] * 7
     assert world.found() == found
@@ -503,7 +507,9 @@ def test_only_the_reads_of_etcds_followers_include_the_round_of_the_leader(raftk
         (4, 4, 10, []),
     ],
 )
-def test_old_elections_are_forgotten(world: World, before: int, after: int, uptime: int, found: list[str]) -> None:
+def test_old_elections_are_forgotten(
+    world: HealthyCluster, before: int, after: int, uptime: int, found: list[str]
+) -> None:
     world.metric(2, CHANGES, before, after)
     world.metric(2, "process_start_time_seconds", NOW - uptime)
     assert world.found() == found
@@ -511,7 +517,7 @@ def test_old_elections_are_forgotten(world: World, before: int, after: int, upti
 
 @pytest.mark.parametrize(("raftkv", "found"), [(True, "note fragmented m2"), (False, "warning quota m2")])
 def test_only_etcd_counts_unused_space_towards_the_quota(raftkv: bool, found: str) -> None:
-    world = World(raftkv=raftkv)
+    world = HealthyCluster(raftkv=raftkv)
     world.status(2, db_size=int(1.8 * GIB))
     assert world.found() == [found]
     assert "raftctl defrag --endpoints m2:2379" in world.findings()[0].commands
@@ -527,7 +533,7 @@ def test_only_etcd_counts_unused_space_towards_the_quota(raftkv: bool, found: st
     ],
 )
 def test_a_full_member(raftkv: bool, used: int, summary: str) -> None:
-    world = World(raftkv=raftkv)
+    world = HealthyCluster(raftkv=raftkv)
     for n in world.numbers:
         world.status(n, errors=["memberID:2  alarm:NOSPACE "])
     world.status(2, db_size=used, db_size_in_use=used)
@@ -537,7 +543,7 @@ def test_a_full_member(raftkv: bool, used: int, summary: str) -> None:
     assert finding.commands[-1] == "raftctl alarm disarm"
 
 
-def test_the_alarm_of_a_dead_member(world: World) -> None:
+def test_the_alarm_of_a_dead_member(world: HealthyCluster) -> None:
     world.kill(2)
     world.status(1, errors=["memberID:2 alarm:NOSPACE"])
     assert world.found() == ["critical full m2", "warning down m2"]
@@ -547,7 +553,7 @@ def test_the_alarm_of_a_dead_member(world: World) -> None:
     ("revision", "compacted", "keys", "reported"),
     [(200_000, -1, 10, True), (200_000, 0, 150_000, False), (900_000, 5, 10, False), (2_000_000, 5, 10, True)],
 )
-def test_missing_compaction(world: World, revision: int, compacted: int, keys: int, reported: bool) -> None:
+def test_missing_compaction(world: HealthyCluster, revision: int, compacted: int, keys: int, reported: bool) -> None:
     for n in world.numbers:
         world.status(n, revision=revision)
         world.metric(n, "etcd_debugging_mvcc_compact_revision", compacted)
@@ -555,30 +561,30 @@ def test_missing_compaction(world: World, revision: int, compacted: int, keys: i
     assert [one.commands for one in world.findings()] == [[f"raftctl compaction {revision - 1000}"]] * reported
 
 
-def test_the_minority_differs(world: World) -> None:
+def test_the_minority_differs(world: HealthyCluster) -> None:
     world.seen[1].hash = KeyHash(8, 50, -1)
     assert world.found() == ["critical differs m1"]
 
 
-def test_without_a_majority_no_member_is_blamed(world: World) -> None:
+def test_without_a_majority_no_member_is_blamed(world: HealthyCluster) -> None:
     world.seen[1].hash, world.seen[2].hash = KeyHash(8, 50, -1), None
     assert world.found() == ["critical differs"]
     assert "remove" not in str(world.findings())
 
 
-def test_hashes_after_different_compactions_are_not_compared(world: World) -> None:
+def test_hashes_after_different_compactions_are_not_compared(world: HealthyCluster) -> None:
     world.seen[1].hash = KeyHash(8, 50, 40)
     assert world.found() == []
 
 
-def test_another_revision_at_the_same_index_differs(world: World) -> None:
+def test_another_revision_at_the_same_index_differs(world: HealthyCluster) -> None:
     world.status(3, revision=49)
     assert world.found() == ["critical differs m3"]
     world.progress(3, [59, 59, 59, 60, 60, 60, 60])
     assert world.found() == []
 
 
-def test_the_corrupt_alarm_is_no_loss_of_quorum(world: World) -> None:
+def test_the_corrupt_alarm_is_no_loss_of_quorum(world: HealthyCluster) -> None:
     for n in world.numbers:
         world.status(n, errors=["memberID:3 alarm:CORRUPT"])
         world.seen[n].reads = [ReadProbe(0, "etcdserver: corrupt cluster")] * 7
@@ -589,7 +595,7 @@ def test_the_corrupt_alarm_is_no_loss_of_quorum(world: World) -> None:
     ("lifetime", "left", "found"),
     [(365, 31, []), (365, 29, ["warning"]), (365, -1, ["critical"]), (1, 0.3, []), (1, 0.1, ["warning"])],
 )
-def test_certificates(world: World, lifetime: float, left: float, found: list[str]) -> None:
+def test_certificates(world: HealthyCluster, lifetime: float, left: float, found: list[str]) -> None:
     ends = NOW + left * DAY
     info = CertificateInfo(1, "m2", "CA", "", ends - lifetime * DAY, ends)
     world.seen[2].certificates = [Certificate("peer certificate", "https://m2:2380", info)]
@@ -597,14 +603,14 @@ def test_certificates(world: World, lifetime: float, left: float, found: list[st
 
 
 @pytest.mark.parametrize("error", ["connection refused", NO_RESPONSE])
-def test_a_member_with_an_expired_certificate_is_never_to_be_removed(world: World, error: str) -> None:
+def test_a_member_with_an_expired_certificate_is_never_to_be_removed(world: HealthyCluster, error: str) -> None:
     world.kill(3, error)
     info = CertificateInfo(1, "m3", "CA", "", NOW - 365 * DAY, NOW - DAY)
     world.seen[3].certificates = [Certificate("peer certificate", "https://m3:2380", info)]
     assert world.found() == ["critical certificate m3"]
 
 
-def test_a_member_that_refuses_the_client_is_not_called_healthy(world: World) -> None:
+def test_a_member_that_refuses_the_client_is_not_called_healthy(world: HealthyCluster) -> None:
     own, shown = (
         CertificateInfo(serial, name, "raftkv 0123abcd client CA 1", "", NOW - DAY, NOW + 365 * DAY)
         for serial, name in enumerate(("root", "member:m3"))
@@ -616,14 +622,14 @@ def test_a_member_that_refuses_the_client_is_not_called_healthy(world: World) ->
     assert [one.state for one in judge(world.facts()).members] == ["healthy", "healthy", "missed-copy"]
 
 
-def test_what_was_not_examined_is_said(world: World) -> None:
+def test_what_was_not_examined_is_said(world: HealthyCluster) -> None:
     world.metrics[2] = {}
     world.seen[3].samples, world.seen[3].error = [], "etcdserver: permission denied"
     world.others["unhashed"] = "only root may"
     assert world.found() == ["note not-compared", "note no-metrics m2", "note no-status m3"]
 
 
-def test_a_wrong_endpoint(world: World) -> None:
+def test_a_wrong_endpoint(world: HealthyCluster) -> None:
     world.others["stray_endpoints"] = [Observation("old:2379", "connection refused")]
     assert world.found() == ["warning endpoint"]
     world.kill(3)
@@ -638,7 +644,7 @@ def test_a_wrong_endpoint(world: World) -> None:
         ("is rejoining", "rejoining"),
     ],
 )
-def test_a_member_without_its_data_says_why(world: World, reason: str, code: str) -> None:
+def test_a_member_without_its_data_says_why(world: HealthyCluster, reason: str, code: str) -> None:
     world.kill(3, f"raftkv: this member {reason}")
     world.metric(3, f'raftkv_member_state{{state="{code}"}}', 1)
     world.seen[3].unready = [f"raftkv: this member {reason}"]
@@ -647,7 +653,7 @@ def test_a_member_without_its_data_says_why(world: World, reason: str, code: str
     assert judge(world.facts()).tolerated_failures == 0
 
 
-def test_a_learner_that_is_down_is_named_while_recovering_voters_have_no_leader(world: World) -> None:
+def test_a_learner_that_is_down_is_named_while_recovering_voters_have_no_leader(world: HealthyCluster) -> None:
     world.members[3] = replace(world.members[3], is_learner=True)
     world.metric(1, "raftkv_log_recovering", 1)
     world.kill(3)
@@ -657,7 +663,7 @@ def test_a_learner_that_is_down_is_named_while_recovering_voters_have_no_leader(
     assert "Start m3" in str(world.findings())
 
 
-def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: World) -> None:
+def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: HealthyCluster) -> None:
     world.metric(3, "raftkv_log_recovering", 1)
     assert world.found() == ["warning recovering m3"]
     assert judge(world.facts()).tolerated_failures == 0
@@ -673,7 +679,7 @@ def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: W
     assert "accept-loss" not in str(world.findings()), "one member is no majority"
 
 
-def test_damage_and_what_repairs_have_quarantined(world: World) -> None:
+def test_damage_and_what_repairs_have_quarantined(world: HealthyCluster) -> None:
     world.metric(1, "raftkv_store_damaged", 1)
     world.metric(2, 'raftkv_quarantined_directories{kind="differed"}', 1)
     world.metric(3, 'raftkv_quarantined_directories{kind="differed"}', 0)
@@ -681,7 +687,7 @@ def test_damage_and_what_repairs_have_quarantined(world: World) -> None:
     assert world.found() == ["critical damaged m1", "warning quarantined-store m2", "note quarantined-files m3"]
 
 
-def backup_ages(world: World, *ages: float | None, url: str = "s3://b", recipients: str = "") -> None:
+def backup_ages(world: HealthyCluster, *ages: float | None, url: str = "s3://b", recipients: str = "") -> None:
     """Give a backup to the members that have an age. The leader has found a base backup, but has checked nothing."""
     for n, age in zip(world.numbers, ages, strict=True):
         if age is not None:
@@ -690,7 +696,7 @@ def backup_ages(world: World, *ages: float | None, url: str = "s3://b", recipien
             backup(world, n, interval_seconds=0.5, check_interval_seconds=DAY)
 
 
-def backup(world: World, n: int = 1, **values: float) -> None:
+def backup(world: HealthyCluster, n: int = 1, **values: float) -> None:
     for name, value in values.items():
         world.metric(n, f"raftkv_backup_{name}", float(value))
 
@@ -713,7 +719,7 @@ def backup(world: World, n: int = 1, **values: float) -> None:
     ],
 )
 def test_the_age_of_the_backup(
-    world: World, ages: tuple[float | None, ...], age: float | None, words: str, found: list[str]
+    world: HealthyCluster, ages: tuple[float | None, ...], age: float | None, words: str, found: list[str]
 ) -> None:
     backup_ages(world, *ages)
     report = judge(world.facts())
@@ -721,13 +727,13 @@ def test_the_age_of_the_backup(
     assert report.summary.partition(" Backup: ")[2].partition(";")[0] == words
 
 
-def test_changes_may_wait_for_the_backup_interval(world: World) -> None:
+def test_changes_may_wait_for_the_backup_interval(world: HealthyCluster) -> None:
     backup_ages(world, 650, 650, 650)
     backup(world, interval_seconds=600)
     assert world.found() == []
 
 
-def test_the_summary_says_only_what_was_checked(world: World) -> None:
+def test_the_summary_says_only_what_was_checked(world: HealthyCluster) -> None:
     def summary(**values: float) -> str:
         backup(world, 1, **values)
         return judge(world.facts()).summary.partition(" Backup: ")[2]
@@ -749,7 +755,7 @@ def test_the_summary_says_only_what_was_checked(world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", Problem)
-def test_each_problem_of_the_backup_is_a_finding_and_is_in_the_runbook(world: World, kind: Problem) -> None:
+def test_each_problem_of_the_backup_is_a_finding_and_is_in_the_runbook(world: HealthyCluster, kind: Problem) -> None:
     backup_ages(world, 0, 0, 0)
     world.metric(2, f'raftkv_backup_problem{{kind="{kind}"}}', 0, 1)
     (finding,) = world.findings()
@@ -766,14 +772,16 @@ def test_each_problem_of_the_backup_is_a_finding_and_is_in_the_runbook(world: Wo
 @pytest.mark.parametrize(
     ("ahead", "found"), [(60, []), (DAY, ["warning backup-clock m1"]), (-DAY, ["warning backup-clock m1"])]
 )
-def test_the_leaders_clock_is_compared_with_this_machines(world: World, ahead: float, found: list[str]) -> None:
+def test_the_leaders_clock_is_compared_with_this_machines(
+    world: HealthyCluster, ahead: float, found: list[str]
+) -> None:
     backup_ages(world, 0, 0, 0)
     backup(world, intact_revision=1, intact_timestamp_seconds=NOW + ahead - 3600)
     world.metric(1, 'raftkv_backup_unchecked_seconds{check="intact"}', 3600)
     assert world.found() == found
 
 
-def test_one_outage_of_the_archive_is_one_finding(world: World) -> None:
+def test_one_outage_of_the_archive_is_one_finding(world: HealthyCluster) -> None:
     backup_ages(world, 5, 5, 5)
     for n, kind in ((1, Problem.UPLOAD), (1, Problem.UNREACHABLE), (3, Problem.UNREACHABLE)):
         world.metric(n, f'raftkv_backup_problem{{kind="{kind}"}}', 1)
@@ -781,7 +789,7 @@ def test_one_outage_of_the_archive_is_one_finding(world: World) -> None:
 
 
 @pytest.mark.parametrize("setting", ["url", "recipients"])
-def test_different_backup_flags_are_found_before_an_archive_exists(world: World, setting: str) -> None:
+def test_different_backup_flags_are_found_before_an_archive_exists(world: HealthyCluster, setting: str) -> None:
     backup_ages(world, 0, 0, None)
     backup_ages(world, None, None, 0, **{setting: "other"})
     backup(world, oldest_revision=0)
@@ -790,7 +798,7 @@ def test_different_backup_flags_are_found_before_an_archive_exists(world: World,
 
 
 @pytest.mark.parametrize(("check", "code"), [("intact", "backup-unchecked"), ("verified", "backup-unverified")])
-def test_a_check_is_overdue_after_two_intervals(world: World, check: str, code: str) -> None:
+def test_a_check_is_overdue_after_two_intervals(world: HealthyCluster, check: str, code: str) -> None:
     backup_ages(world, 0, 0, 0)
     world.metric(1, f'raftkv_backup_unchecked_seconds{{check="{check}"}}', 3 * DAY)
     assert world.found() == [f"warning {code}"]
@@ -798,7 +806,7 @@ def test_a_check_is_overdue_after_two_intervals(world: World, check: str, code: 
     assert world.found() == []
 
 
-def test_an_encrypted_archive_needs_the_operators_verification(world: World) -> None:
+def test_an_encrypted_archive_needs_the_operators_verification(world: HealthyCluster) -> None:
     backup_ages(world, 0, 0, 0, url="file:///my backup", recipients="age1a")
     assert world.found() == ["note backup-unverified"]
     assert world.findings()[0].commands == ["raftctl backup verify 'file:///my backup' --identity KEY_FILE"]
@@ -807,12 +815,12 @@ def test_an_encrypted_archive_needs_the_operators_verification(world: World) -> 
 
 
 @pytest.mark.parametrize(("timeline", "severity"), [("t", "warning"), ("", "note")])
-def test_a_backup_that_has_stopped(world: World, timeline: str, severity: str) -> None:
+def test_a_backup_that_has_stopped(world: HealthyCluster, timeline: str, severity: str) -> None:
     world.metric(2, f'raftkv_backup_stopped{{timeline="{timeline}",url="s3://b"}}', 1)
     assert world.found() == [f"{severity} backup-stopped"]
 
 
-def test_an_old_backup_shows_failures_and_gaps(world: World) -> None:
+def test_an_old_backup_shows_failures_and_gaps(world: HealthyCluster) -> None:
     backup_ages(world, 600, 600, 600)
     for name, value in (("backlog_bytes", 2048), ("failures_total", 7), ("gaps_total", 1)):
         world.metric(1, f"raftkv_backup_{name}", value)
@@ -820,7 +828,7 @@ def test_an_old_backup_shows_failures_and_gaps(world: World) -> None:
     assert re.search("m1 holds 2.0 KiB .* 7 failures .* had to drop changes", " ".join(finding.evidence))
 
 
-def test_members_that_are_down_or_cut_off_say_nothing_about_the_backup(world: World) -> None:
+def test_members_that_are_down_or_cut_off_say_nothing_about_the_backup(world: HealthyCluster) -> None:
     backup_ages(world, 0, 0, 900)
     world.isolate(3)
     assert world.found() == ["warning isolated m3"]

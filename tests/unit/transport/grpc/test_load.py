@@ -39,7 +39,7 @@ TOO_MUCH = (Code.UNAVAILABLE, "raftkv: too many bytes of requests and responses 
 NO_ROOM = (Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
 
 
-class World:
+class LoadedServer:
     """A server whose load the test controls."""
 
     def __init__(self, max_bytes: int) -> None:
@@ -96,8 +96,8 @@ class World:
 
 
 @contextlib.asynccontextmanager
-async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[World, Wire]]:
-    world = World(max_bytes)
+async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[LoadedServer, Wire]]:
+    world = LoadedServer(max_bytes)
     server = HttpServer(world.app, listen("127.0.0.1", 0), grace_seconds=1.0, load=world.load)
     world.ledger = server.budget.ledger
     await server.start()

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.loop("asyncio", "uvloop")
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-class World:
+class CaHierarchy:
     """A root with two intermediate CAs, and a listener that trusts the root."""
 
     def __init__(self, directory: Path) -> None:
@@ -46,7 +46,7 @@ class World:
 @pytest.fixture
 def world(tmp_path, monkeypatch):
     monkeypatch.setattr(revocations, "CHECK_SECONDS", 0.01)
-    return World(tmp_path)
+    return CaHierarchy(tmp_path)
 
 
 @pytest.mark.slow
@@ -133,7 +133,7 @@ async def test_a_member_sends_nothing_more_to_a_revoked_member(world):
             await dialer.connect(url, UnaryConnection(server.address))
 
 
-async def served(world: World, record: Path | None, *clients: ssl.SSLContext) -> list[str]:
+async def served(world: CaHierarchy, record: Path | None, *clients: ssl.SSLContext) -> list[str]:
     """Start a listener, and return what it makes of each client."""
     async with serving(ListenerTls(world.tls, revocations.Revocations(world.lists, record))) as server:
         return [await ask(server, one) for one in clients]

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.loop("asyncio", "uvloop")
 Pair = tuple[Path, Path]
 
 
-class World:
+class TlsEndpoints:
     """An authority, and the settings of a listener and a client."""
 
     def __init__(self, directory: Path) -> None:
@@ -36,12 +36,12 @@ class World:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> TlsEndpoints:
+    return TlsEndpoints(tmp_path)
 
 
 @pytest.mark.slow
-async def test_only_certificates_of_the_authority_are_accepted(world: World) -> None:
+async def test_only_certificates_of_the_authority_are_accepted(world: TlsEndpoints) -> None:
     stranger = Authority(world.directory / "other").issue("alice")
     async with serving(world.asking) as server:
         assert await ask(server, world.client(world.authority.issue("alice"))) == "alice"
@@ -58,7 +58,7 @@ async def test_only_certificates_of_the_authority_are_accepted(world: World) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("der", [False, True], ids=["pem", "der"])
-async def test_a_changed_revocation_list_applies_immediately(world: World, der: bool) -> None:
+async def test_a_changed_revocation_list_applies_immediately(world: TlsEndpoints, der: bool) -> None:
     alice, bob = world.authority.issue("alice"), world.authority.issue("bob")
     revoked = world.authority.revoke(alice[0], der=der)
     async with serving(replace(world.asking, revoked=revoked)) as server:
@@ -70,7 +70,7 @@ async def test_a_changed_revocation_list_applies_immediately(world: World, der: 
         assert await ask(server, world.client(alice)) == "alice"
 
 
-async def test_other_names_are_refused(world: World) -> None:
+async def test_other_names_are_refused(world: TlsEndpoints) -> None:
     here, there = world.authority.issue("a", ["n1.x.org"]), world.authority.issue("b", ["n2.y.org"])
     async with serving(replace(world.asking, allowed_hosts=("n1.x.org",))) as server:
         assert await ask(server, world.client(here)) == "a"
@@ -80,7 +80,7 @@ async def test_other_names_are_refused(world: World) -> None:
         assert await ask(server, world.client(there)) == "b"
 
 
-async def test_replaced_files_apply_to_the_next_connection(world: World) -> None:
+async def test_replaced_files_apply_to_the_next_connection(world: TlsEndpoints) -> None:
     new = Authority(world.directory / "new")
     alice = world.authority.issue("alice")
     async with serving(world.asking) as server:
@@ -99,7 +99,7 @@ async def test_replaced_files_apply_to_the_next_connection(world: World) -> None
 
 
 async def test_a_failed_reload_is_repeated_although_no_file_has_changed(
-    world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    world: TlsEndpoints, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A script writes the new key as root, and then runs chown. The error is injected, because root reads any file."""
     new = Authority(world.directory / "new")
@@ -120,7 +120,7 @@ async def test_a_failed_reload_is_repeated_although_no_file_has_changed(
     assert caplog.text.count("still using the previous files") == 1
 
 
-async def test_resumed_sessions_do_not_bypass_the_checks(world: World) -> None:
+async def test_resumed_sessions_do_not_bypass_the_checks(world: TlsEndpoints) -> None:
     alice = world.authority.issue("alice")
     revoked = world.authority.revoke()
     tls = replace(world.asking, revoked=revoked, maximum=ssl.TLSVersion.TLSv1_2)
@@ -134,7 +134,7 @@ async def test_resumed_sessions_do_not_bypass_the_checks(world: World) -> None:
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_the_server_issues_no_session_tickets(world: World, version: ssl.TLSVersion) -> None:
+async def test_the_server_issues_no_session_tickets(world: TlsEndpoints, version: ssl.TLSVersion) -> None:
     context = world.client(world.authority.issue("alice"))
     async with serving(replace(world.asking, minimum=version, maximum=version)) as server:
         host, port = server.address.split(":")
@@ -156,7 +156,7 @@ class Shaken:
         return self.certificate
 
 
-def test_a_handshake_without_a_certificate_is_refused(world: World) -> None:
+def test_a_handshake_without_a_certificate_is_refused(world: TlsEndpoints) -> None:
     guard = ListenerTls(world.asking)
     shown = {"subject": ((("commonName", "alice"),),), "serialNumber": "0A"}
     assert guard.authenticate(Shaken(shown)) == "alice"  # type: ignore[arg-type]
@@ -171,7 +171,7 @@ def test_the_last_common_name_applies() -> None:
     assert common_name({"subject": ()}) == ""
 
 
-async def test_the_systems_authorities_are_the_default(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_systems_authorities_are_the_default(world: TlsEndpoints, monkeypatch: pytest.MonkeyPatch) -> None:
     """For listeners and for outgoing connections."""
     other = Authority(world.directory / "other")
     monkeypatch.setenv("SSL_CERT_DIR", str(world.directory / "none"))
@@ -205,7 +205,7 @@ def session(context: ssl.SSLContext, host: str, port: int, known: ssl.SSLSession
         return secured.session
 
 
-async def test_versions_ciphers_and_alpn(world: World) -> None:
+async def test_versions_ciphers_and_alpn(world: TlsEndpoints) -> None:
     async def spoken(server: HttpServer, context: ssl.SSLContext) -> tuple[str | None, str | None, str]:
         _, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
         found = writer.get_extra_info("ssl_object")
@@ -232,7 +232,9 @@ async def test_versions_ciphers_and_alpn(world: World) -> None:
 
 
 @pytest.mark.parametrize("first", [b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"INVALID\r\n\r\n"])
-async def test_an_invalid_preface_is_a_connection_error_after_alpn_selected_h2(world: World, first: bytes) -> None:
+async def test_an_invalid_preface_is_a_connection_error_after_alpn_selected_h2(
+    world: TlsEndpoints, first: bytes
+) -> None:
     context = world.client()
     context.set_alpn_protocols(["h2"])
     async with serving(world.tls) as server, asyncio.timeout(WAIT_SECONDS):
@@ -244,7 +246,7 @@ async def test_an_invalid_preface_is_a_connection_error_after_alpn_selected_h2(w
     assert answer.endswith(frames.goaway(0, frames.ErrorCode.PROTOCOL_ERROR, "invalid HTTP/2 connection preface"))
 
 
-def test_errors_name_the_invalid_file(world: World) -> None:
+def test_errors_name_the_invalid_file(world: TlsEndpoints) -> None:
     missing = world.directory / "missing.pem"
     with pytest.raises(ValueError, match=r"missing\.pem"):
         ListenerTls(replace(world.tls, certificate=missing))

@@ -316,7 +316,7 @@ async def test_an_attempt_to_connect_outlives_the_call_that_started_it() -> None
 # With raftkv's own server
 
 
-class World:
+class PeerCertificates:
     """A certificate authority, and TLS settings for a member's port and for connections to it."""
 
     def __init__(self, directory: Path) -> None:
@@ -328,8 +328,8 @@ class World:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def world(tmp_path: Path) -> PeerCertificates:
+    return PeerCertificates(tmp_path)
 
 
 @contextlib.asynccontextmanager
@@ -362,7 +362,7 @@ async def reached(server_tls: Tls, client_tls: DialTls) -> bool:
 
 
 @pytest.mark.loop("asyncio", "uvloop")
-async def test_connections_use_only_the_configured_tls_versions_and_ciphers(world: World) -> None:
+async def test_connections_use_only_the_configured_tls_versions_and_ciphers(world: PeerCertificates) -> None:
     old, new = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
     one, other = ("ECDHE-ECDSA-AES128-GCM-SHA256",), ("ECDHE-ECDSA-AES256-GCM-SHA384",)
     assert await reached(world.server_tls, world.client_tls)
@@ -375,7 +375,9 @@ async def test_connections_use_only_the_configured_tls_versions_and_ciphers(worl
 
 
 @pytest.mark.loop("asyncio", "uvloop")
-async def test_certificates_of_members_are_verified_unless_that_is_disabled(world: World, tmp_path: Path) -> None:
+async def test_certificates_of_members_are_verified_unless_that_is_disabled(
+    world: PeerCertificates, tmp_path: Path
+) -> None:
     other = Authority(tmp_path / "other")
     assert not await reached(world.server_tls, replace(world.client_tls, ca=other.file))
     assert await reached(world.server_tls, replace(world.client_tls, ca=other.file, verify=False))
@@ -386,7 +388,9 @@ async def test_certificates_of_members_are_verified_unless_that_is_disabled(worl
 
 @pytest.mark.parametrize(("valid_for", "accepted"), [("localhost", True), ("127.0.0.1", False), ("*.localhost", False)])
 @pytest.mark.loop("asyncio", "uvloop")
-async def test_a_certificate_must_have_the_host_name_of_the_url(world: World, valid_for: str, accepted: bool) -> None:
+async def test_a_certificate_must_have_the_host_name_of_the_url(
+    world: PeerCertificates, valid_for: str, accepted: bool
+) -> None:
     certificate, key = world.authority.issue("named", [valid_for])
     async with member(replace(world.server_tls, certificate=certificate, key=key)) as url:
         found = await outcome(url.replace("127.0.0.1", "localhost"), world.client_tls)
@@ -394,7 +398,7 @@ async def test_a_certificate_must_have_the_host_name_of_the_url(world: World, va
 
 
 @pytest.mark.loop("asyncio", "uvloop")
-async def test_replaced_tls_files_apply_to_the_next_connection(world: World, tmp_path: Path) -> None:
+async def test_replaced_tls_files_apply_to_the_next_connection(world: PeerCertificates, tmp_path: Path) -> None:
     """Both the certificate of the client and its CA bundle are replaced."""
     dialled, listening = tmp_path / "dialled", tmp_path / "listening"
     ours, theirs = Authority(dialled), Authority(listening)
