@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
+    "load/accounts load/memory load/pacer load/scheduler",
     "protocol/chunked protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "raft/ready",
@@ -48,12 +49,12 @@ MODULES = (
     "store/wal/format store/wal/reader",
     "store/watch/backlog store/watch/event store/watch/history store/watch/hub store/watch/index store/watch/lag",
     "store/watch/queue store/watch/stream",
-    "system/budget system/histogram",
+    "system/histogram",
     "transport/grpc/app transport/grpc/cancellation transport/grpc/counters transport/grpc/framing",
     "transport/grpc/method transport/grpc/multiplexer transport/grpc/requests transport/grpc/stream_responses",
     "transport/grpc/unary_call transport/grpc/waiter",
-    "transport/http/account transport/http/connection transport/http/frames transport/http/hpack transport/http/http2",
-    "transport/http/limits transport/http/pacer transport/http/requests transport/http/stream",
+    "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2",
+    "transport/http/limits transport/http/requests transport/http/stream",
     "transport/http/tls_transport",
     "transport/peer/codec transport/peer/connection transport/peer/lanes",
 )

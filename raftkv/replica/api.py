@@ -6,6 +6,7 @@ services from importing `Replica`, its wiring, the Ready loop, the log writer, t
 
 from typing import NamedTuple, Protocol
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.replica.auth.authentication import Authenticator
 from raftkv.replica.auth.proposal_check import ProposalCheck
 from raftkv.replica.driver.consensus import Consensus
@@ -28,7 +29,6 @@ from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.peer.client import PeerClient
 
 

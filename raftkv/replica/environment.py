@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.raft import Message, NodeId
 from raftkv.replica.driver.watches import WATCH_BUDGET
 from raftkv.replica.persistence.snapshot_transfer import SendSnapshot
@@ -16,7 +17,6 @@ from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.store.auth.passwords import DEFAULT_COST
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.client import PeerClient
 

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from raftkv.load.memory import Holding
 from raftkv.raft import InstallSnapshot, NodeId, RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import ArchiveSource
@@ -81,7 +82,6 @@ from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Log
 from raftkv.store.watch import WatchHub
-from raftkv.system.budget import Holding
 
 TOKEN_TTL_SECONDS = 300.0
 

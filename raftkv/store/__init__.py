@@ -2,7 +2,6 @@
 
 Modules, in reading order:
 - `wal`: the write-ahead log, with Raft's entries, term and vote.
-- `cooperative`: tasks that spread large operations over several event loop iterations.
 - `engine`: the files that hold the applied state.
 - `mvcc`: etcd's keys, revisions and transactions, on top of the engine.
 - `lease`, `watch`, `auth`: leases, watchers, and users with their roles.

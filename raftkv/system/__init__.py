@@ -20,12 +20,10 @@ The other modules are the same on every system:
 
 - `listening`: listening sockets, built on `sockets`.
 - `disk`: the file system as an interface, which the simulation replaces.
-- `budget`, `budget_wait`: the account of a member's memory, and waiting for it.
 - `stdio`, `logs`, `progress_bars`: the output of a process.
 - `systemd`: notifications to the service manager, and priorities for its journal.
 - `failpoints`: named places at which tests inject faults.
 - `byte_rate`, `timeouts`: a limit on bytes per second, and the timeouts that depend on each other.
-- `slices`: ending many calls over several event loop iterations.
 - `idle`: the periods in which an embedded member was not used.
 - `histogram`: bucket counts for metrics.
 - `imports`: importing without garbage collections.

@@ -165,3 +165,8 @@ class JsonFormatter(logging.Formatter):
         if record.exc_info:
             fields["stacktrace"] = self.formatException(record.exc_info)
         return json.dumps(fields, ensure_ascii=False)
+
+
+def is_logged(count: int) -> bool:
+    """Return True for the 1st, 2nd, 3rd, 5th, 9th, … event, so that a flood of them does not flood the log."""
+    return not count & (count - 1)

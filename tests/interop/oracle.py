@@ -8,9 +8,9 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv.client import Client, Refused, rpcs
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import Store, validate
 from tests.support.programs.etcd_programs import etcd_cluster
 

@@ -10,9 +10,9 @@ from google.protobuf.message import Message
 
 from raftkv import errors
 from raftkv.client import Client
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import Store, validate
 from tests.interop.oracle import ask_etcd, ask_store, started_etcd_endpoint
 from tests.support.builders.store_steps import open_backend

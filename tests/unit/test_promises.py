@@ -7,8 +7,8 @@ import pytest
 import yaml
 
 from raftctl.kubernetes.yaml import _Loader
+from raftkv.load.accounts import MAX_STRANGER_BYTES, MAX_STRANGERS_BYTES
 from raftkv.server.config.help import shown_default
-from raftkv.transport.http.account import MAX_STRANGER_BYTES, MAX_STRANGERS_BYTES
 from tests.support.paths import ROOT
 from tests.support.promises import SECURITY
 

@@ -21,13 +21,13 @@ from raftkv.backup.archiver.clock import ArchiveClock
 from raftkv.backup.archiver.context import ArchiveContext
 from raftkv.backup.archiver.maintenance import ArchiveMaintenance
 from raftkv.backup.archiver.status import Problem
+from raftkv.load.memory import Holding
 from raftkv.pb.log_pb2 import TimelineMarker
 from raftkv.pb.peer_pb2 import ArchiverDescription
 from raftkv.protocol.status import StatusError
 from raftkv.replica.archive_source import is_timeline_marker
 from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.replica.state.state_machine import ancestry_of_child
-from raftkv.system.budget import Holding
 
 logger = logging.getLogger(__name__)
 

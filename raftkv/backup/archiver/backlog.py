@@ -9,9 +9,9 @@ from itertools import islice
 
 from raftkv.backup.archive.blocks import Applied
 from raftkv.backup.archive.limits import MAX_ENTRY_BYTES
+from raftkv.load.memory import Holding
 from raftkv.replica.archive_source import is_timeline_marker
 from raftkv.replica.state.changes import EntryChanges
-from raftkv.system.budget import Holding
 
 ENTRY_BYTES, CHANGE_BYTES = 640, 100
 """Memory of an entry and of each of its changes, besides keys and values."""

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from random import Random
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.replica.runtime.background import Blocking
-from raftkv.system.budget import MemoryBudget
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

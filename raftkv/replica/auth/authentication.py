@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from raftkv import errors
+from raftkv.load.slices import end_in_slices
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -22,7 +23,6 @@ from raftkv.replica.auth.password_checker import Origin, PasswordChecker
 from raftkv.replica.runtime.protocols import Linearizable, Proposer
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
-from raftkv.system.slices import end_in_slices
 from raftkv.system.token_bucket import TokenBucket
 
 logger = logging.getLogger(__name__)

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from raftkv.load.fair_queue import FairQueue
 from raftkv.replica.runtime.background import Blocking
-from raftkv.replica.runtime.fair_queue import FairQueue
 from raftkv.store.auth import passwords
 
 T = TypeVar("T")

@@ -9,6 +9,7 @@ import asyncio
 from functools import partial
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.consensus import Consensus
@@ -19,7 +20,6 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.auth.permissions import ROOT
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc.interval import EVERYTHING
 from raftkv.system.token_bucket import TokenBucket
 

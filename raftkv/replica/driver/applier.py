@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from raftkv.load.tasks import BYTES_PER_UNIT, OPERATION_COST, Job, Task, advance
 from raftkv.raft import Entry, RaftNode
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
@@ -18,7 +19,6 @@ from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.timings import SlowRequestLog
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Job, Task, advance
 from raftkv.store.engine.files import REREAD_SECONDS
 from raftkv.store.engine.history import ColdRead
 

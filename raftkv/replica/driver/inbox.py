@@ -8,11 +8,11 @@ from collections import deque
 from collections.abc import Sequence
 
 from raftkv import errors
+from raftkv.load.memory import Holding, MemoryBudget
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose, RaftNode
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
-from raftkv.system.budget import Holding, MemoryBudget
 from raftkv.system.resources import UNLIMITED
 
 

@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from raftkv import errors
+from raftkv.load.slices import end_in_slices
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.runtime.protocols import Until
-from raftkv.system.slices import end_in_slices
 from raftkv.system.timeouts import TRANSFER_TIMEOUT_SECONDS
 
 logger = logging.getLogger(__name__)

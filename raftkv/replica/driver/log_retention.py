@@ -1,7 +1,7 @@
 """The policy for compacting the log."""
 
+from raftkv.load.memory import Holding
 from raftkv.raft import RaftNode, SnapshotMetadata
-from raftkv.system.budget import Holding
 
 LOG_BYTES = 16 << 20
 """Growth of the log after which it is compacted, however few entries it holds. Raft keeps the entries in memory."""

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
@@ -22,7 +23,6 @@ from raftkv.raft import ProposalDropped
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.state.entries import Proposal, encode_proposal
 from raftkv.store.auth import Caller
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc.framing import decode
 
 COPIES: Final = 2

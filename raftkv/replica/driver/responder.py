@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv import errors
+from raftkv.load.tasks import BYTES_PER_UNIT, Task
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.headers import HeaderEncoder
@@ -13,7 +14,6 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.entries import Proposal, decode_proposals
 from raftkv.replica.state.results import ResultListener
-from raftkv.store.cooperative import BYTES_PER_UNIT, Task
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Body, StoreReplacedError
 

@@ -19,11 +19,11 @@ import enum
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.load.tasks import Task, advance
 from raftkv.replica.driver.fan_out import FanOut
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.wakeup import Wakeup
-from raftkv.store.cooperative import Task, advance
 from raftkv.store.watch import WatchHub
 
 WATCH_BUDGET: Final = 8_000

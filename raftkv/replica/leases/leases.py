@@ -17,6 +17,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from raftkv import errors
+from raftkv.load import tasks
+from raftkv.load.tasks import BATCH_ITEMS, Ranking, in_order
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import NodeId, Role
@@ -24,8 +26,6 @@ from raftkv.replica.driver.forwarding import Forwarder
 from raftkv.replica.leases.renewals import COLLECT_SECONDS, NEEDS_LOG, RenewalBatcher
 from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.store import cooperative
-from raftkv.store.cooperative import BATCH_ITEMS, Ranking, in_order
 from raftkv.store.lease import ClockKeeper, LeaseStore, Lessor
 from raftkv.store.mvcc.keyspace import StoreCounters
 from raftkv.transport.peer.client import PeerClient
@@ -191,7 +191,7 @@ class LeaseManager:
             if lease_id and not self._store.exists(lease_id):
                 return lease_id
 
-    def soonest_first(self) -> cooperative.Task[Ranking[tuple[float, int]]]:
+    def soonest_first(self) -> tasks.Task[Ranking[tuple[float, int]]]:
         """Sort all leases, as `Lessor.soonest_first` does."""
         return self._lessor.soonest_first(self._store.leases)
 
@@ -395,7 +395,7 @@ class LeaseManager:
         return self._propose("lease_checkpoints", message.SerializeToString())
 
 
-def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> cooperative.Task[bytes]:
+def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> tasks.Task[bytes]:
     """Encode a response with the keys of its lease, in key order. The first step copies them."""
     if not store.exists(response.ID):
         return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()

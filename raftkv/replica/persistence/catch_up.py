@@ -3,13 +3,13 @@
 import logging
 from collections.abc import Callable
 
+from raftkv.load.memory import Holding
 from raftkv.raft import Entry, EntryKind, Fetch, NodeId, RaftNode
 from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Cursor, EntriesUnavailable, Log
-from raftkv.system.budget import Holding
 
 logger = logging.getLogger(__name__)
 

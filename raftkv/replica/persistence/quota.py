@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv import errors
+from raftkv.load.memory import Holding, MemoryBudget
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -25,7 +26,6 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Proposer
 from raftkv.replica.state.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import Holding, MemoryBudget
 
 logger = logging.getLogger(__name__)
 

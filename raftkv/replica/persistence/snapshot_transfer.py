@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TypeVar
 
+from raftkv.load.memory import Holding, MemoryBudget
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence import quota
@@ -26,7 +27,6 @@ from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.system.backoff import Backoff
-from raftkv.system.budget import Holding, MemoryBudget
 from raftkv.system.timeouts import SILENCE_SECONDS
 from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
 

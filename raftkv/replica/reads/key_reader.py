@@ -7,6 +7,8 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from raftkv.load.accounts import Account
+from raftkv.load.tasks import Task, reserve
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
@@ -19,12 +21,10 @@ from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
-from raftkv.store.cooperative import Task, reserve
 from raftkv.store.mvcc import TxnExecutor, estimate
 from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, UNRESERVED_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
-from raftkv.transport.http.account import Account
 
 Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 """A range, or a transaction without writes."""

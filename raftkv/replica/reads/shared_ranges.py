@@ -13,17 +13,17 @@ from functools import partial
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.accounts import Account
+from raftkv.load.tasks import BYTES_PER_UNIT, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES, ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.store.cooperative import BYTES_PER_UNIT, Task
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import interval
 from raftkv.transport.grpc import Response
-from raftkv.transport.http.account import Account
 
 MAX_RANGES = 256
 """Maximum number of ranges that are shared at a time."""

@@ -5,8 +5,6 @@ Scheduling:
     conditions          lets tasks wait until a condition holds
     background          runs blocking jobs in threads
     read_scheduler      spreads large reads over event loop iterations
-    read_memory         lets reads wait for the memory of their responses
-    fair_queue          lets clients take turns
 
 Failures and measurements:
     fail_stop           stops the replica at its first unexpected error

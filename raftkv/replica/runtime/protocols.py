@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
+from raftkv.load.tasks import Job
 from raftkv.raft import ConfState, NodeId, Role
 from raftkv.store.auth import Caller
-from raftkv.store.cooperative import Job
 
 RunJob = Callable[[Job, Callable[[], None]], None]
 """Runs the job of a step in a thread, and then the second function in the event loop."""

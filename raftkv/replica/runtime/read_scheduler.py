@@ -1,4 +1,4 @@
-"""Runs reads and other cooperative tasks (`raftkv.store.cooperative`) within a budget for each event loop iteration.
+"""Runs reads and other cooperative tasks (`raftkv.load.tasks`) within a budget for each event loop iteration.
 
 Heartbeats, lease renewals and writes are served between two iterations, however large and however many the reads are.
 """
@@ -10,13 +10,13 @@ from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
 
+from raftkv.load.accounts import Account
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.read_memory import ReadMemory, Reservation
+from raftkv.load.tasks import LARGE, Job, Task, reserved_bytes
 from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.protocols import RunJob
-from raftkv.replica.runtime.read_memory import ReadMemory, Reservation
-from raftkv.store.cooperative import LARGE, Job, Task, reserved_bytes
 from raftkv.store.mvcc import StoreReplacedError
-from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http.account import Account
 
 T = TypeVar("T")
 

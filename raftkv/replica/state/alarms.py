@@ -11,11 +11,11 @@ import logging
 from collections.abc import Container, Sequence
 
 from raftkv import errors
+from raftkv.load.tasks import Task, finish
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.replica.runtime.protocols import Proposer
 from raftkv.store.auth import MEMBER
-from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import META, Tables
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.validate import has_put

@@ -5,7 +5,7 @@ and changes nothing. The applied index is stored in the same flush as the effect
 skip an entry nor apply it twice.
 
 An entry may delete a million keys, or compare values on a cold disk, so it is applied by a cooperative task
-(`raftkv.store.cooperative`). Reads see only whole revisions, and flushes and hashes only whole entries.
+(`raftkv.load.tasks`). Reads see only whole revisions, and flushes and hashes only whole entries.
 """
 
 import struct
@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftkv import errors
+from raftkv.load.tasks import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.protocol.wire import field_tag, varint
@@ -28,7 +29,6 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.auth.passwords import decode_hash
 from raftkv.store.auth.tokens import SimpleTokens
-from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.store.engine import META, Backend, Flush, StoreDamaged, Tables
 from raftkv.store.lease.store import LeaseObserver, LeaseStore
 from raftkv.store.mvcc import Body, Store

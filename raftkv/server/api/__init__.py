@@ -8,7 +8,6 @@
 - `backup`: raftkv's own service, which names the cluster's timeline.
 - `members`, `relay`: raftkv's own service, which reconciles the members, and passes the calls of tools to them.
 - `messages`: request limits and response encoding.
-- `memory_queue`: lets large writes and snapshots wait for memory.
 - `audit`, `call_checks`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.
 - `fail_closed`: refuses all but root while authentication is off.

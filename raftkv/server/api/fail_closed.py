@@ -15,9 +15,9 @@ from functools import partial
 from typing import Any
 
 from raftkv import errors
+from raftkv.load.slices import end_in_slices
 from raftkv.replica.api import ReplicaApi
 from raftkv.store.auth.permissions import ROOT
-from raftkv.system.slices import end_in_slices
 from raftkv.transport.grpc import Context, FramedMessages, Method, respond_after
 from raftkv.transport.grpc.cancellation import CancelScope
 from raftkv.transport.http.asgi import UNIX_SOCKET

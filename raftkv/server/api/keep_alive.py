@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.tasks import BATCH_ITEMS, finish
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
@@ -21,7 +22,6 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate, caller, end_with_user
 from raftkv.server.api.messages import decode
 from raftkv.store.auth import Caller
-from raftkv.store.cooperative import BATCH_ITEMS, finish
 from raftkv.transport.grpc import Context, FramedMessages, Requests
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.waiter import Waiter

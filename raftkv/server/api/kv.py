@@ -12,13 +12,13 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raftkv import errors
+from raftkv.load.tasks import finish
+from raftkv.load.waiting import MemoryQueue
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.state.entries import Proposal
-from raftkv.server.api.memory_queue import MemoryQueue
 from raftkv.server.api.messages import RequestLimits, decode
 from raftkv.server.api.range_stream import range_stream
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import validate
 from raftkv.transport.grpc import Context, Deferred, Response
 

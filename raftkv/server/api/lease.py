@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.tasks import OPERATION_COST, Task, batches
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import bytes_field, field_tag, int_field
 from raftkv.raft import Role
@@ -13,7 +14,6 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import caller, check_user
 from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.api.messages import decode
-from raftkv.store.cooperative import OPERATION_COST, Task, batches
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc import validate
 from raftkv.transport.grpc import Context, Requests

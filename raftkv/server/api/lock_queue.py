@@ -21,6 +21,7 @@ from typing import TypeVar
 from google.protobuf.message import Message
 
 from raftkv import errors
+from raftkv.load.tasks import Task
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code, StatusError
@@ -29,7 +30,6 @@ from raftkv.server.api import access
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.messages import RequestLimits, decode
 from raftkv.store.auth import MEMBER
-from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import Store, validate
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval

@@ -10,15 +10,15 @@ from functools import partial
 
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.backup.snapshot.etcd_writer import etcd_database
+from raftkv.load.memory import Holding
+from raftkv.load.waiting import MemoryQueue
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import caller
-from raftkv.server.api.memory_queue import MemoryQueue
 from raftkv.server.api.messages import decode, encode
 from raftkv.store.auth.permissions import ROOT
 from raftkv.store.engine.segment_file import in_chunks
-from raftkv.system.budget import Holding
 from raftkv.transport.grpc import Context
 
 logger = logging.getLogger(__name__)

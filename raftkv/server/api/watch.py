@@ -10,6 +10,9 @@ from collections import Counter
 from collections.abc import AsyncIterator
 
 from raftkv import errors
+from raftkv.load.accounts import Account
+from raftkv.load.memory import WAIT_SECONDS
+from raftkv.load.waiting import wait_for_room
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
@@ -22,10 +25,7 @@ from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet, WatchSender
 from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import cancel_reason
-from raftkv.system.budget import WAIT_SECONDS
-from raftkv.system.budget_wait import wait_for_room
 from raftkv.transport.grpc import Context, FramedMessages, Requests
-from raftkv.transport.http.account import Account
 
 MEMORY_WAIT_SECONDS = 1.0
 """Shortest time between two attempts of a new watcher to get memory. Thousands may wait, and releases are frequent."""

@@ -9,12 +9,12 @@ from collections import deque
 from functools import partial
 from typing import Final
 
+from raftkv.load.scheduler import IterationBudget
 from raftkv.store.watch import SEND_BYTES, WatchHub, WatchStream
 from raftkv.transport.grpc.framing import FramedMessages
 from raftkv.transport.grpc.method import Context
 from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.frames import FRAME_BYTES
-from raftkv.transport.http.limits import IterationBudget
 
 STREAMS_PER_ITERATION: Final = 500
 """Number of streams whose responses are sent per event loop iteration, which takes a few milliseconds."""

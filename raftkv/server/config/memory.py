@@ -1,6 +1,6 @@
 """Turns a member's memory limit into its budget (docs/decisions/0042)."""
 
-from raftkv.system.budget import MemoryBudget
+from raftkv.load.memory import MemoryBudget
 from raftkv.system.memory import Ceiling
 
 BASE_BYTES = 64 << 20

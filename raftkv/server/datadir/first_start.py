@@ -11,6 +11,7 @@ import os
 import random
 import shlex
 
+from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import KnownMembers
 from raftkv.raft import Entry, EntryKind
@@ -22,7 +23,6 @@ from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.identity import DataLost, Identity
-from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import RefusedLog, Wal, WalContents, votes

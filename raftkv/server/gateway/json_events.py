@@ -7,9 +7,9 @@ import asyncio
 from binascii import b2a_base64
 from collections import OrderedDict
 
+from raftkv.load.scheduler import IterationBudget
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.gateway.json_messages import encode, transcode
-from raftkv.transport.http.limits import IterationBudget
 
 INLINE_BYTES = 6 << 20
 """Size of the watch responses that all streams together convert in one event loop iteration; about 35 ms."""

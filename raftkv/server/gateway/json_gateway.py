@@ -13,6 +13,7 @@ from urllib.parse import unquote
 
 from google.protobuf.message import Message
 
+from raftkv.load.accounts import Account, Priority
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.shared import SharedBody, SharedMessage
@@ -27,7 +28,6 @@ from raftkv.server.gateway.rope import Rope
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
 from raftkv.transport.grpc.responses import READ_SECONDS
-from raftkv.transport.http.account import Account, Priority
 from raftkv.transport.http.asgi import (
     BODY_COMPLETE,
     DIRECT,

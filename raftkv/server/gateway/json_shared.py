@@ -5,10 +5,10 @@ from weakref import WeakKeyDictionary
 
 from google.protobuf.message import Message
 
+from raftkv.load.scheduler import IterationBudget
 from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.server.gateway.json_messages import transcode
-from raftkv.transport.http.limits import IterationBudget
 
 ITERATION_BYTES = 4 << 20
 """Size of the responses that are returned in one event loop iteration: about 10 ms of sending with TLS."""

@@ -17,6 +17,7 @@ from prometheus_client.core import Metric
 from prometheus_client.utils import floatToGoString
 
 from raftkv import ETCD_API_VERSION
+from raftkv.load.connections import ConnectionBudget
 from raftkv.pb import rpc_pb2
 from raftkv.pb.descriptors import POOL
 from raftkv.protocol.enum_names import enum_name
@@ -34,7 +35,6 @@ from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import ClientVersionCounter, Method
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.peer import PeerTransport
 
 Labels = Mapping[str, str]

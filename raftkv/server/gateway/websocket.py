@@ -8,8 +8,8 @@ to the client. The socket is closed after the last line. A token is passed as a 
 
 from typing import Any
 
+from raftkv.load.accounts import Account
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter
-from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
 
 _NORMAL = 1000

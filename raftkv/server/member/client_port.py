@@ -6,6 +6,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from raftkv import errors
+from raftkv.load.accounts import Role
+from raftkv.load.memory import MemoryBudget
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
@@ -36,12 +38,10 @@ from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery.repair_status import RepairStatus
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import App, ClientVersionCounter, Context, Multiplexer
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.account import Role
 from raftkv.transport.http.asgi import IDENTITY, Scope
 from raftkv.transport.peer import PeerTransport
 

@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
+from raftkv.load.accounts import WAITING_EIGHTHS
+from raftkv.load.slices import end_in_slices
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
@@ -20,11 +22,9 @@ from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
 from raftkv.server.member.states import CurrentState, State
-from raftkv.system.slices import end_in_slices
 from raftkv.transport.grpc import App, Context, Kind, Method, Response, respond_after
 from raftkv.transport.grpc.timing import with_timing
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.account import WAITING_EIGHTHS
 
 NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Snapshot", RELAY, "/grpc.health.")
 """Beginnings of the paths that operators and probes need while there is no quorum."""

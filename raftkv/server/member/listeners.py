@@ -6,6 +6,7 @@ import errno
 import os
 import socket
 
+from raftkv.load.connections import ConnectionBudget
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.flag_types import socket_path
 from raftkv.server.config.tls_settings import Port
@@ -14,7 +15,6 @@ from raftkv.server.member.resource_scope import completed
 from raftkv.server.ports import bind
 from raftkv.transport.http import HttpServer, ServerLoad
 from raftkv.transport.http.asgi import ASGIApp
-from raftkv.transport.http.connection_budget import ConnectionBudget
 
 _REMEDIES = {
     errno.EADDRINUSE: "stop the program that uses it, or choose another",

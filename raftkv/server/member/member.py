@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from raftkv.load.connections import ConnectionBudget
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import WorkerThread
 from raftkv.server.api.audit_log import AuditLog, RotatingFile
@@ -31,7 +32,6 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
 from raftkv.server.recovery.repair_status import RepairStatus
-from raftkv.transport.http.connection_budget import ConnectionBudget
 
 logger = logging.getLogger(__name__)
 

@@ -3,13 +3,13 @@
 import random
 from collections.abc import Awaitable, Callable
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Remember
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import PeerTransport
 from raftkv.transport.peer import snapshot as peer_snapshot

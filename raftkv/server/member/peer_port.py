@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from raftkv.load.accounts import Role
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
@@ -25,7 +26,6 @@ from raftkv.server.start.survey import Callers
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response
 from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.account import Role
 from raftkv.transport.http.asgi import Scope
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (

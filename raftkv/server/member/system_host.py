@@ -11,6 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from raftkv import __version__
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
@@ -28,11 +30,9 @@ from raftkv.server.member.host import Listening, Network
 from raftkv.server.member.peer_network import PeerNetwork
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
-from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.log import SEGMENT_BYTES
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.clocks import BootTime, boot_time
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram

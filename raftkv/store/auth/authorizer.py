@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 
 from raftkv import errors
+from raftkv.load.tasks import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.store.auth.permissions import Caller, Permissions
 from raftkv.store.auth.store import AuthStore
-from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.store.mvcc.interval import Interval, interval
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
@@ -24,7 +24,7 @@ _INTERNAL = frozenset({"member_attributes", "lease_expiry", "lease_checkpoints",
 """Operations that clients cannot request directly. `log_in` is proposed after the password has been checked."""
 _FOR_ROOT = frozenset({"alarm", "compaction", "state_check", "timeline_marker", "cluster_version_confirmation"})
 _KEYS_PER_UNIT = 8
-"""Number of a lease's keys that are checked per unit of cost (`raftkv.store.cooperative`)."""
+"""Number of a lease's keys that are checked per unit of cost (`raftkv.load.tasks`)."""
 
 
 class Authorizer:

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
+from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.protocol.duration import parse_duration
 from raftkv.store.auth.permissions import Caller
-from raftkv.store.cooperative import BATCH_ITEMS
 
 logger = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from google_crc32c import value as crc32c
 
-from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
+from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.store.engine.compression import LOADED_SHARE, Compressor
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segment, inverted

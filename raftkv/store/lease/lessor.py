@@ -24,7 +24,7 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
-from raftkv.store.cooperative import SORT_COST, Ranking, Task, batches
+from raftkv.load.tasks import SORT_COST, Ranking, Task, batches
 from raftkv.store.lease.store import Lease, LeaseStore
 
 LONGEST_CHECKPOINT_SECONDS = 60.0

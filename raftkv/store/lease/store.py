@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from raftkv import errors
-from raftkv.store.cooperative import OPERATION_COST, Task
+from raftkv.load.tasks import OPERATION_COST, Task
 from raftkv.store.engine import LEASES, META, Backend, Tables
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.attachments import AttachedKeys

@@ -10,7 +10,7 @@ A request can hold a hundred thousand writes. Each of n writes is handled O(log 
 from sortedcontainers import SortedList
 
 from raftkv import errors
-from raftkv.store.cooperative import OPERATION_COST, Task
+from raftkv.load.tasks import OPERATION_COST, Task
 
 
 class Writes:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 from itertools import accumulate
 
 from raftkv import errors
+from raftkv.load.tasks import OPERATION_COST, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
-from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.mvcc.interval import interval
 from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.ranges import read_range

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.load.tasks import BATCH_ITEMS, Task
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.wire import field_tag, varint
-from raftkv.store.cooperative import BATCH_ITEMS, Task
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.keyspace import HOP_COST, Keyspace

@@ -14,8 +14,8 @@ from itertools import compress
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.tasks import BATCH_ITEMS, OPERATION_COST
 from raftkv.pb import rpc_pb2
-from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST
 from raftkv.store.engine import META, Backend, Flush, Tables, View
 from raftkv.store.mvcc.attachments import LeaseAttachments
 from raftkv.store.mvcc.interval import Interval

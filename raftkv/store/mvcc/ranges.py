@@ -1,6 +1,6 @@
 """Range responses: selection, filters, order and limit, as in etcd's KV API, encoded without the header.
 
-Ranges are read by cooperative tasks (`raftkv.store.cooperative`), whatever their size. Keys are selected, filtered and
+Ranges are read by cooperative tasks (`raftkv.load.tasks`), whatever their size. Keys are selected, filtered and
 sorted in memory. Only the values of the response are read, and those by which it is sorted.
 """
 
@@ -9,10 +9,10 @@ from array import array
 from dataclasses import dataclass
 from typing import Any, Final
 
+from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field
-from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
 from raftkv.store.engine import RecordHistory
 from raftkv.store.engine.history import BATCH_BYTES
 from raftkv.store.mvcc import encoding as enc

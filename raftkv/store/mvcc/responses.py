@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, LARGE, Task, reserve
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
-from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, LARGE, Task, reserve
 from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.view import ReadView

@@ -3,7 +3,7 @@
 Writes are called in log order, one at a time, and depend only on the state and the request. Every error of a request is
 raised before anything changes, so all members agree. Responses are encoded, without their header.
 
-Operations are cooperative tasks (`raftkv.store.cooperative`), because they may be large or wait for the disk. The store
+Operations are cooperative tasks (`raftkv.load.tasks`), because they may be large or wait for the disk. The store
 may change between two steps of a read, but the read sees the state at its first step. Any operation may raise
 `StoreDamaged`.
 """
@@ -11,9 +11,9 @@ may change between two steps of a read, but the read sees the state at its first
 from collections.abc import Callable, Collection
 from functools import partial
 
+from raftkv.load.tasks import Task, finish, in_order
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
-from raftkv.store.cooperative import Task, finish, in_order
 from raftkv.store.mvcc import responses
 from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_range

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from itertools import repeat
 from typing import Any, Final
 
+from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field, varint
-from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, Task
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace

@@ -4,9 +4,9 @@ import sys
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.tasks import OPERATION_COST, Task, finish
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.store.cooperative import OPERATION_COST, Task, finish
 from raftkv.store.mvcc.duplicates import Writes, check_duplicates
 
 _SORT_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())

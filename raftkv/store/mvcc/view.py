@@ -7,7 +7,7 @@ remove what was readable when it was opened.
 from collections.abc import Sequence
 
 from raftkv import errors
-from raftkv.store.cooperative import OPERATION_COST, Task
+from raftkv.load.tasks import OPERATION_COST, Task
 from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.keyspace import Keyspace

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.load.tasks import OPERATION_COST, Task
 from raftkv.pb import rpc_pb2
-from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace

@@ -7,10 +7,10 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import bytes_field, field_tag, int_field, true_field
-from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.store.mvcc import Events, responses
 
 PREV_KV: Final = 1

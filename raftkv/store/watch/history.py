@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.store.cooperative import BATCH_ITEMS, SORT_COST, Task
+from raftkv.load.tasks import BATCH_ITEMS, SORT_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import Interval, contains
 from raftkv.store.watch.event import EventBatch, next_batch

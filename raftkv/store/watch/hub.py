@@ -34,8 +34,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, filterfalse, islice
 from typing import Final, NamedTuple
 
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, Task
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.watch import event as wire
@@ -47,7 +48,6 @@ from raftkv.store.watch.lag import Lag
 from raftkv.store.watch.progress import ProgressWaits
 from raftkv.store.watch.queue import WatchMemory
 from raftkv.store.watch.stream import StreamHub, Watcher, WatchStream, cancel_reason
-from raftkv.system.budget import MemoryBudget
 
 BATCH_WATCHERS = 500
 """Maximum number of watchers per batch of history."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from raftkv.system.budget import MemoryBudget
+from raftkv.load.memory import MemoryBudget
 from raftkv.system.resources import UNLIMITED
 
 QUEUE_BYTES = 256 << 10

@@ -6,9 +6,9 @@ from itertools import count, filterfalse
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.tasks import OPERATION_COST
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code
-from raftkv.store.cooperative import OPERATION_COST
 from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
 from raftkv.store.watch import event as wire
 from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch

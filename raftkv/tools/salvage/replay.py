@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from raftkv import errors
 from raftkv.backup.snapshot.conversion import ALL_KEYS
 from raftkv.backup.snapshot.snapshot_file import OfflineError
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, NodeId
@@ -19,7 +20,6 @@ from raftkv.replica.state.entries import Proposal, decode_proposals
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import AUTH, LEASES, Journal
 from raftkv.store.mvcc.interval import interval
 from raftkv.tools.salvage.doubts import Doubt, Doubts, Write, WriteEffects, all_puts

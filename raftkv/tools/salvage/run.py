@@ -10,6 +10,7 @@ from functools import partial
 from raftkv.backup.snapshot.conversion import ALL_KEYS
 from raftkv.backup.snapshot.etcd_writer import write_snapshot
 from raftkv.backup.snapshot.snapshot_file import OfflineError
+from raftkv.load.tasks import finish
 from raftkv.pb import storage_pb2
 from raftkv.replica.persistence.snapshot_files import current_manifest
 from raftkv.replica.runtime.failures import UnknownEntry
@@ -20,7 +21,6 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.recovery.markers import DIFFERS, ROLLED_BACK
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, UnsupportedFormat
 from raftkv.store.engine.deltas import read_manifest
 from raftkv.store.engine.manifest import meta_of

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
@@ -14,7 +15,6 @@ from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.host import Listening
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
-from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.system.clocks import BootTime
 from raftkv.system.disk import Disk
 from raftkv.tools.simulation.calls import Port, Server

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from raftkv.backup.archive import Bucket
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import peer_pb2
 from raftkv.raft import LostEntries, Message, NodeId, RaftConfig
 from raftkv.replica.driver.availability import Outage
@@ -45,7 +46,6 @@ from raftkv.server.start.cases import Case
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents, WalError
-from raftkv.system.budget import MemoryBudget
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut

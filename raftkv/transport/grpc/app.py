@@ -13,6 +13,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import Final
 
+from raftkv.load.accounts import SMALL_BYTES, Priority
+from raftkv.load.pacer import STREAM_SECONDS
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected, TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import ClientVersionCounter
@@ -36,7 +38,6 @@ from raftkv.transport.grpc.responses import (
 )
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.unary_call import UnaryCall
-from raftkv.transport.http.account import SMALL_BYTES, Priority
 from raftkv.transport.http.asgi import (
     ACCOUNT,
     BODY_COMPLETE,
@@ -54,7 +55,6 @@ from raftkv.transport.http.asgi import (
     respond,
 )
 from raftkv.transport.http.limits import ServerLoad
-from raftkv.transport.http.pacer import STREAM_SECONDS
 from raftkv.transport.http.stream import Stream
 
 _GRPC_TYPE: Final = re.compile(rb"application/grpc(?![^+; ])", re.IGNORECASE)

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Any, Final, Self
 
+from raftkv.load.slices import end_in_slices
 from raftkv.protocol.status import Code, StatusError
-from raftkv.system.slices import end_in_slices
 from raftkv.transport.grpc.framing import parse_timeout
 
 RESOLUTION_SECONDS: Final = 0.02

@@ -5,14 +5,14 @@ import contextlib
 from collections.abc import Awaitable
 from typing import TypeVar
 
+from raftkv.load.accounts import SMALL_BYTES, Account, Priority, Role
+from raftkv.load.memory import WAIT_SECONDS
+from raftkv.load.waiting import wait_for_room
+from raftkv.load.waiting_calls import Queue
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.system.budget import WAIT_SECONDS
-from raftkv.system.budget_wait import wait_for_room
-from raftkv.transport.http.account import SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.limits import ServerLoad
-from raftkv.transport.http.waiting_calls import Queue
 
 BODY_SECONDS = 60.0
 """Maximum time from the first to the last byte of a message."""

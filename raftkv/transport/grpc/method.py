@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
+from raftkv.load.accounts import Account
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code
@@ -24,7 +25,6 @@ from raftkv.transport.grpc.framing import (
 from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.stream_responses import StreamResponses
-from raftkv.transport.http.account import Account
 from raftkv.transport.http.limits import ServerLoad
 
 

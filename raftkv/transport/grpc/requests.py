@@ -5,15 +5,16 @@ from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, Self
 
+from raftkv.load.accounts import SMALL_BYTES, Account
+from raftkv.load.scheduler import FairScheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, in_time
 from raftkv.transport.grpc.waiter import Waiter
-from raftkv.transport.http.account import SMALL_BYTES, Account
 from raftkv.transport.http.asgi import Receive
-from raftkv.transport.http.limits import FairScheduler, ServerLoad
+from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
 
 READ_AHEAD_BYTES = 1 << 20

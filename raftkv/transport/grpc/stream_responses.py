@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from raftkv.load.accounts import Account
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import (
@@ -15,7 +16,6 @@ from raftkv.transport.grpc.framing import (
 )
 from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.responses import EMPTY_BODY, START, send_all_but_last
-from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import Send
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream

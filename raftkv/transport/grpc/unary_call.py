@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
+from raftkv.load.accounts import Account
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
@@ -15,7 +16,6 @@ from raftkv.transport.grpc.framing import FramedResponse, Response
 from raftkv.transport.grpc.inflight import CALL_BYTES
 from raftkv.transport.grpc.method import Context, Method
 from raftkv.transport.grpc.responses import HEADERS, OK, send_response, send_status, to_status
-from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import Send
 from raftkv.transport.http.frames import header_block
 from raftkv.transport.http.limits import ServerLoad

@@ -29,7 +29,7 @@ COUNTED_STREAM = "raftkv.counted_stream"
 """Key in a scope: set if the request already counts as an open stream."""
 
 ACCOUNT = "raftkv.account"
-"""Key in a scope: the `raftkv.transport.http.account.Account` of the request's connection."""
+"""Key in a scope: the `raftkv.load.accounts.Account` of the request's connection."""
 
 CERTIFICATE_USER = "raftkv.certificate_user"
 """Key in a scope: the user named by the client's certificate, or an empty string."""

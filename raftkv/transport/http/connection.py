@@ -13,14 +13,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from raftkv.system.slices import end_in_slices
+from raftkv.load.accounts import BUFFERED_EIGHTHS, SMALL_BYTES, Account, Priority, Role
+from raftkv.load.pacer import STREAM_SECONDS, Pacer
+from raftkv.load.scheduler import BATCH_WORK
+from raftkv.load.slices import end_in_slices
 from raftkv.transport.http import frames, limits
-from raftkv.transport.http.account import BUFFERED_EIGHTHS, SMALL_BYTES, Account, Priority, Role
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
-from raftkv.transport.http.limits import BATCH_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
-from raftkv.transport.http.pacer import STREAM_SECONDS, Pacer
+from raftkv.transport.http.limits import LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.transport.http.requests import HEADER_COPIES, SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.transport.http.stream import Stream, StreamOwner
 from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES, UnreadResponses

@@ -17,9 +17,10 @@ import time
 from collections.abc import Callable
 from typing import cast
 
-from raftkv.transport.http.account import Account
-from raftkv.transport.http.limits import is_logged, peer_closed
-from raftkv.transport.http.pacer import Pacer
+from raftkv.load.accounts import Account
+from raftkv.load.pacer import Pacer
+from raftkv.system.logs import is_logged
+from raftkv.transport.http.limits import peer_closed
 from raftkv.transport.http.tls import ListenerTls
 from raftkv.transport.http.tls_transport import RECORD_BYTES, TlsTransport
 

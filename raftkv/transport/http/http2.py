@@ -4,8 +4,8 @@ import asyncio
 from collections import deque
 from typing import Final, Generic, TypeVar
 
+from raftkv.load.accounts import Account, Ledger
 from raftkv.transport.http import frames
-from raftkv.transport.http.account import Account, Ledger
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.limits import ServerLoad
 

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
-from raftkv.transport.http.account import Account
+from raftkv.load.accounts import Account
 from raftkv.transport.http.asgi import ACCOUNT, CERTIFICATE_USER, IDENTITY, UNIX_SOCKET, Headers, Scope
 from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
 

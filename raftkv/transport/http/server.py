@@ -6,11 +6,11 @@ import socket
 from functools import partial
 from typing import TypeAlias, cast
 
+from raftkv.load.accounts import Account
+from raftkv.load.connections import ConnectionBudget
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
-from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import ASGIApp, Scope
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
-from raftkv.transport.http.connection_budget import ConnectionBudget
 from raftkv.transport.http.frames import PREFACE
 from raftkv.transport.http.handshakes import Handshake, Handshakes
 from raftkv.transport.http.http1 import Http1

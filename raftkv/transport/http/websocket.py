@@ -10,7 +10,7 @@ from typing import Any
 from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import RemoteProtocolError
 
-from raftkv.transport.http.account import Account
+from raftkv.load.accounts import Account
 from raftkv.transport.http.asgi import ASGIApp, Scope
 
 logger = logging.getLogger(__name__)

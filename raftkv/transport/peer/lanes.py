@@ -11,9 +11,9 @@ because only the latest heartbeat or vote request matters.
 from collections import deque
 from typing import Final
 
+from raftkv.load.memory import Holding, MemoryBudget
 from raftkv.pb import peer_pb2
 from raftkv.raft import AppendEntries, Message, Propose
-from raftkv.system.budget import Holding, MemoryBudget
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.connection import ClientStream
 

@@ -38,11 +38,11 @@ from urllib.parse import urlsplit
 from google.protobuf.message import DecodeError
 
 from raftkv import errors
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.system.backoff import Backoff
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.histogram import Histogram, doubling
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.grpc.inflight import within

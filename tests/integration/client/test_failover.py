@@ -11,10 +11,10 @@ from h2.errors import ErrorCodes
 
 from raftkv import errors
 from raftkv.client import Client, ClientError, Closed, Get, OutcomeUnknown, Put, Refused, Txn, Unavailable
+from raftkv.load.memory import MemoryBudget
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.audit import AUDIT_LOG_FAILING
-from raftkv.system.budget import MemoryBudget
 from raftkv.testing import until
 from raftkv.transport.grpc.inflight import ServerLoad, check_response_fits
 from tests.support.faults.faulty import (

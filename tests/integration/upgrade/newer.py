@@ -15,9 +15,9 @@ from unittest.mock import Mock, patch
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
 
 import raftkv
+from raftkv.load.tasks import Task
 from raftkv.pb import descriptors, rpc_pb2
 from raftkv.store import cluster_version
-from raftkv.store.cooperative import Task
 
 KEY = "appended"
 VERSION = "99.0.0"

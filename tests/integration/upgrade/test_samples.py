@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from raftkv import __version__, errors
+from raftkv.load.tasks import finish
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.state.changes import hash_state
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import open_log, open_store
-from raftkv.store.cooperative import finish
 from raftkv.system.disk import OsDisk
 from tests.support.builders.restoring import restored, start_with_auth
 from tests.support.programs.processes import Cluster

@@ -4,6 +4,7 @@ import random
 from typing import Any
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.driver import proposals as p
@@ -13,7 +14,6 @@ from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.authorizer import Authorizer
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from tests.support.builders.store_steps import apply_put

@@ -8,13 +8,13 @@ from typing import Any
 
 from raftkv.backup.snapshot import EtcdFile
 from raftkv.backup.snapshot.conversion import convert
+from raftkv.load.tasks import finish
 from raftkv.pb import kv_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.state.membership import Membership, encode_conf_state
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.datadir.identity import Identity
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal

@@ -4,11 +4,11 @@ import asyncio
 import random
 from typing import Any
 
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import ConfState, Entry, EntryKind, HardState, RaftConfig, RaftNode
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import Store
 
 

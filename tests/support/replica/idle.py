@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import rpc_pb2
 from raftkv.raft import HardState, RaftConfig, RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
@@ -17,7 +18,6 @@ from raftkv.replica.state.membership import Membership
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import OsDisk
 from tests.support.replica.environment import make_environment
 

@@ -6,6 +6,7 @@ Store, leases, lessor and state are real. `LeaseCluster` chooses the leader, com
 from collections.abc import Sequence
 from typing import cast
 
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind
@@ -13,7 +14,6 @@ from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+from raftkv.load.tasks import finish
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, InstallSnapshot
 from raftkv.replica.driver.headers import HeaderEncoder
@@ -12,7 +13,6 @@ from raftkv.replica.persistence import snapshot_files as snapshots
 from raftkv.replica.persistence.snapshot_files import SnapshotReceiver, StoreCopy
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from tests.support.builders.store_steps import open_backend

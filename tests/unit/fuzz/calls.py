@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import jwt
 from google.protobuf.message import DecodeError
 
+from raftkv.load.tasks import finish
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
@@ -23,7 +24,6 @@ from raftkv.raft import (
     SnapshotMetadata,
 )
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import validate
 from raftkv.transport.http.revocations import Revocations
 from raftkv.transport.http.tls import common_name, matches_host

@@ -17,6 +17,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.load.tasks import Task
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, RaftConfig, RaftNode
@@ -29,7 +30,6 @@ from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService
 from raftkv.server.gateway import Gateway, json_events
-from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.store.watch.queue import QUEUE_BYTES

@@ -17,6 +17,7 @@ import pytest
 from google.protobuf.message import Message
 
 from raftkv import errors
+from raftkv.load.tasks import BATCH_ITEMS, Ranking, finish
 from raftkv.pb import auth_pb2, v3election_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
@@ -27,7 +28,6 @@ from raftkv.server.api.kv import KVService
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.auth import Caller
-from raftkv.store.cooperative import BATCH_ITEMS, Ranking, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context

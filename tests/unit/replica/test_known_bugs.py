@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, InstallSnapshot, RaftConfig, RaftNode
@@ -21,7 +22,6 @@ from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, rece
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState, applied_position
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal

@@ -2,9 +2,9 @@
 
 import pytest
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Propose
 from raftkv.replica.driver.inbox import Inbox
-from raftkv.system.budget import MemoryBudget
 from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     HEARTBEAT,

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import BATCH_ITEMS, finish
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.persistence import flush
 from raftkv.replica.state.changes import StateHash, hash_state
 from raftkv.replica.state.state_machine import applied_position
-from raftkv.store.cooperative import BATCH_ITEMS, finish
 from raftkv.store.engine import MANIFEST, Backend, StoreDamaged, read_meta
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import OsDisk

@@ -6,6 +6,7 @@ import random
 import pytest
 
 from raftkv import errors
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.proposals import MAX_SUBMITTED_BYTES, PROBE_SECONDS, Proposals
@@ -13,7 +14,6 @@ from raftkv.replica.driver.ready_loop import BATCH_BYTES
 from raftkv.replica.environment import LOG_WINDOWS
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.server.config.memory import MIN_LIMIT_BYTES, memory_budget
-from raftkv.system.budget import MemoryBudget
 
 
 class Fixed:

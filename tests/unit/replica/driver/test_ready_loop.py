@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import log_pb2
 from raftkv.raft import (
     Message,
@@ -15,7 +16,6 @@ from raftkv.raft import (
 from raftkv.replica.driver.applier import Applier
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.ready_loop import ReadyLoop
-from raftkv.system.budget import MemoryBudget
 from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     HEARTBEAT,

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.driver.watches import PARK_AFTER_SECONDS
-from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.watch import WatchStream
 from tests.support.replica.controlled import ALL, Follower, follower, iterations, put, until
 from tests.support.replica.stores import NEW, make_store

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.raft import Entry, EntryKind, Role
@@ -20,7 +21,6 @@ from raftkv.replica.leases.renewals import COLLECT_SECONDS, MAX_BATCHES
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.lease.lessor import LOOK_LEASES

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, RaftNode
@@ -13,7 +14,6 @@ from raftkv.replica.driver.forwarding import Forwarder
 from raftkv.replica.members.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.peer.client import PeerClient

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import (
@@ -17,7 +18,6 @@ from raftkv.replica.persistence.snapshot_transfer import (
     OutgoingSnapshots,
 )
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.peer.snapshot import TransferInterrupted
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.stores import NEW, copy_of, make_store

@@ -9,6 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftkv import errors
+from raftkv.load.accounts import Account
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedMessage
@@ -18,8 +20,6 @@ from raftkv.replica.reads.shared_ranges import IDLE_SECONDS, RangeCall, SharedRa
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http.account import Account
 from tests.support.builders.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.loop("virtual")

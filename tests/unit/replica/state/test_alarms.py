@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import ConfState, Entry, EntryKind, HardState, RaftConfig, RaftNode
 from raftkv.replica.persistence.disk_space import DiskSpace
@@ -19,7 +20,6 @@ from raftkv.replica.state.alarms import ACTIVATE, CORRUPT, DEACTIVATE, NOSPACE, 
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import MEMBER, Caller
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store

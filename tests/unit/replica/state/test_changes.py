@@ -4,12 +4,12 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.state.changes import EntryChanges, StateHash, hash_state
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState, set_applied_position
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import META, Backend
 from raftkv.store.mvcc import Importer, Store, write_revision
 from raftkv.store.mvcc.encoding import decode_kv

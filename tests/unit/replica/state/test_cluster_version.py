@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from raftkv.backup.archive import ArchiveError
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, InstallSnapshot
@@ -17,7 +18,6 @@ from raftkv.replica.state.changes import hash_state
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store import cluster_version
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from tests.support.builders.store_steps import open_backend

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import LARGE, Task
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.read_scheduler import MAX_LARGE_READS, ReadScheduler
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.messages import RequestLimits
-from raftkv.store.cooperative import LARGE, Task
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context

@@ -10,6 +10,8 @@ from typing import Any, cast
 import pytest
 
 from raftkv import errors
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind
@@ -27,12 +29,10 @@ from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.lock import EXPIRED, LockService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.auth import Caller
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub, WatchStream
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context
 from tests.support.builders.store_steps import apply_put

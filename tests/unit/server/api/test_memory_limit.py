@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.load.memory import WAIT_SECONDS, MemoryBudget
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -17,7 +18,6 @@ from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import WAIT_SECONDS, MemoryBudget
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.responses import close_stream
 from tests.support.builders.store_steps import apply_put

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from raftkv.load.accounts import Account
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import USER_AGENT
@@ -16,7 +17,6 @@ from raftkv.server.api.watch import MAX_ABANDONED_STREAMS, MEMORY_WAIT_SECONDS, 
 from raftkv.store.watch.stream import TOO_MANY
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.framing import PREFIX_BYTES
-from raftkv.transport.http.account import Account
 from tests.support.replica.controlled import follower
 
 CREATE = pb.WatchCreateRequest(key=b"secret")

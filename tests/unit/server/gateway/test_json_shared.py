@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.server.gateway import Gateway, json_shared
 from raftkv.server.gateway.json_messages import encode, transcode
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.http import ServerLoad
 

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 import pytest
 from h2.settings import SettingCodes
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.router import PageResponse, Router
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import Multiplexer
 from raftkv.transport.http import HttpServer, ServerLoad

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.connections import ConnectionBudget
+from raftkv.load.memory import MemoryBudget
 from raftkv.server.config import Config
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.member_tls import MemberTls
-from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http.connection_budget import ConnectionBudget
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, tell_user
 

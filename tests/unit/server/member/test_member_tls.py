@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.connections import ConnectionBudget
+from raftkv.load.memory import MemoryBudget
 from raftkv.protocol.tls_report import describe_pem
 from raftkv.server.config import Config
 from raftkv.server.member import member_tls
 from raftkv.server.member.listeners import Listeners
-from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http.connection_budget import ConnectionBudget
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, tell_user
 

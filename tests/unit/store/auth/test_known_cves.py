@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc.validate import put_cost
 from raftkv.store.watch import watched_interval
 from tests.support.builders.auth_world import READWRITE, RestrictedUser

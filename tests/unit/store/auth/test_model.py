@@ -5,11 +5,11 @@ from collections import Counter
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.authorizer import Authorizer
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from tests.support.builders.auth_cases import KEYS, Cases, Permission, Request, allowed

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.authorizer import Authorizer
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store

@@ -10,11 +10,11 @@ from unittest.mock import patch
 import pytest
 
 from raftkv.backup.snapshot.etcd_writer import etcd_database
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.server.datadir import first_start
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, deltas, manifest
 from raftkv.store.mvcc import Events, Store, hash_as_etcd
 from raftkv.store.wal import WalContents

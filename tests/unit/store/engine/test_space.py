@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend, Packer, Unpacker, View
 from raftkv.store.mvcc import Events, Store, keyspace
 from raftkv.tools.simulation.disk import FaultyDisk

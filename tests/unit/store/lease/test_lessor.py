@@ -4,8 +4,8 @@ import tracemalloc
 
 import pytest
 
+from raftkv.load.tasks import Ranking, Task, finish
 from raftkv.replica.persistence.quota import LEASE_BYTES
-from raftkv.store.cooperative import Ranking, Task, finish
 from raftkv.store.lease import checkpoint_interval
 from raftkv.store.lease.lessor import LOOK_LEASES
 from tests.support.replica.lease_world import SLACK, LeaseCluster

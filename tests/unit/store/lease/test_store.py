@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.store.mvcc import Events, Store

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import RangePart, RangeStream, Store
 
 

@@ -8,11 +8,11 @@ from contextlib import closing, suppress
 
 import pytest
 
+from raftkv.load.tasks import Task, finish
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend, Flush, Record, Rewrite, View, history, reclaim, segment_file
 from raftkv.store.mvcc import Events, RangePart, Store, hash_as_etcd, hash_history, index, keyspace, validate
 from raftkv.tools.simulation.disk import FaultyDisk

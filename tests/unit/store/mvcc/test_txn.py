@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import validate
 from raftkv.store.mvcc.store import Store

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.store.cooperative import finish
 from raftkv.store.mvcc import validate
 
 MAX_OPS = 8

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from raftkv import errors
+from raftkv.load.tasks import Task, finish
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, StoreReplacedError, TxnExecutor, validate
 from tests.support.builders.store_steps import apply_put, open_backend

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.store.cooperative import advance
+from raftkv.load.tasks import advance
 from raftkv.store.mvcc import index
 from raftkv.store.watch import WatchStream
 from raftkv.store.watch import history as watch_history

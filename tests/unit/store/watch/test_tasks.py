@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.tasks import BATCH_ITEMS, Task, finish
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.store.cooperative import BATCH_ITEMS, Task, finish
 from raftkv.store.mvcc import responses
 from raftkv.store.watch import event as watch_event
 from raftkv.store.watch import history as watch_history

@@ -7,16 +7,16 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.tasks import Task, finish
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Flush
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import contains, interval
 from raftkv.store.watch import WatchHub
 from raftkv.store.watch.hub import WRITE_COST
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.disk import Disk
 from raftkv.system.resources import UNLIMITED
 from tests.support.builders.store_steps import apply_delete, apply_put, open_backend

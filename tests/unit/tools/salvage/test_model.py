@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from raftkv.backup.snapshot import OfflineError
+from raftkv.load.tasks import finish
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.auth import stored_auth
-from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, hash_as_etcd
 from raftkv.store.mvcc.encoding import decode_kv

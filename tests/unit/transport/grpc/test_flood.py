@@ -7,15 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.load.accounts import Account, Ledger, Priority
+from raftkv.load.memory import MemoryBudget
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.protocol.status import StatusError
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import Method
 from raftkv.transport.grpc.inflight import CALL_BYTES, STREAM_BYTES, ByteReservation
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.account import Account, Ledger, Priority
 
 RESERVE = 2 << 20
 

@@ -11,8 +11,9 @@ from collections.abc import AsyncIterator
 import pytest
 from h2.settings import SettingCodes
 
+from raftkv.load.accounts import Ledger
+from raftkv.load.memory import MemoryBudget
 from raftkv.protocol.status import Code, StatusError
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, FramedMessages, Method, responses
 from raftkv.transport.grpc.counters import MethodCounters
@@ -20,7 +21,6 @@ from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.grpc.inflight import BODY_SECONDS, STREAM_BYTES, check_response_fits
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.http import HttpServer, ServerLoad
-from raftkv.transport.http.account import Ledger
 from tests.support.waiting import until
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import Answer, Wire, connect, message

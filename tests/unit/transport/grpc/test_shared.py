@@ -5,8 +5,8 @@ import tracemalloc
 
 import pytest
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.protocol.shared import SharedBody, SharedMessage
-from raftkv.system.budget import MemoryBudget
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.unary_call import DIRECT_SHARED_BYTES

@@ -9,11 +9,11 @@ import time
 
 import pytest
 
+from raftkv.load.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS
+from raftkv.load.scheduler import BATCH_WORK, MAX_BATCH_WORK, WORK_SECONDS
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
 from raftkv.transport.http.http2 import FRAMES_PER_WORK
-from raftkv.transport.http.limits import BATCH_WORK, MAX_BATCH_WORK, WORK_SECONDS
-from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS
 from raftkv.transport.http.server import ACCEPT_SECONDS
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving

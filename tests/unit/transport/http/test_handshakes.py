@@ -9,10 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.load.accounts import Account
+from raftkv.load.pacer import Job
 from raftkv.transport.http import Tls
-from raftkv.transport.http.account import Account
 from raftkv.transport.http.handshakes import MAX_WAITING_BYTES, Handshake, Handshakes
-from raftkv.transport.http.pacer import Job
 from raftkv.transport.http.tls import ListenerTls
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.memory import Transport

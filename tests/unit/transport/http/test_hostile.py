@@ -16,10 +16,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftkv.load.connections import ConnectionBudget
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, Tls, frames, handshakes
 from raftkv.transport.http import server as module
-from raftkv.transport.http.connection_budget import ConnectionBudget
 from tests.support.certificates import Authority, trusting
 from tests.support.paths import ROOT
 from tests.unit.transport.http.attacks import ATTACKS, FLOODS

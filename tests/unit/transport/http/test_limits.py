@@ -5,16 +5,16 @@ import socket
 
 import pytest
 
+from raftkv.load.accounts import Account
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.scheduler import BATCH_WORK
 from raftkv.server.config import Config
-from raftkv.system.budget import MemoryBudget
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, unread_responses
 from raftkv.transport.http import limits as http_limits
-from raftkv.transport.http.account import Account
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
-from raftkv.transport.http.limits import BATCH_WORK
 from raftkv.transport.http.requests import MAX_CACHE_BYTES
 from tests.unit.transport.http.memory import GET, App, Client, Transport, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (

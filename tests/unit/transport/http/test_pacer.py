@@ -7,15 +7,15 @@ from itertools import count
 import pytest
 
 from raftkv import errors
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
+from raftkv.load.scheduler import BATCH_WORK, WORK_SECONDS, FairScheduler
+from raftkv.load.slices import SLICE_CALLS
 from raftkv.protocol.status import Code
-from raftkv.system.budget import MemoryBudget
-from raftkv.system.slices import SLICE_CALLS
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.connection import MAX_PACED_BYTES
-from raftkv.transport.http.limits import BATCH_WORK, WORK_SECONDS, FairScheduler
-from raftkv.transport.http.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
 from tests.unit.transport.http.memory import GET, POST, App, Client, run_iterations, wait
 
 pytestmark = pytest.mark.deadline(90)

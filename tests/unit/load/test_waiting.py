@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from raftkv.server.api.memory_queue import MemoryQueue
-from raftkv.system.budget import EVICT_SECONDS, MemoryBudget
+from raftkv.load.memory import EVICT_SECONDS, MemoryBudget
+from raftkv.load.waiting import MemoryQueue
 
 
 @pytest.mark.loop("virtual")

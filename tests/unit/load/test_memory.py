@@ -2,7 +2,7 @@
 
 from unittest.mock import Mock
 
-from raftkv.system.budget import MEASURED_BYTES, Holding, MemoryBudget
+from raftkv.load.memory import MEASURED_BYTES, Holding, MemoryBudget
 
 
 def test_only_essential_work_uses_the_reserve() -> None:

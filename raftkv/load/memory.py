@@ -12,7 +12,7 @@ Counting never fails. Users differ in the question that they ask first:
 A shortage is met in this order:
 
 1. Reclaimers free what no client misses, such as caches.
-2. The caller waits (`budget_wait`), and refuses its call if that takes too long.
+2. The caller waits (`waiting`), and refuses its call if that takes too long.
 3. If waiting does not help, or even the reserve is used up, evictors take memory back from clients that do not read,
    and from those that fill the reserve with watchers, connections and open requests.
 

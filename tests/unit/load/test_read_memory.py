@@ -7,16 +7,16 @@ from functools import partial
 import pytest
 
 from raftkv import errors
+from raftkv.load.accounts import Account
+from raftkv.load.memory import EVICT_SECONDS, MEASURED_BYTES, WAIT_SECONDS, MemoryBudget
+from raftkv.load.tasks import LARGE, Task, reserve, reserved_bytes
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.store.cooperative import LARGE, Task, reserve, reserved_bytes
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.system.budget import EVICT_SECONDS, MEASURED_BYTES, WAIT_SECONDS, MemoryBudget
-from raftkv.transport.http.account import Account
 from tests.support.builders.store_steps import apply_put
 
 pytestmark = pytest.mark.loop("virtual")

@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Callable
 
-from raftkv.system.budget import EVICT_SECONDS, MemoryBudget
+from raftkv.load.memory import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
+from raftkv.protocol.overload import Overloaded
 
 
 async def wait_for_room(memory: MemoryBudget, attempt: Callable[[], bool], size: int, pause_seconds: float = 0) -> None:
@@ -33,3 +34,26 @@ async def wait_for_room(memory: MemoryBudget, attempt: Callable[[], bool], size:
             evict_at = clock()
         if attempt():
             return
+
+
+class MemoryQueue:
+    """Admitted calls of one kind whose handlers need more memory, oldest first. A release wakes only the first."""
+
+    def __init__(self, memory: MemoryBudget, refusal: str) -> None:
+        """`refusal` is the argument of `Overloaded`."""
+        self._memory = memory
+        self._refusal = refusal
+        self._turn = asyncio.Lock()
+
+    async def wait(self, has_room: Callable[[], bool]) -> None:
+        """Return once `has_room` holds. The caller must reserve its memory before it awaits anything else.
+
+        Raises:
+            Overloaded: that takes more than `WAIT_SECONDS`.
+        """
+        try:
+            async with asyncio.timeout(WAIT_SECONDS), self._turn:
+                if not has_room():
+                    await wait_for_room(self._memory, has_room, self._memory.reserve_bytes)
+        except TimeoutError:
+            raise Overloaded(self._refusal) from None

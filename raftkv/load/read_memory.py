@@ -6,11 +6,11 @@ The index has the size of every value, so a read reserves its memory before it r
 import asyncio
 from collections.abc import Callable
 
+from raftkv.load.accounts import Account
+from raftkv.load.memory import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.system.budget import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
 from raftkv.system.resources import UNLIMITED
-from raftkv.transport.http.account import Account
 
 GATHER_SECONDS = 0.005
 """Delay from a release until the waiting reads are examined. Releases share a pass, because thousands may wait."""

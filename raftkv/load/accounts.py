@@ -2,16 +2,15 @@
 
 A connection holds two kinds of memory. Its calls ask for theirs (`Account.has_room`), so they can wait or be refused.
 Its buffers fill without asking, because the client sends too much or reads too little. Only closing the connection
-empties them, and `connection_budget` decides when.
+empties them, and `connections` decides when.
 """
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Final
+from typing import Any, Final
 
-from raftkv.system.budget import MEASURED_BYTES, MemoryBudget
-from raftkv.transport.http.asgi import Scope
-from raftkv.transport.http.waiting_calls import WaitingCalls
+from raftkv.load.memory import MEASURED_BYTES, MemoryBudget
+from raftkv.load.waiting_calls import WaitingCalls
 
 SMALL_BYTES: Final = 64 << 10
 """Size up to which a request may use the budget's reserve."""
@@ -129,16 +128,16 @@ class Account:
         """Loop time at which a shortage found its buffers in use; 0 after the client has read something."""
         self.closed = False
         """Whether the connection is lost or evicted. Its socket must not be used then."""
-        self.on_request: Callable[[Scope], None] | None = None
+        self.on_request: Callable[[Any], None] | None = None
         """Looks for credentials in a stranger's request."""
         self.on_credentials: Callable[[], None] | None = None
         """Promotes a stranger whose credentials a handler has verified."""
         self.on_close: Callable[[Account], None] | None = None
 
-    def identify(self, scope: Scope) -> None:
+    def identify(self, request: object) -> None:
         """Give a stranger the role that the credentials of a request prove."""
         if self.on_request is not None:
-            self.on_request(scope)
+            self.on_request(request)
 
     def promote(self, role: Role) -> None:
         """Turn a stranger into a client or a member."""

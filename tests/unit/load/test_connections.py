@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from raftkv.load.accounts import WAITING_EIGHTHS, Account, Priority, Role
+from raftkv.load.connections import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
+from raftkv.load.memory import MemoryBudget
 from raftkv.server.config.memory import memory_budget
-from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http.account import WAITING_EIGHTHS, Account, Priority, Role
-from raftkv.transport.http.connection_budget import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
 from raftkv.transport.http.handshakes import TLS_BYTES
 
 pytestmark = pytest.mark.loop("virtual")

@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import NamedTuple
 
+from raftkv.load.accounts import SMALL_BYTES, Account, Ledger, Role
+from raftkv.load.memory import MemoryBudget
 from raftkv.system import resources
-from raftkv.system.budget import MemoryBudget
-from raftkv.transport.http.account import SMALL_BYTES, Account, Ledger, Role
-from raftkv.transport.http.limits import is_logged
+from raftkv.system.logs import is_logged
 
 logger = logging.getLogger(__name__)
 

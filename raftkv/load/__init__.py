@@ -1,0 +1,17 @@
+"""What a member does under too much load: which call waits, fails or is evicted.
+
+Memory:
+    memory              the one budget, and the order in which a shortage is met
+    accounts            the part of the budget that one connection holds
+    waiting             how a call waits for memory
+    waiting_calls       which calls may wait
+    read_memory         how a read waits for the memory of its response
+    connections         which connections are closed when descriptors or memory run out
+
+The event loop:
+    tasks               divides large operations into steps with a cost
+    pacer               spreads the work of thousands of clients over many iterations
+    scheduler           lets connections that send too much take turns
+    slices              ends many calls over several iterations
+    fair_queue          lets groups of clients take turns
+"""
