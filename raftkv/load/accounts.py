@@ -14,22 +14,22 @@ from raftkv.load.waiting_calls import WaitingCalls
 
 SMALL_BYTES: Final = 64 << 10
 """Size up to which a request may use the budget's reserve."""
-MAX_STRANGERS_BYTES: Final = 256 << 20
-"""Memory of the calls and buffers of all strangers in a large budget."""
-MAX_STRANGER_BYTES: Final = 16 << 20
-"""Memory of one stranger in a large budget. The largest request fits, so that its expired token is reported."""
+ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
+"""Memory of the calls and buffers of all unauthenticated connections in a large budget."""
+ONE_UNAUTHENTICATED_BYTES: Final = 16 << 20
+"""Memory of one of them. The largest request fits, so that its expired token is reported."""
 WAITING_EIGHTHS: Final = 4
-"""Share of the strangers' caps up to which their calls may wait for a member that does not serve yet."""
+"""Share of these caps up to which their calls may wait for a member that does not serve yet."""
 ADMITTED_EIGHTHS: Final = 3
 """Share up to which their large requests are admitted. While one arrives, it counts twice: reserved and buffered."""
 BUFFERED_EIGHTHS: Final = 5
 """Share up to which their requests are buffered before a call reads them. At the caps, whole connections are closed."""
 
 
-class Role(Enum):
-    """What a connection has proved. Each begins as a stranger."""
+class Trust(Enum):
+    """What a connection has proved. Each begins unauthenticated."""
 
-    STRANGER = "stranger"
+    UNAUTHENTICATED = "unauthenticated"
     CLIENT = "client"
     MEMBER = "member"
 
@@ -61,27 +61,29 @@ class Ledger:
         self.total_bytes = 0
         self.buffered_bytes = 0
         self._unmeasured_bytes = 0
-        self.strangers_bytes = 0
-        self.strangers_fixed_bytes = 0
+        self.unauthenticated_bytes = 0
+        self.unauthenticated_fixed_bytes = 0
         self.waiting = WaitingCalls(memory.reserve_bytes // 2)
         self.spare_bytes = memory.reserve_bytes // 32
         """Unused part of the memory that is kept for small calls at the head of their queue. Without it, a flood of
         urgent calls would keep out every page."""
-        self.min_strangers_bytes = memory.reserve_bytes // 4
-        """Memory that strangers can use on a full member, because probes and new clients are among them."""
-        self._max_strangers_bytes = max(min(memory.max_bytes // 4, MAX_STRANGERS_BYTES), self.min_strangers_bytes)
-        self.max_stranger_bytes = min(self._max_strangers_bytes // 2, MAX_STRANGER_BYTES)
+        self.min_unauthenticated_bytes = memory.reserve_bytes // 4
+        """Memory for unauthenticated connections on a full member, because probes and new clients are among them."""
+        self._all_unauthenticated_bytes = max(
+            min(memory.max_bytes // 4, ALL_UNAUTHENTICATED_BYTES), self.min_unauthenticated_bytes
+        )
+        self.one_unauthenticated_bytes = min(self._all_unauthenticated_bytes // 2, ONE_UNAUTHENTICATED_BYTES)
         self.max_client_bytes = max(memory.max_bytes // 2, memory.reserve_bytes)
 
-    def strangers_cap(self) -> int:
-        """Return the bytes that all strangers together may hold now.
+    def unauthenticated_cap(self) -> int:
+        """Return the bytes that all unauthenticated connections together may hold now.
 
-        Their connections have room of their own. After a restart, every Go client connects and may then stay idle. It
-        would answer each eviction with a new connection.
+        The connections themselves have room of their own. After a restart, every Go client connects and may then stay
+        idle. It would answer each eviction with a new connection.
         """
-        allowed = min(self._max_strangers_bytes + self.strangers_fixed_bytes, self.memory.max_bytes // 2)
-        available = self.strangers_bytes + self.memory.free_bytes
-        return max(self.min_strangers_bytes, min(allowed, available))
+        allowed = min(self._all_unauthenticated_bytes + self.unauthenticated_fixed_bytes, self.memory.max_bytes // 2)
+        available = self.unauthenticated_bytes + self.memory.free_bytes
+        return max(self.min_unauthenticated_bytes, min(allowed, available))
 
     def buffers_overflow(self, growth: int) -> bool:
         """Return whether buffers that have grown by `growth` bytes are to blame for a reserve that is used up."""
@@ -103,9 +105,9 @@ class Ledger:
 class Account:
     """Counts the memory of one connection. Whenever it grows, this or another connection may be evicted."""
 
-    def __init__(self, ledger: Ledger | None = None, role: Role = Role.CLIENT) -> None:
+    def __init__(self, ledger: Ledger | None = None, trust: Trust = Trust.CLIENT) -> None:
         self.ledger = ledger or Ledger(MemoryBudget())
-        self.role = role
+        self.trust = trust
         self.total_bytes = 0
         self.buffered_bytes = 0
         """The part of `total_bytes` that is in buffers."""
@@ -129,32 +131,32 @@ class Account:
         self.closed = False
         """Whether the connection is lost or evicted. Its socket must not be used then."""
         self.on_request: Callable[[Any], None] | None = None
-        """Looks for credentials in a stranger's request."""
+        """Looks for credentials in a request, while the connection is unauthenticated."""
         self.on_credentials: Callable[[], None] | None = None
-        """Promotes a stranger whose credentials a handler has verified."""
+        """Promotes a connection whose credentials a handler has verified."""
         self.on_close: Callable[[Account], None] | None = None
 
     def identify(self, request: object) -> None:
-        """Give a stranger the role that the credentials of a request prove."""
+        """Promote an unauthenticated connection if a request has valid credentials."""
         if self.on_request is not None:
             self.on_request(request)
 
-    def promote(self, role: Role) -> None:
-        """Turn a stranger into a client or a member."""
-        self.ledger.strangers_bytes -= self.total_bytes
-        self.ledger.strangers_fixed_bytes -= self.fixed_bytes
-        self.role = role
+    def promote(self, trust: Trust) -> None:
+        """Make an unauthenticated connection a client's or a member's."""
+        self.ledger.unauthenticated_bytes -= self.total_bytes
+        self.ledger.unauthenticated_fixed_bytes -= self.fixed_bytes
+        self.trust = trust
         self.on_request = self.on_credentials = None
 
     def has_room(self, size: int, priority: Priority, is_next: bool = False) -> bool:
         """Return whether a call may take `size` more bytes. `Priority` explains `is_next`."""
         ledger = self.ledger
         memory = ledger.memory
-        if self.role is Role.MEMBER:
+        if self.trust is Trust.MEMBER:
             return True
-        if self.role is Role.STRANGER:
+        if self.trust is Trust.UNAUTHENTICATED:
             # Leave room for buffers, so that the call is refused before its connection is evicted.
-            if self.total_bytes + size > min(ledger.max_stranger_bytes, ledger.strangers_cap()) * 7 // 8:
+            if self.total_bytes + size > min(ledger.one_unauthenticated_bytes, ledger.unauthenticated_cap()) * 7 // 8:
                 return False
             if size > SMALL_BYTES and self.is_crowded(ADMITTED_EIGHTHS):
                 return False
@@ -170,17 +172,17 @@ class Account:
         return ledger.total_bytes + size <= extra
 
     def is_crowded(self, eighths: int) -> bool:
-        """Return whether this is a stranger, and it or all strangers use more than `eighths` of their cap.
+        """Return whether this is unauthenticated, and it or all such connections exceed `eighths` of their cap.
 
         The connections themselves are left out of the sum and its cap, because they have room of their own.
         """
-        if self.role is not Role.STRANGER:
+        if self.trust is not Trust.UNAUTHENTICATED:
             return False
         ledger = self.ledger
-        if self.total_bytes > ledger.max_stranger_bytes * eighths // 8:
+        if self.total_bytes > ledger.one_unauthenticated_bytes * eighths // 8:
             return True
-        fixed_bytes = ledger.strangers_fixed_bytes
-        return ledger.strangers_bytes - fixed_bytes > (ledger.strangers_cap() - fixed_bytes) * eighths // 8
+        fixed_bytes = ledger.unauthenticated_fixed_bytes
+        return ledger.unauthenticated_bytes - fixed_bytes > (ledger.unauthenticated_cap() - fixed_bytes) * eighths // 8
 
     def _share(self, priority: Priority, is_next: bool) -> int:
         """Return the share of the reserve that a call may use, in 32nds. `Priority` explains the numbers."""
@@ -204,10 +206,10 @@ class Account:
             ledger.memory.release(-change)
         else:
             ledger.memory.reserve(change)
-        if self.role is Role.STRANGER:
-            ledger.strangers_bytes += change
-            too_large = self.total_bytes > ledger.max_stranger_bytes
-            if change > 0 and (too_large or ledger.strangers_bytes > ledger.strangers_cap()):
+        if self.trust is Trust.UNAUTHENTICATED:
+            ledger.unauthenticated_bytes += change
+            too_large = self.total_bytes > ledger.one_unauthenticated_bytes
+            if change > 0 and (too_large or ledger.unauthenticated_bytes > ledger.unauthenticated_cap()):
                 self._report_excess()
 
     def count_watchers(self, change: int) -> None:
@@ -227,8 +229,8 @@ class Account:
 
     def _change_fixed(self, change: int) -> None:
         self.fixed_bytes += change
-        if self.role is Role.STRANGER:
-            self.ledger.strangers_fixed_bytes += change
+        if self.trust is Trust.UNAUTHENTICATED:
+            self.ledger.unauthenticated_fixed_bytes += change
         self.count(change)
 
     def count_buffered(self, change: int) -> None:
@@ -240,7 +242,7 @@ class Account:
         self.count(change)
         if not self.buffered_bytes:
             self.stalled_since = 0.0
-        elif change > 0 and self.role is Role.CLIENT and self.ledger.buffers_overflow(change):
+        elif change > 0 and self.trust is Trust.CLIENT and self.ledger.buffers_overflow(change):
             self._report_excess()
 
     def count_output(self, change: int) -> None:

@@ -1,7 +1,7 @@
 """Decides which connections a member keeps, on all of its ports, when descriptors or memory run out.
 
 A new connection has no identity yet, so refusing it would keep out members and probes too. Instead, every connection is
-accepted as a stranger, and strangers make room for each other. Clients cannot take the strangers' last places.
+accepted, and unauthenticated ones make room for each other. Clients cannot take their last places.
 
 A client is evicted only for its buffers, or for keeping the half of the reserve that short calls need. A member is
 never evicted. gRPC reports an eviction as UNAVAILABLE.
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import NamedTuple
 
-from raftkv.load.accounts import SMALL_BYTES, Account, Ledger, Role
+from raftkv.load.accounts import SMALL_BYTES, Account, Ledger, Trust
 from raftkv.load.memory import MemoryBudget
 from raftkv.system import resources
 from raftkv.system.logs import is_logged
@@ -25,11 +25,11 @@ MAX_RESERVED_FILES = 2048
 """Bounds of the file descriptors that no listener gets: those of the log, the store and calls to other members. Within
 them, a quarter of the process's limit is reserved. A large store has several hundred files."""
 SPARE_CONNECTIONS = 256
-"""Connections that clients leave to members and strangers; at most a quarter of all."""
+"""Connections that clients leave to members and unauthenticated callers; at most a quarter of all."""
 CONNECTION_BYTES = 16 << 10
 """Memory of a connection without TLS, including a write buffer that is too small to be counted."""
 REPLACED_PER_SECOND = 500
-"""Rate at which new connections replace strangers. It gives each one time to present its credentials."""
+"""Rate at which new connections replace unauthenticated ones. It gives each one time to present its credentials."""
 MAX_GRACE_SECONDS = 4.0
 """Upper bound of that time."""
 STALLED_SECONDS = 3.0
@@ -39,9 +39,9 @@ _SWEEP_SECONDS = 0.5
 _IDLE_BYTES = 4 << 10
 """Memory beyond its fixed part, below which a connection has no call and no buffer worth freeing."""
 _LARGE_BYTES = 1 << 20
-"""Memory from which a stranger gives way to new connections before those of the largest crowd do."""
+"""Memory from which an unauthenticated connection gives way to new ones before those of the largest crowd do."""
 _CANDIDATES = 64
-"""Number of the oldest strangers among which an idle one is looked for."""
+"""Number of the oldest unauthenticated connections among which an idle one is looked for."""
 
 Origin = tuple[str, str]
 """The address of a listener, and the host that has connected to it."""
@@ -68,7 +68,7 @@ class ConnectionBudget:
         self._max_connections = max_connections or connections_allowed()
         self._max_clients = self._max_connections - min(SPARE_CONNECTIONS, self._max_connections // 4)
         self._open: dict[Account, _Entry] = {}
-        self._strangers: dict[Origin, dict[Account, None]] = {}
+        self._unauthenticated: dict[Origin, dict[Account, None]] = {}
         """Oldest first."""
         self._clients: dict[Account, None] = {}
         self._in_reserve: set[Account] = set()
@@ -83,7 +83,7 @@ class ConnectionBudget:
         """Return whether the listener with this address may accept a connection. If not, that waits in the backlog."""
         if not self._is_full():
             return True
-        if not self._strangers:
+        if not self._unauthenticated:
             return len(self._open) < self._max_connections
         crowd = self._largest_crowd()
         oldest = self._open[next(iter(crowd))]
@@ -91,31 +91,31 @@ class ConnectionBudget:
         return oldest.origin[0] != listener or _now() - oldest.accepted_at >= grace_seconds
 
     def open(self, origin: Origin, abort: Callable[[], None]) -> Account:
-        """Return the account of a new connection, which `abort` closes. Evict a stranger for it if necessary."""
+        """Return the account of a new connection, which `abort` closes. Evict an unauthenticated one if necessary."""
         if self._is_full() and self._may_sweep():
-            self._shrink_strangers(self.ledger.strangers_cap() // 2, _LARGE_BYTES)
-        if self._is_full() and self._strangers:
+            self._shrink_unauthenticated(self.ledger.unauthenticated_cap() // 2, _LARGE_BYTES)
+        if self._is_full() and self._unauthenticated:
             oldest = list(islice(self._largest_crowd(), _CANDIDATES))
             # The newer half may not have had the time to make a call.
             idle = (one for one in oldest[: len(oldest) // 2] if one.total_bytes - one.fixed_bytes < _IDLE_BYTES)
             self._evict(next(idle, oldest[0]), "a new connection needs its place")
-        account = Account(self.ledger, Role.STRANGER)
+        account = Account(self.ledger, Trust.UNAUTHENTICATED)
         account.count_fixed(CONNECTION_BYTES)
         account.on_close = self._forget
         self._open[account] = _Entry(origin, _now(), abort)
-        self._strangers.setdefault(origin, {})[account] = None
+        self._unauthenticated.setdefault(origin, {})[account] = None
         return account
 
-    def promote(self, account: Account, role: Role) -> None:
-        """Give a stranger the role that it has proved. A client for which there is no room is served as a stranger."""
-        if account.closed or role is Role.STRANGER:
+    def promote(self, account: Account, trust: Trust) -> None:
+        """Trust a connection that has shown credentials. A client for which there is no room stays unauthenticated."""
+        if account.closed or trust is Trust.UNAUTHENTICATED:
             return
-        if role is Role.CLIENT:
+        if trust is Trust.CLIENT:
             if len(self._clients) >= self._max_clients or not self._find_memory(account):
                 return
             self._clients[account] = None
-        self._remove_stranger(account)
-        account.promote(role)
+        self._remove_unauthenticated(account)
+        account.promote(trust)
 
     def _find_memory(self, account: Account) -> bool:
         memory = self.ledger.memory
@@ -128,23 +128,23 @@ class ConnectionBudget:
         return True
 
     def _is_full(self) -> bool:
-        # The last quarter is for the requests of the strangers that are already connected.
-        short = self.ledger.strangers_bytes > self.ledger.strangers_cap() * 3 // 4
+        # The last quarter is for the requests of the connections that are already open.
+        short = self.ledger.unauthenticated_bytes > self.ledger.unauthenticated_cap() * 3 // 4
         return short or len(self._open) >= self._max_connections
 
     def _largest_crowd(self) -> dict[Account, None]:
-        """Return the strangers of the origin that has the most, so that a flood only replaces its own connections."""
-        return max(self._strangers.values(), key=len)
+        """Return the unauthenticated connections of the origin with the most, so that a flood only replaces its own."""
+        return max(self._unauthenticated.values(), key=len)
 
-    def _remove_stranger(self, account: Account) -> None:
+    def _remove_unauthenticated(self, account: Account) -> None:
         origin = self._open[account].origin
-        del self._strangers[origin][account]
-        if not self._strangers[origin]:
-            del self._strangers[origin]
+        del self._unauthenticated[origin][account]
+        if not self._unauthenticated[origin]:
+            del self._unauthenticated[origin]
 
     def _forget(self, account: Account) -> None:
-        if account in self._open and account.role is Role.STRANGER:
-            self._remove_stranger(account)
+        if account in self._open and account.trust is Trust.UNAUTHENTICATED:
+            self._remove_unauthenticated(account)
         self._open.pop(account, None)
         self._clients.pop(account, None)
         self._in_reserve.discard(account)
@@ -155,25 +155,27 @@ class ConnectionBudget:
     def _end_excess(self, grown: Account) -> None:
         """Evict the largest holders. This cannot wait: in one iteration, thousands of connections may each grow."""
         ledger = self.ledger
-        if grown.role is Role.STRANGER and grown.total_bytes > ledger.max_stranger_bytes:
+        if grown.trust is Trust.UNAUTHENTICATED and grown.total_bytes > ledger.one_unauthenticated_bytes:
             self._evict(grown, "it holds too much memory")
         elif self._evicted:
             # Room has been made, but is not free yet.
             if grown.buffered_bytes > SMALL_BYTES:
                 self._evict(grown, "memory is short, and its buffers grow")
-        elif grown.role is Role.STRANGER:
-            self._shrink_strangers(ledger.strangers_cap() // 2)
+        elif grown.trust is Trust.UNAUTHENTICATED:
+            self._shrink_unauthenticated(ledger.unauthenticated_cap() // 2)
         else:
-            self._shrink_strangers(ledger.min_strangers_bytes)
+            self._shrink_unauthenticated(ledger.min_unauthenticated_bytes)
             if not self._evicted:
                 self._free_buffers(self._clients, max(1, ledger.memory.reserve_bytes // 2))
 
     def _relieve(self, size: int) -> None:
-        """Free memory for calls that wait: that of strangers, and of clients that keep the reserve or do not read."""
+        """Close unauthenticated connections, and clients that keep the reserve or do not read, for calls that wait."""
         if not self._open or not self._may_sweep():
             return
         now = _now()
-        self._shrink_strangers(max(self.ledger.min_strangers_bytes, self.ledger.strangers_bytes - size))
+        self._shrink_unauthenticated(
+            max(self.ledger.min_unauthenticated_bytes, self.ledger.unauthenticated_bytes - size)
+        )
         self._shrink_lasting()
         holders = [one for one in self._clients if self._holds_back(one)]
         for account in holders:
@@ -210,14 +212,14 @@ class ConnectionBudget:
         self._swept_at = _now()
         return True
 
-    def _shrink_strangers(self, target_bytes: int, min_bytes: int = 0) -> None:
-        strangers = [one for crowd in self._strangers.values() for one in crowd]
-        excess = sum(one.total_bytes for one in strangers) - target_bytes
-        for account in sorted(strangers, key=lambda one: -one.total_bytes):
+    def _shrink_unauthenticated(self, target_bytes: int, min_bytes: int = 0) -> None:
+        unauthenticated = [one for crowd in self._unauthenticated.values() for one in crowd]
+        excess = sum(one.total_bytes for one in unauthenticated) - target_bytes
+        for account in sorted(unauthenticated, key=lambda one: -one.total_bytes):
             if excess <= 0 or account.total_bytes < min_bytes:
                 return
             excess -= account.total_bytes
-            self._evict(account, "strangers hold too much memory")
+            self._evict(account, "unauthenticated connections hold too much memory")
 
     def _free_buffers(self, clients: Iterable[Account], size: int) -> None:
         for account in sorted(clients, key=lambda one: -one.buffered_bytes):
@@ -230,9 +232,9 @@ class ConnectionBudget:
         (listener, host), _, abort = self._open[account]
         if is_logged(self.evictions):
             logger.warning(
-                "closing the connection of a %s from %s to %s: %s (%d of %d connections are open). If that affects "
+                "closing the %s connection from %s to %s: %s (%d of %d connections are open). If that affects "
                 "your clients, raise the memory limit or the limit on open files",
-                *(account.role.value, host, listener, reason, len(self._open), self._max_connections),
+                *(account.trust.value, host, listener, reason, len(self._open), self._max_connections),
             )
         self.evictions += 1
         self._forget(account)

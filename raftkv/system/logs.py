@@ -69,7 +69,7 @@ def _handler(output: str) -> logging.Handler:
 
 
 class _FloodFilter(logging.Filter):
-    """Limits the lines that strangers can cause, except at the level debug. A later line counts the dropped ones."""
+    """Limits the lines that any caller can cause, except at the level debug. A later line counts the dropped ones."""
 
     def __init__(self) -> None:
         super().__init__()

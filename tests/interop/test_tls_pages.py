@@ -71,7 +71,7 @@ def both(directory: Path, authority: Authority, pair: Pair, *flags: str) -> Iter
 @pytest.mark.parametrize("client_cert_auth", [True, False], ids=["client-cert-auth", "no client-cert-auth"])
 def test_pages_with_tls_match_etcd(tmp_path: Path, client_cert_auth: bool) -> None:
     authority = Authority(tmp_path / "ca")
-    alice, stranger = authority.issue("alice"), Authority(tmp_path / "other").issue("alice")
+    alice, outsider = authority.issue("alice"), Authority(tmp_path / "other").issue("alice")
     flags = ("--trusted-ca-file", str(authority.file), "--client-cert-auth") if client_cert_auth else ()
     with both(tmp_path, authority, alice, *flags) as (ours, theirs):
         accepted = set()
@@ -80,7 +80,7 @@ def test_pages_with_tls_match_etcd(tmp_path: Path, client_cert_auth: bool) -> No
                 for who, pair, secured in (
                     ("alice", alice, True),
                     ("no certificate", None, True),
-                    ("other authority", stranger, True),
+                    ("other authority", outsider, True),
                     ("no tls", None, False),
                 ):
                     answer, expected = (ports.ask(name, path, pair, secured=secured) for ports in (ours, theirs))

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from raftctl.kubernetes.yaml import _Loader
-from raftkv.load.accounts import MAX_STRANGER_BYTES, MAX_STRANGERS_BYTES
+from raftkv.load.accounts import ALL_UNAUTHENTICATED_BYTES, ONE_UNAUTHENTICATED_BYTES
 from raftkv.server.config.help import shown_default
 from tests.support.paths import ROOT
 from tests.support.promises import SECURITY
@@ -39,8 +39,8 @@ def test_no_code_can_execute_its_input() -> None:
 
 
 def test_the_default_limits_are_the_documented_ones() -> None:
-    assert f"budget or {MAX_STRANGERS_BYTES >> 20} MiB" in SECURITY
-    assert f"that or {MAX_STRANGER_BYTES >> 20} MiB" in SECURITY
+    assert f"budget or {ALL_UNAUTHENTICATED_BYTES >> 20} MiB" in SECURITY
+    assert f"that or {ONE_UNAUTHENTICATED_BYTES >> 20} MiB" in SECURITY
 
 
 def test_the_default_addresses_are_local() -> None:

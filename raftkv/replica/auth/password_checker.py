@@ -8,7 +8,7 @@ guess that is not answered at once, and never pay for bcrypt. After a miss, the 
 the cache only in their turn, where another miss starts bcrypt. This allows at most two guesses per bcrypt.
 
 A guess thus delays every login that looks the same to the server. A login with a valid token of its user does not look
-like a stranger's guess, so the two kinds have separate turns, and the misses of one do not affect the other.
+like an attacker's guess, so the two kinds have separate turns, and the misses of one do not affect the other.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """The interceptor that writes API calls to the audit log, with the caller and the outcome.
 
 A unary call gets one line when it ends. A stream gets one when it begins, one for each watcher it creates or cancels,
-one for the first renewal of each lease, and one when it ends. The lines of strangers, and of users without any
-permission, are short and rationed, unless they record a change.
+one for the first renewal of each lease, and one when it ends. The lines of unauthenticated callers, and of users
+without any permission, are short and rationed, unless they record a change.
 """
 
 import asyncio
@@ -45,7 +45,7 @@ def rationed_source(replica: ReplicaApi, context: Context, logged_in: str) -> st
     user = logged_in or caller(context).user or replica.authenticator.token_user(context.metadata)
     user = user or context.certificate_user
     if not auth.has_user(user):
-        return "strangers"
+        return "unauthenticated"
     return f"user {user}" if auth.user_permissions(user).empty else ""
 
 

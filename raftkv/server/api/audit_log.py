@@ -4,7 +4,7 @@ Lines are buffered until they have been written. While the file cannot be writte
 or the buffer is full, `admits` returns False and new audited calls are refused. Lines about calls that have already
 begun are kept, and written later. A line with the number of refused calls marks the gap.
 
-Lines about strangers are rationed, so that they cannot rotate the others away. Those left out are counted.
+Lines about unauthenticated callers are rationed, so that they cannot rotate others away. Those left out are counted.
 """
 
 import asyncio

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from raftkv import errors
-from raftkv.load.accounts import Role
+from raftkv.load.accounts import Trust
 from raftkv.load.memory import MemoryBudget
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
@@ -137,7 +137,7 @@ class ClientPort:
     async def start(self, monitors: Listeners) -> None:
         """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop`."""
         self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_accepting)
-        load = ServerLoad(self._memory, Role.STRANGER)
+        load = ServerLoad(self._memory, Trust.UNAUTHENTICATED)
         pages = Router(metrics_pages(self._checks, lambda: without_archive_url(self._render_metrics())))
         await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
 

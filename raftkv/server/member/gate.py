@@ -209,8 +209,8 @@ class ClientGate:
         """Raise Overloaded unless the call, which is counted already, can stay for as long as its client likes.
 
         Half of the budget stays free for the index, which may not be loaded yet, and the reserve for calls that never
-        wait. One connection may take half of the rest. Strangers, which all new connections are without a replica, stay
-        within half of their caps, at which whole connections would be closed.
+        wait. One connection may take half of the rest. Without a replica, all new connections are unauthenticated.
+        They stay within half of their caps, at which whole connections would be closed.
         """
         memory, account = self._load.memory, context.account
         is_full = memory.client_bytes > memory.max_bytes // 2 or not memory.has_room()

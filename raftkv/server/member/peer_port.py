@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from raftkv.load.accounts import Role
+from raftkv.load.accounts import Trust
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
@@ -161,7 +161,7 @@ class PeerPort:
             return cluster_id != 0 and claimed_cluster(context) == cluster_id and claimed_sender(context) != 0
 
         # The accounts of the connections count their memory. This load has no limit, so it refuses no response.
-        load = ServerLoad(role=Role.MEMBER, has_credentials=is_member)
+        load = ServerLoad(trust=Trust.MEMBER, has_credentials=is_member)
         pages = Router(peer_pages(cluster_id, members))
         await self._listeners.stop()
         self._scope.closing.push_async_callback(self._listeners.stop)

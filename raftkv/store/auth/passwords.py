@@ -11,7 +11,7 @@ DEFAULT_COST = 10
 MAX_BYTES = 72
 """bcrypt ignores everything after this many bytes of a password."""
 MAX_GIVEN_COST = 15
-"""Maximum cost of a hash that a client provides. Each further step doubles the work that a stranger's guess causes."""
+"""Maximum cost of a hash that a client provides. Each further step doubles the work that a guess causes."""
 _DIGEST_CHARACTERS = 31
 _HASH = re.compile(rb"\$2[aby]\$(?P<cost>\d\d)\$[./A-Za-z0-9]{21}[.Oeu][./A-Za-z0-9]{31}")
 

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Awaitable
 from typing import TypeVar
 
-from raftkv.load.accounts import SMALL_BYTES, Account, Priority, Role
+from raftkv.load.accounts import SMALL_BYTES, Account, Priority, Trust
 from raftkv.load.memory import WAIT_SECONDS
 from raftkv.load.waiting import wait_for_room
 from raftkv.load.waiting_calls import Queue
@@ -81,7 +81,7 @@ class ByteReservation:
         """
         if self.try_resize(size):
             return
-        if self.account.role is Role.STRANGER or size > self.account.ledger.max_client_bytes:
+        if self.account.trust is Trust.UNAUTHENTICATED or size > self.account.ledger.max_client_bytes:
             raise self._refusal()
         try:
             async with asyncio.timeout(WAIT_SECONDS) as timeout:

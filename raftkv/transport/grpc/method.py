@@ -93,7 +93,7 @@ class Context:
         """Ends a streaming call from outside; None for unary calls."""
 
     def trust_connection(self) -> None:
-        """Note that the caller's credentials are valid, so that its connection is no longer a stranger's."""
+        """Note that the caller's credentials are valid, so that its connection is no longer unauthenticated."""
         if self.account is not None and self.account.on_credentials is not None:
             self.account.on_credentials()
 

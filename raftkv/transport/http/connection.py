@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from raftkv.load.accounts import BUFFERED_EIGHTHS, SMALL_BYTES, Account, Priority, Role
+from raftkv.load.accounts import BUFFERED_EIGHTHS, SMALL_BYTES, Account, Priority, Trust
 from raftkv.load.pacer import STREAM_SECONDS, Pacer
 from raftkv.load.scheduler import BATCH_WORK
 from raftkv.load.slices import end_in_slices
@@ -33,7 +33,7 @@ STREAM_WINDOW_BYTES: Final = 4 << 20
 CONNECTION_WINDOW_BYTES: Final = 16 * STREAM_WINDOW_BYTES
 """Flow-control window of a connection. If it were as small as a stream's, one unread request would block all others."""
 _PROBE_BYTES: Final = 4 << 10
-"""Size of a request below which it is buffered even for a crowded stranger, because it may be a probe or a login."""
+"""Size of a request below which it is buffered even if `Account.is_crowded`, because it may be a probe or a login."""
 PROGRESS_SECONDS = 1.0
 """Interval at which a member gets a WINDOW_UPDATE while its data arrives. On a slow link its pings wait behind that
 data, so it could not otherwise tell a slow connection from a dead one."""
@@ -167,7 +167,7 @@ class Connection(StreamOwner):
         if self.closed:
             return
         self._received = self._received + data if self._received else data
-        if self.account.role is Role.MEMBER and self._loop.time() >= self._progress_due:
+        if self.account.trust is Trust.MEMBER and self._loop.time() >= self._progress_due:
             self._progress_due = self._loop.time() + PROGRESS_SECONDS
             # An update cannot be empty, so return a byte in advance if no frame is complete yet.
             self._return_window(max(1, self._unacknowledged))
@@ -349,7 +349,7 @@ class Connection(StreamOwner):
         if unread_bytes >= _PROBE_BYTES and account.is_crowded(BUFFERED_EIGHTHS):
             return False
         memory = account.ledger.memory
-        is_exempt = unread_bytes <= SMALL_BYTES or account.role is Role.MEMBER
+        is_exempt = unread_bytes <= SMALL_BYTES or account.trust is Trust.MEMBER
         return is_exempt or memory.free_bytes > -memory.reserve_bytes // 2
 
     def _receive_block(self, flags: int, stream_id: int, block: bytes) -> None:

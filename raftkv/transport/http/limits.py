@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftkv.load.accounts import Account, Ledger, Role
+from raftkv.load.accounts import Account, Ledger, Trust
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.pacer import Pacer
 from raftkv.load.scheduler import FairScheduler
@@ -37,10 +37,10 @@ class ServerLoad:
     """
 
     memory: MemoryBudget = field(default_factory=MemoryBudget)
-    role: Role = Role.CLIENT
-    """The role that a client certificate or other credentials prove at this port."""
+    trust: Trust = Trust.CLIENT
+    """What a client certificate or other credentials prove at this port."""
     has_credentials: Callable[[Scope], bool] | None = None
-    """Returns whether a request proves that role; None: every request does."""
+    """Returns whether a request has such credentials; None: every request does."""
     paced_paths: frozenset[str] = frozenset()
     """Unary methods that arrive in storms, and whose calls therefore wait for `stream_pacer` like new streams."""
     urgent_paths: frozenset[str] = frozenset()

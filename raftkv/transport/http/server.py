@@ -220,7 +220,7 @@ class HttpServer:
     def authenticate(self, transport: asyncio.Transport, account: Account) -> str | None:
         """Return the user named by the client's certificate, or an empty string; None to reject the connection."""
         account.on_request = partial(self._identify, account)
-        account.on_credentials = partial(self.budget.promote, account, self.load.role)
+        account.on_credentials = partial(self.budget.promote, account, self.load.trust)
         if self._tls is None:
             return ""
         try:
@@ -230,14 +230,14 @@ class HttpServer:
             logger.warning("rejected connection from %s at %s: %s", client, self.address, error)
             return None
         if self._tls.requires_certificate:
-            self.budget.promote(account, self.load.role)
+            self.budget.promote(account, self.load.trust)
         return user
 
     def _identify(self, account: Account, scope: Scope) -> None:
         has_credentials = self.load.has_credentials
         certified = self._tls is not None and self._tls.requires_certificate
         if certified or has_credentials is None or has_credentials(scope):
-            self.budget.promote(account, self.load.role)
+            self.budget.promote(account, self.load.trust)
 
     def detect_protocol(
         self, data: bytes, transport: asyncio.Transport, user: str, account: Account

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftkv.load.accounts import WAITING_EIGHTHS, Account, Priority, Role
+from raftkv.load.accounts import WAITING_EIGHTHS, Account, Priority, Trust
 from raftkv.load.connections import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
 from raftkv.load.memory import MemoryBudget
 from raftkv.server.config.memory import memory_budget
@@ -19,15 +19,17 @@ def new_budget(connections: int = 100) -> ConnectionBudget:
     return ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB), connections)
 
 
-def connect(budget: ConnectionBudget, role: Role = Role.STRANGER, port: str = "port", host: str = "host") -> Account:
+def connect(
+    budget: ConnectionBudget, trust: Trust = Trust.UNAUTHENTICATED, port: str = "port", host: str = "host"
+) -> Account:
     account = budget.open((port, host), lambda: None)
-    budget.promote(account, role)
+    budget.promote(account, trust)
     return account
 
 
 async def test_a_flood_replaces_only_its_own_connections() -> None:
     budget = new_budget()
-    others = [connect(budget, Role.CLIENT), connect(budget, port="other"), connect(budget, host="other")]
+    others = [connect(budget, Trust.CLIENT), connect(budget, port="other"), connect(budget, host="other")]
     flood = [connect(budget) for _ in range(200)]
     assert not any(one.closed for one in others)
     assert [one.closed for one in flood] == [True] * 103 + [False] * 97
@@ -38,13 +40,13 @@ async def test_a_flood_replaces_only_its_own_connections() -> None:
 
 async def test_clients_leave_places_to_members_and_probes() -> None:
     budget = new_budget()
-    clients = [connect(budget, Role.CLIENT) for _ in range(100)]
-    assert [one.role for one in clients] == [Role.CLIENT] * 75 + [Role.STRANGER] * 25
-    assert connect(budget, Role.MEMBER).role is Role.MEMBER
+    clients = [connect(budget, Trust.CLIENT) for _ in range(100)]
+    assert [one.trust for one in clients] == [Trust.CLIENT] * 75 + [Trust.UNAUTHENTICATED] * 25
+    assert connect(budget, Trust.MEMBER).trust is Trust.MEMBER
     assert [one for one in clients if one.closed] == [clients[75]]
 
 
-async def test_strangers_are_capped_alone_and_together() -> None:
+async def test_unauthenticated_connections_are_capped_alone_and_together() -> None:
     budget = new_budget()
     probe, greedy, *crowd = [connect(budget) for _ in range(7)]
     assert not greedy.has_room(12 * MIB, Priority.URGENT)
@@ -56,13 +58,13 @@ async def test_strangers_are_capped_alone_and_together() -> None:
     assert (probe.closed, sum(one.closed for one in crowd)) == (False, 3)
     for one in (probe, *crowd):
         one.close()
-    assert budget.ledger.strangers_bytes == budget.ledger.memory.used_bytes == 0
+    assert budget.ledger.unauthenticated_bytes == budget.ledger.memory.used_bytes == 0
 
 
-async def test_the_calls_of_strangers_are_refused_long_before_their_connections_are_closed() -> None:
+async def test_unauthenticated_calls_are_refused_long_before_their_connections_are_closed() -> None:
     """The cap is 24 MiB, and 12 MiB for one. Idle connections do not count."""
     budget = new_budget(10_000)
-    first, second, third, client = *(connect(budget) for _ in range(3)), connect(budget, Role.CLIENT)
+    first, second, third, client = *(connect(budget) for _ in range(3)), connect(budget, Trust.CLIENT)
     for _ in range(300):
         connect(budget).count_fixed(TLS_BYTES)
     first.count(7 * MIB)
@@ -77,25 +79,25 @@ async def test_the_calls_of_strangers_are_refused_long_before_their_connections_
     assert not budget.evictions
 
 
-async def test_an_idle_fleet_with_tls_fits_among_the_strangers() -> None:
+async def test_an_idle_fleet_with_tls_fits_while_it_is_unauthenticated() -> None:
     budget = ConnectionBudget(memory_budget(0), 100_000)
     fleet = []
     for _ in range(10_000):
         fleet.append(connect(budget))
         fleet[-1].count_fixed(TLS_BYTES)
     assert not budget.evictions
-    budget.promote(fleet[0], Role.CLIENT)
+    budget.promote(fleet[0], Trust.CLIENT)
     for one in fleet:
         one.close()
-    assert budget.ledger.strangers_fixed_bytes == 0
+    assert budget.ledger.unauthenticated_fixed_bytes == 0
 
 
 async def test_waiting_calls_evict_only_clients_that_read_nothing() -> None:
     budget = new_budget()
-    stalled, slow, member = (connect(budget, role) for role in (Role.CLIENT, Role.CLIENT, Role.MEMBER))
+    stalled, slow, member = (connect(budget, trust) for trust in (Trust.CLIENT, Trust.CLIENT, Trust.MEMBER))
     for one in (stalled, slow, member):
         one.count_output(32 * MIB)
-    waiting = connect(budget, Role.CLIENT)
+    waiting = connect(budget, Trust.CLIENT)
     waiting.set_input(MIB)
     for _ in range(2):
         assert not stalled.closed
@@ -107,7 +109,7 @@ async def test_waiting_calls_evict_only_clients_that_read_nothing() -> None:
 
 async def test_buffers_beyond_the_reserve_evict_the_largest_at_once() -> None:
     budget = new_budget()
-    large, small = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+    large, small = connect(budget, Trust.CLIENT), connect(budget, Trust.CLIENT)
     large.set_socket(110 * MIB)
     assert not large.closed
     small.set_socket(3 * MIB)
@@ -116,7 +118,7 @@ async def test_buffers_beyond_the_reserve_evict_the_largest_at_once() -> None:
 
 async def test_unfinished_input_cannot_keep_the_reserve() -> None:
     budget = new_budget()
-    hoarding = connect(budget, Role.CLIENT)
+    hoarding = connect(budget, Trust.CLIENT)
     hoarding.set_input(110 * MIB)
     for _ in range(2):
         await asyncio.sleep(STALLED_SECONDS + 1)
@@ -126,7 +128,7 @@ async def test_unfinished_input_cannot_keep_the_reserve() -> None:
 
 async def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> None:
     fits = True
-    client = connect(ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB, fits=lambda size: fits)), Role.CLIENT)
+    client = connect(ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB, fits=lambda size: fits)), Trust.CLIENT)
     client.count_write(10 * MIB, MIB)
     assert (client.closed, client.buffered_bytes) == (False, 10 * MIB)
     fits = False
@@ -137,7 +139,7 @@ async def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> 
 async def test_idle_connections_give_way_to_a_growing_index() -> None:
     memory = MemoryBudget(8 * MIB, MIB, limited=True)
     budget = ConnectionBudget(memory, 1000)
-    *idle, renewing = [connect(budget, Role.CLIENT) for _ in range(500)]
+    *idle, renewing = [connect(budget, Trust.CLIENT) for _ in range(500)]
     renewing.count(16 << 10)
     renewing.mark_lasting(16 << 10, Priority.URGENT)
     memory.add_own(4 * MIB)
@@ -149,7 +151,7 @@ async def test_idle_connections_give_way_to_a_growing_index() -> None:
 
 async def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_others() -> None:
     budget = new_budget()
-    busy, other = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+    busy, other = connect(budget, Trust.CLIENT), connect(budget, Trust.CLIENT)
     budget.ledger.memory.reserve(96 * MIB)
     while busy.has_room(4096, Priority.SMALL):
         busy.count(4096)
@@ -159,7 +161,7 @@ async def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_othe
 async def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> None:
     memory = MemoryBudget(8 * MIB, MIB, limited=True)
     budget = ConnectionBudget(memory, 1000)
-    watching, renewing = connect(budget, Role.CLIENT), connect(budget, Role.CLIENT)
+    watching, renewing = connect(budget, Trust.CLIENT), connect(budget, Trust.CLIENT)
     for account, size, priority in ((watching, 4 * MIB, Priority.BULK), (renewing, 64 << 10, Priority.URGENT)):
         account.count(size)
         account.mark_lasting(size, priority)

@@ -1,4 +1,4 @@
-"""The limit on the log lines that strangers can cause."""
+"""The limit on the log lines that any caller can cause."""
 
 import logging
 from pathlib import Path

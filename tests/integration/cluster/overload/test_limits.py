@@ -256,7 +256,7 @@ def test_a_flag_limits_the_operations_of_a_transaction(tmp_path: Path) -> None:
         assert client.txn(then=puts[:3]).succeeded
 
 
-def test_strangers_are_capped_on_all_ports_of_a_member_that_waits_for_the_others(tmp_path: Path) -> None:
+def test_unauthenticated_callers_are_capped_on_all_ports_of_a_waiting_member(tmp_path: Path) -> None:
     metrics = f"http://127.0.0.1:{free_ports(1)[0]}"
     flags = ("--auto-rejoin", "--listen-metrics-urls", metrics)
     with Cluster(tmp_path, 3, *flags) as waiting, contextlib.ExitStack() as opened:

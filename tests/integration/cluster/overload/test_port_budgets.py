@@ -28,7 +28,7 @@ def probe(address: str) -> None:
         assert answer.status == 200
 
 
-def test_strangers_on_all_ports_leave_descriptors_to_the_store_peers_probes_and_users(tmp_path: Path) -> None:
+def test_floods_on_all_ports_leave_descriptors_to_the_store_peers_probes_and_users(tmp_path: Path) -> None:
     metrics = f"http://127.0.0.1:{free_ports(1)[0]}"
     with Cluster(tmp_path, 2, *CHEAP, program=FEW_FILES) as running, contextlib.ExitStack() as opened:
         first, second = running.members
@@ -53,7 +53,7 @@ def test_strangers_on_all_ports_leave_descriptors_to_the_store_peers_probes_and_
         assert "Too many open files" not in first.log()
 
 
-def test_strangers_replace_neither_an_idle_client_nor_one_that_has_only_logged_in(tmp_path: Path) -> None:
+def test_a_flood_replaces_neither_an_idle_client_nor_one_that_has_only_logged_in(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, *CHEAP, program=FEW_FILES) as running, contextlib.ExitStack() as opened:
         running.start()
         (member,) = running.members

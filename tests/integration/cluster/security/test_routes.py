@@ -26,14 +26,14 @@ from tests.support.users import CHEAP, PASSWORD, grant, set_up
 
 # The listener, the least that a caller must be, and the routes below a prefix. An RPC includes its JSON paths.
 TABLE = """
-    client  stranger /etcdserverpb.Auth/        Authenticate AuthStatus
-    client  stranger /grpc.health.v1.Health/    Check Watch List
-    client  stranger /grpc.reflection.          v1.ServerReflection/ServerReflectionInfo
-    client  stranger /grpc.reflection.          v1alpha.ServerReflection/ServerReflectionInfo
-    client  stranger /                          metrics health version livez readyz debug/vars debug/stacks
-    client  stranger /                          certificates
-    client  stranger /livez/                    serializable_read
-    client  stranger /readyz/                   data_corruption serializable_read linearizable_read non_learner
+    client  anyone   /etcdserverpb.Auth/        Authenticate AuthStatus
+    client  anyone   /grpc.health.v1.Health/    Check Watch List
+    client  anyone   /grpc.reflection.          v1.ServerReflection/ServerReflectionInfo
+    client  anyone   /grpc.reflection.          v1alpha.ServerReflection/ServerReflectionInfo
+    client  anyone   /                          metrics health version livez readyz debug/vars debug/stacks
+    client  anyone   /                          certificates
+    client  anyone   /livez/                    serializable_read
+    client  anyone   /readyz/                   data_corruption serializable_read linearizable_read non_learner
     client  user     /etcdserverpb.Cluster/     MemberList
     client  user     /etcdserverpb.Lease/       LeaseGrant
     client  user     /etcdserverpb.Maintenance/ Status Alarm
@@ -51,9 +51,9 @@ TABLE = """
     client  root     /etcdserverpb.Auth/User    Add Get List Delete ChangePassword GrantRole RevokeRole
     client  root     /etcdserverpb.Auth/Role    Add Get List Delete GrantPermission RevokePermission
     client  root     /raftkvpb.Members/         Reconcile KeepHistory
-    metrics stranger /                          metrics health livez readyz
-    metrics stranger /livez/                    serializable_read
-    metrics stranger /readyz/                   data_corruption serializable_read linearizable_read non_learner
+    metrics anyone   /                          metrics health livez readyz
+    metrics anyone   /livez/                    serializable_read
+    metrics anyone   /readyz/                   data_corruption serializable_read linearizable_read non_learner
     peer    member   /                          members version
     peer    member   /raftkvpb.Peer/            Messages Snapshot Vote Introduce Describe Probe DescribeArchiver
     peer    member   /raftkvpb.Peer/            DescribeRestart Relay
@@ -65,8 +65,8 @@ ROUTES = {
     for listener, needed, prefix, *names in map(str.split, TABLE.strip().splitlines())
     for name in names
 }
-RANKS = ("nobody", "member", "stranger", "user", "owner", "root")
-"""What a credential makes of its holder. From `stranger` on, each rank includes the earlier ones."""
+RANKS = ("nobody", "member", "anyone", "user", "owner", "root")
+"""What a credential makes of its holder. From `anyone` on, each rank includes the earlier ones."""
 REFUSALS = (errors.UserEmpty.TEXT, errors.InvalidAuthToken.TEXT, errors.PermissionDenied.TEXT, "refused here")
 
 
@@ -82,8 +82,8 @@ CREDENTIALS = (
     Credential("nobody", "nameless", "root", origin="https://page.example"),
     Credential("nobody", "member", origin="https://page.example"),
     Credential("member", "member", "root"),
-    *(Credential("stranger", "nameless", token) for token in ("", "forged", "deleted")),
-    Credential("stranger", "deleted"),
+    *(Credential("anyone", "nameless", token) for token in ("", "forged", "deleted")),
+    Credential("anyone", "deleted"),
     *(
         credential
         for rank, user in (("user", "roleless"), ("user", "ann"), ("owner", "owner"), ("root", "root"))

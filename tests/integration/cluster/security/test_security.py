@@ -1,4 +1,4 @@
-"""What passwords, withdrawn access, strangers, users without permissions and web pages can do to a real member."""
+"""What passwords, withdrawn access, callers without credentials or permissions, and web pages can do to a member."""
 
 import base64
 import contextlib
@@ -234,7 +234,7 @@ def test_forwarded_writes_are_audited_but_never_refused(tmp_path):
         assert any(line.get("lines", {}).get("forwarded") for line in lines(audit))
 
 
-def test_strangers_flood_no_log_and_hide_no_user(member, root, tmp_path):
+def test_unauthenticated_callers_flood_no_log_and_hide_no_user(member, root, tmp_path):
     began, times, peers = time.monotonic(), 200, member.peer_url.removeprefix("http://")
     wordy = pb.MemberAddRequest(peerURLs=["x" * 100] * 20)
     for metadata in ((), as_user(member, "roleless")):

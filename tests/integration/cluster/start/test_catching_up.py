@@ -121,7 +121,7 @@ def test_a_put_at_the_first_member_waits_for_the_others_and_for_a_restart_of_all
 def test_calls_that_wait_stay_within_the_memory_budget(
     tmp_path: Path, state: str, value_bytes: int, calls: int, max_waiting: int, min_served: int
 ) -> None:
-    """The budget is 96 MiB. Calls get half of it, or an eighth at a starting member, where all clients are strangers.
+    """The budget is 96 MiB. Calls get half of it, or an eighth at a starting member, which authenticates nobody.
 
     No connection is closed for them, and probes and Status still work.
     """
@@ -147,7 +147,7 @@ def test_calls_that_wait_stay_within_the_memory_budget(
         until(lambda: all(put.done() for put in waiting), "the calls are served")
         refusals = {(put.code(), put.details().partition(",")[0]) for put in waiting if put.exception()}
         assert {code for code, _ in refusals} == {grpc.StatusCode.UNAVAILABLE}
-        # A stranger's large request is refused before it has arrived.
+        # A large unauthenticated request is refused before it has arrived.
         cause = "bytes of requests" if (state, value_bytes) == ("starting", MIB) else "calls are waiting"
         assert any(text.startswith(f"raftkv: too many {cause}") for _, text in refusals)
         assert "closing the connection" not in member.log()

@@ -119,7 +119,7 @@ async def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(
 async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> None:
     world = TwoUsers(simple())
     world.without_permissions = {"ann", "bob"}
-    # A stranger's guess does not use up the allowance.
+    # An attacker's guess does not use up the allowance.
     assert await world.outcomes([world.log_in("ann", "wrong")]) == [False]
     assert all(await world.outcomes([world.log_in("ann", "right") for _ in range(module.NO_PERMISSION_LOGINS)]))
     with pytest.raises(Overloaded):
@@ -199,10 +199,10 @@ async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int],
 
 @pytest.mark.parametrize("remembered", [False, True])
 @pytest.mark.loop("virtual")
-async def test_strangers_at_the_same_address_do_not_delay_clients_with_a_token(
+async def test_guesses_from_the_same_address_do_not_delay_clients_with_a_token(
     remembered: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The strangers use a connection for each guess, and fill all places that their host may use."""
+    """The attackers use a connection for each guess, and fill all places that their host may use."""
     monkeypatch.setattr(module, "MAX_WAITING", 400)
     world = TwoUsers(simple())
     if remembered:

@@ -19,7 +19,7 @@ from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.mvcc.records import REVISION_LIMIT
 
-PARENT, CHILD, STRANGER = (digit * 16 for digit in "123")
+PARENT, CHILD, UNRELATED = (digit * 16 for digit in "123")
 STATE = RestoredState(timeline=PARENT, index=5, revision=5)
 
 
@@ -79,12 +79,12 @@ def test_pruning_revives_no_token_and_lowers_no_revision(bucket: Bucket) -> None
     assert first_revision(bucket, restore_token=token(bucket, "used up", restore_token=spent)) == 777 + REVISION_MARGIN
 
 
-def test_a_relative_in_another_archive_counts_but_a_stranger_does_not(bucket: Bucket) -> None:
+def test_a_relative_in_another_archive_counts_but_another_timeline_does_not(bucket: Bucket) -> None:
     other = open_bucket(f"{bucket.url}/other")
     write_label(other, BlockEncoder())
     asked = history(bucket, backup_url=other.url)
     first = asked.listing()
-    grow(bucket, STRANGER, REVISION_LIMIT)
+    grow(bucket, UNRELATED, REVISION_LIMIT)
     asked.check_not_growing(first, asked.listing())
     assert first_revision(bucket) == 10 + REVISION_MARGIN
     grow(other, CHILD, REVISION_LIMIT - REVISION_MARGIN)

@@ -107,8 +107,8 @@ async def test_unknown_methods(asgi: bool) -> None:
         unknown = channel.unary_unary("/test.Service/Nope")
         text = "unknown method Nope for service test.Service"
         assert await refusal(unknown(b"")) == (grpc.StatusCode.UNIMPLEMENTED, text)
-        stranger = channel.unary_unary("/other.Service/Echo")
-        assert await refusal(stranger(b"")) == (grpc.StatusCode.UNIMPLEMENTED, "unknown service other.Service")
+        unknown = channel.unary_unary("/other.Service/Echo")
+        assert await refusal(unknown(b"")) == (grpc.StatusCode.UNIMPLEMENTED, "unknown service other.Service")
 
 
 async def test_a_request_may_be_refused_before_it_is_read(asgi: bool) -> None:

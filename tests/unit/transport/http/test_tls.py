@@ -42,11 +42,11 @@ def world(tmp_path: Path) -> TlsEndpoints:
 
 @pytest.mark.slow
 async def test_only_certificates_of_the_authority_are_accepted(world: TlsEndpoints) -> None:
-    stranger = Authority(world.directory / "other").issue("alice")
+    outsider = Authority(world.directory / "other").issue("alice")
     async with serving(world.asking) as server:
         assert await ask(server, world.client(world.authority.issue("alice"))) == "alice"
         assert await ask(server, world.client()) == "refused"
-        assert await ask(server, world.client(stranger)) == "refused"
+        assert await ask(server, world.client(outsider)) == "refused"
         assert await ask(server, world.client(world.authority.issue("late", expired=True))) == "refused"
         other = Authority(world.directory / "other").file
         assert (await ask(server, world.client(ca=other))).startswith("not verified")
