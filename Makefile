@@ -76,6 +76,8 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@! grep -rnF '/raftkvpb.Peer/' raftkv cli --include='*.py' --exclude-dir=pb | grep -v '^raftkv/transport/peer/paths\.py:' || \
 		{ echo "the paths of the peer port belong in raftkv/transport/peer/paths.py" >&2; exit 1; }
 	@! grep -rnE '(memory|budget)\.used_bytes [-+]?= ' raftkv --include='*.py' || { echo "use MemoryBudget.reserve and release" >&2; exit 1; }
+	@! grep -rnE 'limits\.(max|reserve)_bytes (\*|/|<<|>> [0-9]\b)|\* [a-z_.]*limits\.(max|reserve)_bytes' raftkv --include='*.py' || \
+		{ echo "fractions of the memory budget belong in raftkv/load/policy.py" >&2; exit 1; }
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl

@@ -13,9 +13,10 @@ from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
+from raftkv.load.policy import MIN_LIMIT_BYTES
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.flags import environment_warnings, with_sources
-from raftkv.server.config.memory import MIN_LIMIT_BYTES, describe
+from raftkv.server.config.memory import describe
 from raftkv.server.config.tls_settings import tls_warnings
 from raftkv.server.member import MemberServer
 from raftkv.system import logs, memory, resources, signals, systemd

@@ -7,23 +7,18 @@ empties them, and `connections` decides when.
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Any, Final
+from typing import Any
 
 from raftkv.load.memory import MEASURED_BYTES, MemoryBudget
+from raftkv.load.policy import (
+    ADMITTED_EIGHTHS,
+    BUFFERED_EIGHTHS,
+    CALL_EIGHTHS,
+    PROBE_BYTES,
+    SMALL_BYTES,
+    WAITING_EIGHTHS,
+)
 from raftkv.load.waiting_calls import WaitingCalls
-
-SMALL_BYTES: Final = 64 << 10
-"""Size up to which a request may use the budget's reserve."""
-ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
-"""Memory of the calls and buffers of all unauthenticated connections in a large budget."""
-ONE_UNAUTHENTICATED_BYTES: Final = 16 << 20
-"""Memory of one of them. The largest request fits, so that its expired token is reported."""
-WAITING_EIGHTHS: Final = 4
-"""Share of these caps up to which their calls may wait for a member that does not serve yet."""
-ADMITTED_EIGHTHS: Final = 3
-"""Share up to which their large requests are admitted. While one arrives, it counts twice: reserved and buffered."""
-BUFFERED_EIGHTHS: Final = 5
-"""Share up to which their requests are buffered before a call reads them. At the caps, whole connections are closed."""
 
 
 class Trust(Enum):
@@ -35,18 +30,14 @@ class Trust(Enum):
 
 
 class Priority(Enum):
-    """How much of the budget's reserve a call may use.
-
-    The last sixteenth for a small or urgent call is kept for one that has waited (`WaitingCalls.is_next`). Otherwise
-    the new calls of a flood would take all memory that is released.
-    """
+    """How much of the budget's reserve a call may use. `Limits` has the depths."""
 
     BULK = "bulk"
     """None of it: streams of requests, and large requests."""
     LASTING = "lasting"
-    """An eighth: small calls that may never end, such as those that wait for a lock."""
+    """A little: small calls that may never end, such as those that wait for a lock."""
     SMALL = "small"
-    """Seven eighths, but three quarters for a new call of a connection that has many in progress."""
+    """Most of it: other small calls."""
     URGENT = "urgent"
     """All of it: renewals, deletions, compaction and health checks."""
 
@@ -63,17 +54,9 @@ class Ledger:
         self._unmeasured_bytes = 0
         self.unauthenticated_bytes = 0
         self.unauthenticated_fixed_bytes = 0
-        self.waiting = WaitingCalls(memory.reserve_bytes // 2)
-        self.spare_bytes = memory.reserve_bytes // 32
-        """Unused part of the memory that is kept for small calls at the head of their queue. Without it, a flood of
-        urgent calls would keep out every page."""
-        self.min_unauthenticated_bytes = memory.reserve_bytes // 4
-        """Memory for unauthenticated connections on a full member, because probes and new clients are among them."""
-        self._all_unauthenticated_bytes = max(
-            min(memory.max_bytes // 4, ALL_UNAUTHENTICATED_BYTES), self.min_unauthenticated_bytes
-        )
-        self.one_unauthenticated_bytes = min(self._all_unauthenticated_bytes // 2, ONE_UNAUTHENTICATED_BYTES)
-        self.max_client_bytes = max(memory.max_bytes // 2, memory.reserve_bytes)
+        self.waiting = WaitingCalls(memory.limits.waiting_bytes)
+        self.spare_bytes = memory.limits.spare_bytes
+        """Unused part of `Limits.spare_bytes`."""
 
     def unauthenticated_cap(self) -> int:
         """Return the bytes that all unauthenticated connections together may hold now.
@@ -81,16 +64,17 @@ class Ledger:
         The connections themselves have room of their own. After a restart, every Go client connects and may then stay
         idle. It would answer each eviction with a new connection.
         """
-        allowed = min(self._all_unauthenticated_bytes + self.unauthenticated_fixed_bytes, self.memory.max_bytes // 2)
+        limits = self.memory.limits
+        allowed = limits.all_unauthenticated_bytes + self.unauthenticated_fixed_bytes
         available = self.unauthenticated_bytes + self.memory.free_bytes
-        return max(self.min_unauthenticated_bytes, min(allowed, available))
+        return max(limits.min_unauthenticated_bytes, min(allowed, available, limits.max_unauthenticated_bytes))
 
     def buffers_overflow(self, growth: int) -> bool:
         """Return whether buffers that have grown by `growth` bytes are to blame for a reserve that is used up."""
         memory = self.memory
-        if self.buffered_bytes <= memory.reserve_bytes // 2:
+        if self.buffered_bytes <= memory.limits.buffers_bytes:
             return False
-        if memory.free_bytes < -memory.reserve_bytes:
+        if memory.free_bytes < -memory.limits.reserve_bytes:
             return True
         # A partly sent message keeps all of its memory, so the count can be too low.
         self._unmeasured_bytes += growth
@@ -149,27 +133,42 @@ class Account:
         self.on_request = self.on_credentials = None
 
     def has_room(self, size: int, priority: Priority, is_next: bool = False) -> bool:
-        """Return whether a call may take `size` more bytes. `Priority` explains `is_next`."""
+        """Return whether a call may take `size` more bytes. `is_next` is the answer of `WaitingCalls.is_next`."""
         ledger = self.ledger
         memory = ledger.memory
         if self.trust is Trust.MEMBER:
             return True
         if self.trust is Trust.UNAUTHENTICATED:
-            # Leave room for buffers, so that the call is refused before its connection is evicted.
-            if self.total_bytes + size > min(ledger.one_unauthenticated_bytes, ledger.unauthenticated_cap()) * 7 // 8:
+            cap = min(memory.limits.one_unauthenticated_bytes, ledger.unauthenticated_cap())
+            if self.total_bytes + size > cap * CALL_EIGHTHS // 8:
                 return False
             if size > SMALL_BYTES and self.is_crowded(ADMITTED_EIGHTHS):
                 return False
             return priority is not Priority.BULK or memory.has_room(size)
         if priority is Priority.BULK:
-            return self.total_bytes + size <= ledger.max_client_bytes and memory.has_room(size)
-        extra = memory.reserve_bytes * self._share(priority, is_next) // 32
-        if self.total_bytes + size > ledger.max_client_bytes + extra:
+            return self.total_bytes + size <= memory.limits.client_bytes and memory.has_room(size)
+        extra = self._depth(priority, is_next)
+        if self.total_bytes + size > memory.limits.client_bytes + extra:
             return False
         if memory.has_room(size, essential=True) and size - extra <= memory.free_bytes:
             return True
         # The response to a write can exceed the budget. It must not take the reserve from other connections.
         return ledger.total_bytes + size <= extra
+
+    def may_buffer(self, unread_bytes: int) -> bool:
+        """Return whether a request that no call reads may keep arriving. Refusing it spares the other calls."""
+        if unread_bytes >= PROBE_BYTES and self.is_crowded(BUFFERED_EIGHTHS):
+            return False
+        memory = self.ledger.memory
+        is_exempt = unread_bytes <= SMALL_BYTES or self.trust is Trust.MEMBER
+        return is_exempt or memory.free_bytes > -memory.limits.upload_depth
+
+    def may_wait_for_member(self) -> bool:
+        """Return whether a call, which is counted already, may wait until the member serves. That has no time limit."""
+        memory = self.ledger.memory
+        if memory.client_bytes > memory.limits.all_early_bytes or not memory.has_room():
+            return False
+        return self.total_bytes <= memory.limits.one_early_bytes and not self.is_crowded(WAITING_EIGHTHS)
 
     def is_crowded(self, eighths: int) -> bool:
         """Return whether this is unauthenticated, and it or all such connections exceed `eighths` of their cap.
@@ -179,23 +178,24 @@ class Account:
         if self.trust is not Trust.UNAUTHENTICATED:
             return False
         ledger = self.ledger
-        if self.total_bytes > ledger.one_unauthenticated_bytes * eighths // 8:
+        if self.total_bytes > ledger.memory.limits.one_unauthenticated_bytes * eighths // 8:
             return True
         fixed_bytes = ledger.unauthenticated_fixed_bytes
         return ledger.unauthenticated_bytes - fixed_bytes > (ledger.unauthenticated_cap() - fixed_bytes) * eighths // 8
 
-    def _share(self, priority: Priority, is_next: bool) -> int:
-        """Return the share of the reserve that a call may use, in 32nds. `Priority` explains the numbers."""
+    def _depth(self, priority: Priority, is_next: bool) -> int:
+        """Return the bytes of the reserve that may be in use after a call has got its memory."""
+        limits = self.ledger.memory.limits
         if priority is Priority.LASTING:
-            return 4
+            return limits.lasting_call_depth
         if priority is Priority.URGENT:
-            return 32 if is_next else 30
+            return limits.reserve_bytes if is_next else limits.urgent_call_depth
         if self.privileged_bytes > SMALL_BYTES:
-            return 24
+            return limits.busy_call_depth
         if is_next:
-            # One less than seven eighths, because `Ledger.spare_bytes` come on top.
-            return 27
-        return 26 if self.total_bytes - self.fixed_bytes - self.lasting_bytes < SMALL_BYTES else 24
+            return limits.next_small_call_depth
+        is_busy = self.total_bytes - self.fixed_bytes - self.lasting_bytes >= SMALL_BYTES
+        return limits.busy_call_depth if is_busy else limits.small_call_depth
 
     def count(self, change: int) -> None:
         """Count memory (bytes) that a call takes, or returns if `change` is negative."""
@@ -208,7 +208,7 @@ class Account:
             ledger.memory.reserve(change)
         if self.trust is Trust.UNAUTHENTICATED:
             ledger.unauthenticated_bytes += change
-            too_large = self.total_bytes > ledger.one_unauthenticated_bytes
+            too_large = self.total_bytes > ledger.memory.limits.one_unauthenticated_bytes
             if change > 0 and (too_large or ledger.unauthenticated_bytes > ledger.unauthenticated_cap()):
                 self._report_excess()
 

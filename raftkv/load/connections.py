@@ -13,8 +13,9 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import NamedTuple
 
-from raftkv.load.accounts import SMALL_BYTES, Account, Ledger, Trust
+from raftkv.load.accounts import Account, Ledger, Trust
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import CONNECTED_EIGHTHS, SHRUNK_EIGHTHS, SMALL_BYTES
 from raftkv.system import resources
 from raftkv.system.logs import is_logged
 
@@ -65,6 +66,7 @@ class ConnectionBudget:
     def __init__(self, memory: MemoryBudget, max_connections: int = 0) -> None:
         """Become an evictor of `memory`. By default, `max_connections` follows from the limit on open files."""
         self.ledger = Ledger(memory, self._end_excess)
+        self._limits = memory.limits
         self._max_connections = max_connections or connections_allowed()
         self._max_clients = self._max_connections - min(SPARE_CONNECTIONS, self._max_connections // 4)
         self._open: dict[Account, _Entry] = {}
@@ -93,7 +95,7 @@ class ConnectionBudget:
     def open(self, origin: Origin, abort: Callable[[], None]) -> Account:
         """Return the account of a new connection, which `abort` closes. Evict an unauthenticated one if necessary."""
         if self._is_full() and self._may_sweep():
-            self._shrink_unauthenticated(self.ledger.unauthenticated_cap() // 2, _LARGE_BYTES)
+            self._shrink_unauthenticated(self.ledger.unauthenticated_cap() * SHRUNK_EIGHTHS // 8, _LARGE_BYTES)
         if self._is_full() and self._unauthenticated:
             oldest = list(islice(self._largest_crowd(), _CANDIDATES))
             # The newer half may not have had the time to make a call.
@@ -121,15 +123,14 @@ class ConnectionBudget:
         memory = self.ledger.memory
         if memory.has_room(account.fixed_bytes):
             self._in_reserve.clear()
-        elif len(self._in_reserve) * account.fixed_bytes < memory.reserve_bytes // 8:
+        elif len(self._in_reserve) * account.fixed_bytes < self._limits.new_clients_bytes:
             self._in_reserve.add(account)
         else:
             return False
         return True
 
     def _is_full(self) -> bool:
-        # The last quarter is for the requests of the connections that are already open.
-        short = self.ledger.unauthenticated_bytes > self.ledger.unauthenticated_cap() * 3 // 4
+        short = self.ledger.unauthenticated_bytes > self.ledger.unauthenticated_cap() * CONNECTED_EIGHTHS // 8
         return short or len(self._open) >= self._max_connections
 
     def _largest_crowd(self) -> dict[Account, None]:
@@ -155,18 +156,18 @@ class ConnectionBudget:
     def _end_excess(self, grown: Account) -> None:
         """Evict the largest holders. This cannot wait: in one iteration, thousands of connections may each grow."""
         ledger = self.ledger
-        if grown.trust is Trust.UNAUTHENTICATED and grown.total_bytes > ledger.one_unauthenticated_bytes:
+        if grown.trust is Trust.UNAUTHENTICATED and grown.total_bytes > self._limits.one_unauthenticated_bytes:
             self._evict(grown, "it holds too much memory")
         elif self._evicted:
             # Room has been made, but is not free yet.
             if grown.buffered_bytes > SMALL_BYTES:
                 self._evict(grown, "memory is short, and its buffers grow")
         elif grown.trust is Trust.UNAUTHENTICATED:
-            self._shrink_unauthenticated(ledger.unauthenticated_cap() // 2)
+            self._shrink_unauthenticated(ledger.unauthenticated_cap() * SHRUNK_EIGHTHS // 8)
         else:
-            self._shrink_unauthenticated(ledger.min_unauthenticated_bytes)
+            self._shrink_unauthenticated(self._limits.min_unauthenticated_bytes)
             if not self._evicted:
-                self._free_buffers(self._clients, max(1, ledger.memory.reserve_bytes // 2))
+                self._free_buffers(self._clients, max(1, self._limits.buffers_bytes))
 
     def _relieve(self, size: int) -> None:
         """Close unauthenticated connections, and clients that keep the reserve or do not read, for calls that wait."""
@@ -174,7 +175,7 @@ class ConnectionBudget:
             return
         now = _now()
         self._shrink_unauthenticated(
-            max(self.ledger.min_unauthenticated_bytes, self.ledger.unauthenticated_bytes - size)
+            max(self._limits.min_unauthenticated_bytes, self.ledger.unauthenticated_bytes - size)
         )
         self._shrink_lasting()
         holders = [one for one in self._clients if self._holds_back(one)]
@@ -184,14 +185,14 @@ class ConnectionBudget:
             self._free_buffers([one for one in holders if now - one.stalled_since >= STALLED_SECONDS], size)
 
     def _shrink_lasting(self) -> None:
-        """Keep what stays for as long as a client likes within half of the reserve.
+        """Keep what stays for as long as a client likes within `Limits.lasting_depth`.
 
         Admission cannot do that: a renewal begins like an idle stream, and the index may grow later.
         """
         memory = self.ledger.memory
-        # Watchers beyond a quarter of the reserve have their own evictor.
-        excess = min(memory.lasting_excess(memory.watcher_bytes), memory.reserve_bytes // 4) - memory.reserve_bytes // 2
-        excess += sum(one.fixed_bytes + one.lasting_bytes for one in self._clients)
+        # Watchers beyond their depth have their own evictor.
+        excess = min(memory.lasting_excess(memory.watcher_bytes), self._limits.watcher_depth)
+        excess += sum(one.fixed_bytes + one.lasting_bytes for one in self._clients) - self._limits.lasting_depth
         if excess <= 0:
             return
         candidates = sorted(self._clients, key=_blame)
@@ -204,7 +205,7 @@ class ConnectionBudget:
         """Return whether a client has unread output, or input in the reserve for which the member is not to blame."""
         memory = self.ledger.memory
         hoards_input = account.buffered_bytes > SMALL_BYTES and not account.waiting_calls
-        return account.output_bytes >= _IDLE_BYTES or (hoards_input and memory.free_bytes < -memory.reserve_bytes // 4)
+        return account.output_bytes >= _IDLE_BYTES or (hoards_input and memory.free_bytes < -self._limits.input_depth)
 
     def _may_sweep(self) -> bool:
         if _now() - self._swept_at < _SWEEP_SECONDS:

@@ -22,14 +22,11 @@ The budget belongs to the thread of the event loop. It has no clock, so it is de
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.load.policy import Limits
 from raftkv.system.resources import UNLIMITED
 
 MEASURED_BYTES: Final = 1 << 20
 """Growth after which the process is measured again."""
-WAIT_SECONDS = 10.0
-"""Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
-EVICT_SECONDS: Final = 1.0
-"""Time without progress after which a waiting call evicts clients that do not read."""
 
 Relief = Callable[[int], None]
 """A function that tries to release a number of bytes. It runs inside `has_room`, so it must be cheap if it has nothing
@@ -39,32 +36,13 @@ to release, and must schedule any work that could disturb the caller, such as cl
 class MemoryBudget:
     """Counts bytes of memory, and decides whether there is room for more."""
 
-    def __init__(
-        self,
-        max_bytes: int = UNLIMITED,
-        reserve_bytes: int = 0,
-        *,
-        limited: bool = False,
-        fits: Callable[[int], bool] | None = None,
-    ) -> None:
-        """Create an unused budget.
+    def __init__(self, limits: Limits | None = None, fits: Callable[[int], bool] | None = None) -> None:
+        """Create an unused budget, by default an unlimited one.
 
-        Args:
-            max_bytes: the memory for any use.
-            reserve_bytes: additional memory for essential work.
-            limited: whether the whole member must fit. Otherwise only clients are bounded, and no `Holding` counts.
-            fits: measures whether the process can allocate a number of bytes. This covers what nobody counts, such as
-                the freed memory that the allocator keeps.
+        `fits` measures whether the process can allocate a number of bytes. This covers what nobody counts, such as the
+        freed memory that the allocator keeps.
         """
-        self.max_bytes = max_bytes
-        self.reserve_bytes = reserve_bytes
-        self.limited = limited
-        self.max_index_bytes = max_bytes // 2 if limited else UNLIMITED
-        """Size at which the index is full. A member that receives a snapshot holds two."""
-        self.window_bytes = reserve_bytes // 4 if limited else UNLIMITED
-        """Bytes that one stage of replication passes on before it waits for the next one."""
-        self.page_bytes = reserve_bytes // 2
-        """The part of the reserve that pages may use together, and so the size up to which a response is a page."""
+        self.limits = limits or Limits()
         self.own_bytes = 0
         """Size of all holdings."""
         self.index_bytes = 0
@@ -89,7 +67,7 @@ class MemoryBudget:
     @property
     def free_bytes(self) -> int:
         """Unused part of `max_bytes`; negative while the reserve is in use."""
-        return self.max_bytes - self.used_bytes
+        return self.limits.max_bytes - self.used_bytes
 
     @property
     def client_bytes(self) -> int:
@@ -98,43 +76,51 @@ class MemoryBudget:
 
     def lasting_excess(self, size: int) -> int:
         """Return the bytes of the reserve that the holdings and `size` more bytes take; negative if they leave room."""
-        return self._counted(self.own_bytes) + size - self.max_bytes
+        return self._counted(self.own_bytes) + size - self.limits.max_bytes
 
     def admits_page(self, size: int, held_bytes: int = 0) -> bool:
         """Return whether a response is a page, and may be added to the most that calls of any priority can hold.
 
         `held_bytes` are taken as free.
         """
-        return size <= self.page_bytes and self.free_bytes + held_bytes >= -self.reserve_bytes * 17 // 16
+        return size <= self.limits.page_bytes and self.free_bytes + held_bytes >= -self.limits.overdue_page_depth
+
+    def admits_response(self, size: int, scheduled: bool) -> bool:
+        """Return whether a response may be sent. It exists already, so waiting would save nothing.
+
+        It may have any size while clients hold little else. A page is never refused if it was `scheduled`: its read has
+        then waited for the memory.
+        """
+        limits = self.limits
+        if size <= limits.page_bytes and (scheduled or self.free_bytes >= -limits.ready_page_depth):
+            return True
+        return size - limits.ready_response_depth <= self.free_bytes or self.client_bytes <= limits.quiet_bytes
 
     def has_room(self, size: int = 1, *, essential: bool = False) -> bool:
         """Return whether `size` more bytes fit, after trying to free them if necessary."""
-        is_free = size <= self.free_bytes or self._relieve(self.reclaimers, self.max_bytes - size)
+        is_free = size <= self.free_bytes or self._relieve(self.reclaimers, self.limits.max_bytes - size)
         # Measure for essential work too, because that returns freed memory to the kernel.
         fits = (is_free or essential) and self._process_has_room(size)
         if is_free and fits:
             return True
         self.shortages += 1
-        return essential and self.evict(size - self.reserve_bytes)
+        return essential and self.evict(size - self.limits.reserve_bytes)
 
     def crowds_out(self, held_bytes: int, size: int) -> bool:
-        """Return whether a connection that has `held_bytes` of watchers or responses must leave `size` more to others.
-
-        It can use free memory like any other. But with half of what the index leaves, it cannot take the last eighth.
-        """
-        is_large = held_bytes > 0 and 2 * (held_bytes + size) > self.max_bytes - self.index_bytes > 0
-        return is_large and not self._relieve(self.reclaimers, self.max_bytes - self.max_bytes // 8 - size)
+        """Return whether a connection with `held_bytes` of watchers or responses must leave `size` more to others."""
+        is_large = held_bytes > 0 and self.limits.dominates(held_bytes + size, self.index_bytes)
+        return is_large and not self._relieve(self.reclaimers, self.limits.max_bytes - self.limits.others_bytes - size)
 
     def evict(self, free_bytes: int) -> bool:
         """Take memory back from clients until `free_bytes` are free. Return whether they are already."""
         if 0 < free_bytes <= self.free_bytes and not self._process_has_room(free_bytes):
             # The count is too low by an unknown amount, so proceed in steps.
-            free_bytes = self.free_bytes + self.reserve_bytes
-        return self._relieve(self.evictors, self.max_bytes - free_bytes)
+            free_bytes = self.free_bytes + self.limits.reserve_bytes
+        return self._relieve(self.evictors, self.limits.max_bytes - free_bytes)
 
     def process_exceeds_reserve(self) -> bool:
         """Measure whether the process has used up even the reserve, whatever the count says."""
-        return self._fits is not None and not self._fits(-self.reserve_bytes)
+        return self._fits is not None and not self._fits(-self.limits.reserve_bytes)
 
     def _process_has_room(self, size: int) -> bool:
         self._lowest_bytes = min(self._lowest_bytes, self.used_bytes)
@@ -187,7 +173,7 @@ class MemoryBudget:
 
     def _counted(self, own_bytes: int) -> int:
         # Holdings never take the reserve: the deletions that would shrink them need it.
-        return min(own_bytes, self.max_bytes) if self.limited else 0
+        return min(own_bytes, self.limits.max_bytes) if self.limits.limited else 0
 
 
 class Holding:
@@ -208,7 +194,7 @@ class Holding:
     def was_short(self) -> bool:
         """Return whether others have lacked memory since the last call, so that shrinking would help them."""
         before, self._shortages = self._shortages, self._budget.shortages
-        return self._budget.limited and before != self._shortages
+        return self._budget.limits.limited and before != self._shortages
 
     def allowance(self) -> int:
         """Return the bytes to which a holding that can shrink should keep: half of what others leave free.
@@ -216,6 +202,6 @@ class Holding:
         It is never less than the size of the reserve, and not more if memory `was_short`.
         """
         budget = self._budget
-        if not budget.limited:
+        if not budget.limits.limited:
             return UNLIMITED
-        return max(budget.reserve_bytes, 0 if self.was_short() else (budget.free_bytes + self.size_bytes) // 2)
+        return max(budget.limits.reserve_bytes, 0 if self.was_short() else (budget.free_bytes + self.size_bytes) // 2)

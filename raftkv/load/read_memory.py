@@ -7,7 +7,8 @@ import asyncio
 from collections.abc import Callable
 
 from raftkv.load.accounts import Account
-from raftkv.load.memory import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import EVICT_SECONDS, WAIT_SECONDS
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system.resources import UNLIMITED
@@ -69,11 +70,8 @@ class ReadMemory:
 
     @property
     def max_response_bytes(self) -> int:
-        """Size above which waiting cannot help, because the index and the shortest log leave too little."""
-        budget = self.budget
-        if not budget.limited:
-            return UNLIMITED
-        return max(budget.page_bytes, budget.max_bytes - budget.index_bytes - budget.reserve_bytes)
+        """Size above which waiting cannot help."""
+        return self.budget.limits.max_response_bytes(self.budget.index_bytes)
 
     def reserve(self, reservation: Reservation, size: int) -> bool:
         """Add `size` bytes to a reservation. Return False if it waits; `Reservation.then` is then called later.
@@ -122,14 +120,14 @@ class ReadMemory:
         )
 
     def _is_page(self, reservation: Reservation) -> bool:
-        return reservation.bytes + reservation.wanted <= self.budget.page_bytes
+        return reservation.bytes + reservation.wanted <= self.budget.limits.page_bytes
 
     def _needed(self, reservation: Reservation) -> int:
         """Return the `free_bytes` of the budget from which a reservation fits."""
         needed = reservation.wanted
         if self._is_page(reservation):
-            # Connections and lock waiters can keep a quarter of the reserve for good. Any page fits beside them.
-            needed = min(needed - self.budget.page_bytes, -reservation.bytes - self.budget.reserve_bytes // 4)
+            limits = self.budget.limits
+            needed = min(needed - limits.page_bytes, -reservation.bytes - limits.page_start_depth)
         return needed + sum(self._finished)
 
     def _is_capped(self, reservation: Reservation) -> bool:
@@ -149,7 +147,7 @@ class ReadMemory:
     def _may_exceed(self) -> bool:
         """Return whether an overdue response may exceed the budget, because no earlier one still does."""
         held = sum(other.bytes for other in self._waiting)
-        return sum(self._finished) - held - self.budget.reserve_bytes <= self.budget.free_bytes
+        return sum(self._finished) - held - self.budget.limits.reserve_bytes <= self.budget.free_bytes
 
     def _may_pass(self, reservation: Reservation, held_bytes: int) -> bool:
         """Return whether this is the page that gets a stuck queue moving, whose reads hold `held_bytes`."""

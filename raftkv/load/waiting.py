@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Callable
 
-from raftkv.load.memory import EVICT_SECONDS, WAIT_SECONDS, MemoryBudget
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import EVICT_SECONDS, WAIT_SECONDS
 from raftkv.protocol.overload import Overloaded
 
 
@@ -54,6 +55,6 @@ class MemoryQueue:
         try:
             async with asyncio.timeout(WAIT_SECONDS), self._turn:
                 if not has_room():
-                    await wait_for_room(self._memory, has_room, self._memory.reserve_bytes)
+                    await wait_for_room(self._memory, has_room, self._memory.limits.reserve_bytes)
         except TimeoutError:
             raise Overloaded(self._refusal) from None

@@ -256,7 +256,7 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
     read_job = partial(jobs.run, environment.read_threads)
     timings = Timings()
     slow_requests = SlowRequestLog(environment.clock, options.slow_request_seconds)
-    index_limit = environment.memory.max_index_bytes if environment.memory.limited else 0
+    index_limit = environment.memory.limits.max_index_bytes if environment.memory.limits.limited else 0
     disk = DiskMonitor(
         election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
     )
@@ -316,7 +316,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         runtime.fail_stop,
         runtime.wakeup,
         max_delay_ticks=options.request_ticks,
-        max_unapplied_bytes=LOG_WINDOWS * environment.memory.window_bytes,
+        max_unapplied_bytes=LOG_WINDOWS * environment.memory.limits.window_bytes,
         memory=environment.memory,
     )
     return _Inputs(leadership, proposals, reads, conf_changes, inbox)
@@ -437,7 +437,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         forwarder=forwarder,
         is_connected=environment.is_connected,
         is_damaged=lambda: state.store.backend.damage is not None,
-        index_bytes=lambda: min(index_bytes(state.store), environment.memory.max_index_bytes),
+        index_bytes=lambda: min(index_bytes(state.store), environment.memory.limits.max_index_bytes),
         scrub=scrubber.scrub_now,
         rng=environment.rng,
         timeout_seconds=options.request_seconds,
@@ -552,7 +552,7 @@ def _build_persistence(
         thread=environment.flush_thread,
         fail_stop=runtime.fail_stop,
         disk=runtime.disk,
-        max_bytes=environment.memory.window_bytes,
+        max_bytes=environment.memory.limits.window_bytes,
     )
     reclaimer = Reclaimer(
         state.store,

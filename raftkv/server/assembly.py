@@ -78,12 +78,12 @@ def assemble(
     if raft_config is None:
         raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
         # Raft drops proposals beyond this size, so keep it above that at which a small member delays them.
-        uncommitted_bytes = 2 * LOG_WINDOWS * environment.memory.window_bytes
+        uncommitted_bytes = 2 * LOG_WINDOWS * environment.memory.limits.window_bytes
         raft_config = replace(
             raft_config,
             fetches_entries=options.catch_up_entries >= CATCH_UP_ENTRIES,
-            max_inflight_bytes=min(raft_config.max_inflight_bytes, environment.memory.window_bytes),
-            max_early_bytes=min(raft_config.max_early_bytes, environment.memory.window_bytes),
+            max_inflight_bytes=min(raft_config.max_inflight_bytes, environment.memory.limits.window_bytes),
+            max_early_bytes=min(raft_config.max_early_bytes, environment.memory.limits.window_bytes),
             max_uncommitted_bytes=min(raft_config.max_uncommitted_bytes, uncommitted_bytes),
         )
     found = contents or WalContents(b"")

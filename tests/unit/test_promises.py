@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from raftctl.kubernetes.yaml import _Loader
-from raftkv.load.accounts import ALL_UNAUTHENTICATED_BYTES, ONE_UNAUTHENTICATED_BYTES
+from raftkv.load.policy import ALL_UNAUTHENTICATED_BYTES, ONE_UNAUTHENTICATED_BYTES
 from raftkv.server.config.help import shown_default
 from tests.support.paths import ROOT
 from tests.support.promises import SECURITY

@@ -134,7 +134,7 @@ class Proposals:
     def has_room(self, size: int) -> bool:
         """Return whether there is memory for a proposal of `size` bytes."""
         # A small one was admitted with its call, and may be a deletion.
-        if size <= SMALL_BYTES or self.pending_bytes + size <= self._memory.window_bytes:
+        if size <= SMALL_BYTES or self.pending_bytes + size <= self._memory.limits.window_bytes:
             return True
         return self._memory.has_room(COPIES * size)
 
@@ -177,7 +177,7 @@ class Proposals:
     def throttled(self) -> bool:
         """Whether only probes and urgent proposals are submitted until earlier proposals have ended."""
         in_flight = self._submitted_bytes - self._settled_bytes
-        return in_flight > min(self._memory.window_bytes // WINDOW_PARTS, MAX_SUBMITTED_BYTES)
+        return in_flight > min(self._memory.limits.window_bytes // WINDOW_PARTS, MAX_SUBMITTED_BYTES)
 
     def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
         """Submit the queued proposals to the leader of `term`, in batches.

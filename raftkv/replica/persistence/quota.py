@@ -126,7 +126,7 @@ class Quota:
     @property
     def max_index_bytes(self) -> int:
         """Size at which the index is full."""
-        return self._memory.max_index_bytes
+        return self._memory.limits.max_index_bytes
 
     def tick(self) -> None:
         """Measure the free disk space periodically. Raise the alarm if the disk is nearly full, or clear it.

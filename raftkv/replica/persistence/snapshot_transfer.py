@@ -312,7 +312,7 @@ class IncomingSnapshot:
         self._thread = thread
         self._fail = fail
         self._on_end = on_end
-        self._max_index_bytes = memory.max_index_bytes
+        self._max_index_bytes = memory.limits.max_index_bytes
         self._index = Holding(memory)
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()

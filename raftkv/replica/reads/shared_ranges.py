@@ -348,7 +348,7 @@ class SharedRanges:
             shared.postpone()
         elif error is None and self._has_room(reading.result()):
             shared.body = reading.result()
-        elif error is None and reading.result().bytes <= self._memory.page_bytes:
+        elif error is None and reading.result().bytes <= self._memory.limits.page_bytes:
             # A page is never refused. It cannot be kept either, so the other calls need another read.
             shared.body = reading.result()
             self._respond(shared)
@@ -362,7 +362,7 @@ class SharedRanges:
         if body.bytes <= CHUNK_BYTES:
             return True
         busy_bytes = sum([other.body.bytes for other in self._ready if other.body is not None])
-        return busy_bytes <= min(MAX_BUSY_BYTES, max(self._memory.free_bytes, self._memory.reserve_bytes))
+        return busy_bytes <= min(MAX_BUSY_BYTES, max(self._memory.free_bytes, self._memory.limits.reserve_bytes))
 
     def _respond(self, shared: _Range) -> None:
         """Answer the next call of the round that still waits, if there is one."""

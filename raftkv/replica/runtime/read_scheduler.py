@@ -241,7 +241,7 @@ class ReadScheduler:
         if account is None or all(other.account is not account for other in self._large):
             return True
         budget = self.memory.budget
-        return not budget.crowds_out(account.response_bytes, budget.page_bytes)
+        return not budget.crowds_out(account.response_bytes, budget.limits.page_bytes)
 
     def _reserve(self, read: _Read, size: int) -> bool:
         """Return whether a read may allocate `size` bytes now. Errors are those of `ReadMemory.reserve`."""

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 
 from raftkv import errors
 from raftkv.load.accounts import Account
-from raftkv.load.memory import WAIT_SECONDS
+from raftkv.load.policy import WAIT_SECONDS
 from raftkv.load.waiting import wait_for_room
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
@@ -95,12 +95,12 @@ class WatchService:
             asyncio.get_running_loop().call_soon(self._evict, memory.used_bytes - size)
 
     def _queues_are_large(self) -> bool:
-        return self._replica.hub.memory.queued_bytes > self._replica.memory.reserve_bytes // 4
+        return self._replica.hub.memory.queued_bytes > self._replica.memory.limits.watch_queues_bytes
 
     def _take_the_reserve(self, watcher_bytes: int) -> bool:
         """Watchers are admitted only into free memory, but the index may have grown since."""
         memory = self._replica.memory
-        return memory.lasting_excess(watcher_bytes) > memory.reserve_bytes // 4
+        return memory.lasting_excess(watcher_bytes) > memory.limits.watcher_depth
 
     def _evict(self, target_bytes: int) -> None:
         """End the streams that have read nothing for longest, and then the largest. Their clients resume them."""

@@ -292,7 +292,9 @@ class Metrics:
         yield gauge("raftkv_inflight_bytes", "Bytes of connections, requests and responses.", inflight_bytes)
         api, limit = self._components.api, max(0, self._config.memory_limit_bytes)
         yield gauge("raftkv_memory_limit_bytes", "Memory from which the budget is derived; 0: no limit.", limit)
-        yield gauge("raftkv_memory_budget_bytes", "Memory for any use, without the reserve.", load.memory.max_bytes)
+        yield gauge(
+            "raftkv_memory_budget_bytes", "Memory for any use, without the reserve.", load.memory.limits.max_bytes
+        )
         yield gauge("raftkv_memory_used_bytes", "Memory that is counted in the budget.", load.memory.used_bytes)
         yield gauge("raftkv_reads_waiting_for_memory", "Reads that wait for memory.", api.scheduler.waiting_for_memory)
         yield gauge("raftkv_index_bytes", "Estimated memory of keys, versions and leases.", api.quota.index_bytes)

@@ -70,7 +70,9 @@ class Archiving:
         )
         # Errors are ignored here, because the archiver reports an archive that it cannot reach.
         environment.maintenance_thread(partial(_warn_if_local, self._bucket.url, self._directory), lambda _: None)
-        options = replace(self._options, object_bytes=min(self._options.object_bytes, replica.api.memory.window_bytes))
+        options = replace(
+            self._options, object_bytes=min(self._options.object_bytes, replica.api.memory.limits.window_bytes)
+        )
         context = ArchiveContext(source, self._bucket, self._encoder, options, environment)
         archiver = Archiver(context)
         archiver.start()

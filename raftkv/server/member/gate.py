@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
-from raftkv.load.accounts import WAITING_EIGHTHS
+from raftkv.load.accounts import Account, Ledger
 from raftkv.load.slices import end_in_slices
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -206,17 +206,8 @@ class ClientGate:
             raise unavailable(self.reason)
 
     def _check_memory(self, context: Context) -> None:
-        """Raise Overloaded unless the call, which is counted already, can stay for as long as its client likes.
-
-        Half of the budget stays free for the index, which may not be loaded yet, and the reserve for calls that never
-        wait. One connection may take half of the rest. Without a replica, all new connections are unauthenticated.
-        They stay within half of their caps, at which whole connections would be closed.
-        """
-        memory, account = self._load.memory, context.account
-        is_full = memory.client_bytes > memory.max_bytes // 2 or not memory.has_room()
-        if account is not None:
-            is_full |= account.total_bytes > memory.max_bytes // 4 or account.is_crowded(WAITING_EIGHTHS)
-        if is_full:
+        """Raise Overloaded unless the call, which is counted already, can stay for as long as its client likes."""
+        if not (context.account or Account(Ledger(self._load.memory))).may_wait_for_member():
             self._load.refused_calls += 1
             raise Overloaded(f"calls are waiting, because {self.reason}")
 

@@ -95,7 +95,7 @@ class SystemHost:
         """
         self._config = config
         self._memory = memory
-        self.max_index_bytes = memory.max_index_bytes
+        self.max_index_bytes = memory.limits.max_index_bytes
         self._scope = scope
         self._client_port = client_port
         self._backup = backup

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 
 from raftkv.load.memory import MemoryBudget
-from raftkv.system.resources import UNLIMITED
 
 QUEUE_BYTES = 256 << 10
 """Size at which a queue is full. One batch of responses can exceed it, because a revision cannot be split."""
@@ -20,9 +19,7 @@ class WatchMemory:
 
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
-        self.max_event_bytes = max(budget.max_bytes // 4, budget.reserve_bytes) if budget.limited else UNLIMITED
-        """Size of the events of one revision above which their watcher is canceled. They are copied, and cannot wait,
-        because applying would wait with them."""
+        self.max_event_bytes = budget.limits.max_event_bytes
         self.queued_bytes = 0
         self._queues: dict[int, int] = {}
         """Number of queues that hold each large buffer, keyed by `id()`. The queues keep the buffer alive, so its ID is
@@ -54,7 +51,7 @@ class WatchMemory:
 
     def _spare_bytes(self) -> int:
         """The queues take as much as they leave free, and a little on a full member."""
-        return max(self._budget.free_bytes, self._budget.reserve_bytes // 8)
+        return max(self._budget.free_bytes, self._budget.limits.min_watch_queues_bytes)
 
     def add_watcher(self, size_bytes: int) -> None:
         """Count a new watcher."""

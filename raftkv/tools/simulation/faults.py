@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from raftkv.load.policy import Limits
 from raftkv.store.wal import votes
 from raftkv.tools.simulation.archive_faults import ArchiveFaults
 from raftkv.tools.simulation.clients import Clients
@@ -155,9 +156,9 @@ class Nemesis(ArchiveFaults):
         if process is None or process in self._held_bytes:
             return number
         memory = process.memory
-        held = max(0, memory.free_bytes) + rng.choice((0, memory.reserve_bytes))
+        held = max(0, memory.free_bytes) + rng.choice((0, memory.limits.reserve_bytes))
         if rng.random() < 0.3:
-            held, memory.max_index_bytes = 0, 1
+            held, memory.limits.max_index_bytes = 0, 1
         memory.reserve(held)
         self._held_bytes[process] = held
         self._later(seconds, self._end_pressure, process)
@@ -165,7 +166,7 @@ class Nemesis(ArchiveFaults):
 
     def _end_pressure(self, process: Process) -> None:
         memory, held = process.memory, self._held_bytes.pop(process)
-        memory.max_index_bytes = memory.max_bytes // 2
+        memory.limits.max_index_bytes = Limits(memory.limits.max_bytes, limited=True).max_index_bytes
         if process.machine.running is process:
             process.loop.run_in(lambda: memory.release(held))
 

@@ -13,8 +13,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import Final
 
-from raftkv.load.accounts import SMALL_BYTES, Priority
+from raftkv.load.accounts import Priority
 from raftkv.load.pacer import STREAM_SECONDS
+from raftkv.load.policy import SMALL_BYTES
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected, TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import ClientVersionCounter

@@ -5,8 +5,8 @@ import contextlib
 from collections.abc import Awaitable
 from typing import TypeVar
 
-from raftkv.load.accounts import SMALL_BYTES, Account, Priority, Trust
-from raftkv.load.memory import WAIT_SECONDS
+from raftkv.load.accounts import Account, Priority, Trust
+from raftkv.load.policy import SMALL_BYTES, WAIT_SECONDS
 from raftkv.load.waiting import wait_for_room
 from raftkv.load.waiting_calls import Queue
 from raftkv.protocol.overload import Overloaded
@@ -81,7 +81,7 @@ class ByteReservation:
         """
         if self.try_resize(size):
             return
-        if self.account.trust is Trust.UNAUTHENTICATED or size > self.account.ledger.max_client_bytes:
+        if self.account.trust is Trust.UNAUTHENTICATED or size > self.account.ledger.memory.limits.client_bytes:
             raise self._refusal()
         try:
             async with asyncio.timeout(WAIT_SECONDS) as timeout:
@@ -116,15 +116,8 @@ class ByteReservation:
 
 
 def check_response_fits(load: ServerLoad, size: int, *, scheduled: bool = False) -> None:
-    """Raise UNAVAILABLE if a response would take the memory of urgent calls.
-
-    The response exists already, so waiting would save nothing. It may have any size while clients hold little else.
-    A page is never refused if it was `scheduled`: its read has then waited for the memory.
-    """
-    memory = load.memory
-    if size <= memory.page_bytes and (scheduled or memory.free_bytes >= -memory.reserve_bytes * 7 // 8):
-        return
-    if size - memory.reserve_bytes * 3 // 4 > memory.free_bytes and memory.client_bytes > memory.max_bytes >> 3:
+    """Raise UNAVAILABLE unless `MemoryBudget.admits_response`."""
+    if not load.memory.admits_response(size, scheduled):
         load.refused_calls += 1
         raise StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
 

@@ -5,7 +5,8 @@ from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, Self
 
-from raftkv.load.accounts import SMALL_BYTES, Account
+from raftkv.load.accounts import Account
+from raftkv.load.policy import SMALL_BYTES
 from raftkv.load.scheduler import FairScheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected

@@ -13,8 +13,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from raftkv.load.accounts import BUFFERED_EIGHTHS, SMALL_BYTES, Account, Priority, Trust
+from raftkv.load.accounts import Account, Priority, Trust
 from raftkv.load.pacer import STREAM_SECONDS, Pacer
+from raftkv.load.policy import SMALL_BYTES
 from raftkv.load.scheduler import BATCH_WORK
 from raftkv.load.slices import end_in_slices
 from raftkv.transport.http import frames, limits
@@ -32,8 +33,6 @@ STREAM_WINDOW_BYTES: Final = 4 << 20
 """Flow-control window of a request: bytes accepted before the application reads them."""
 CONNECTION_WINDOW_BYTES: Final = 16 * STREAM_WINDOW_BYTES
 """Flow-control window of a connection. If it were as small as a stream's, one unread request would block all others."""
-_PROBE_BYTES: Final = 4 << 10
-"""Size of a request below which it is buffered even if `Account.is_crowded`, because it may be a probe or a login."""
 PROGRESS_SECONDS = 1.0
 """Interval at which a member gets a WINDOW_UPDATE while its data arrives. On a slow link its pings wait behind that
 data, so it could not otherwise tell a slow connection from a dead one."""
@@ -333,7 +332,7 @@ class Connection(StreamOwner):
             self.reset(stream, ErrorCode.FLOW_CONTROL_ERROR, size)
         elif remaining is not None and (remaining < 0 or (remaining and flags & frames.END_STREAM)):
             self.reset(stream, ErrorCode.PROTOCOL_ERROR, size)
-        elif stream.unread_bytes and stream.untouched and not self._may_buffer(stream.unread_bytes):
+        elif stream.unread_bytes and stream.untouched and not self.account.may_buffer(stream.unread_bytes):
             self.load.refused_calls += 1
             self.reset(stream, ErrorCode.REFUSED_STREAM, size)
         else:
@@ -342,15 +341,6 @@ class Connection(StreamOwner):
             stream.receive_data(data)
             if flags & frames.END_STREAM:
                 stream.end_request()
-
-    def _may_buffer(self, unread_bytes: int) -> bool:
-        """Return whether a request may keep arriving. Refusing it spares the connection's other calls."""
-        account = self.account
-        if unread_bytes >= _PROBE_BYTES and account.is_crowded(BUFFERED_EIGHTHS):
-            return False
-        memory = account.ledger.memory
-        is_exempt = unread_bytes <= SMALL_BYTES or account.trust is Trust.MEMBER
-        return is_exempt or memory.free_bytes > -memory.reserve_bytes // 2
 
     def _receive_block(self, flags: int, stream_id: int, block: bytes) -> None:
         self._budget -= 1 + len(block) // 64

@@ -10,7 +10,8 @@ from urllib.parse import urlsplit
 import h11
 import wsproto.utilities
 
-from raftkv.load.accounts import SMALL_BYTES, Account
+from raftkv.load.accounts import Account
+from raftkv.load.policy import SMALL_BYTES
 from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
 from raftkv.transport.http.hpack import ENTRY_BYTES
 from raftkv.transport.http.limits import LingeringClose

@@ -42,7 +42,7 @@ class Lane:
         """`memory` counts what a `flush` leaves waiting, so a fast link costs no accounting."""
         self._memory = Holding(memory)
         self._bulk = bulk
-        self._max_bytes = min(MAX_BULK_BYTES, BULK_WINDOWS * memory.window_bytes)
+        self._max_bytes = min(MAX_BULK_BYTES, BULK_WINDOWS * memory.limits.window_bytes)
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._batch_bytes = 0

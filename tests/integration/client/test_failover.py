@@ -12,6 +12,7 @@ from h2.errors import ErrorCodes
 from raftkv import errors
 from raftkv.client import Client, ClientError, Closed, Get, OutcomeUnknown, Put, Refused, Txn, Unavailable
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.audit import AUDIT_LOG_FAILING
@@ -49,7 +50,7 @@ def failing(status: StatusError) -> Fault:
 
 
 def response_too_large() -> StatusError:
-    load = ServerLoad(MemoryBudget(1000))
+    load = ServerLoad(MemoryBudget(Limits(1000)))
     load.memory.used_bytes = 1000
     with pytest.raises(StatusError) as caught:
         check_response_fits(load, 1)

@@ -81,7 +81,7 @@ def fill_memory(cluster: Cluster, member: MemberProcess, seconds: float) -> None
             for _ in range(int(400 * seconds)):
                 client.call(rpcs.TXN, pb.TxnRequest(success=puts))
         with Stream(member.direct_endpoint) as greedy, contextlib.suppress(grpc.RpcError):
-            for number in range(memory_budget(MEMORY_BYTES).max_bytes // LONG_KEY_BYTES):
+            for number in range(memory_budget(MEMORY_BYTES).limits.max_bytes // LONG_KEY_BYTES):
                 greedy.create(key=b"long/%d" % number, range_end=b"m" * LONG_KEY_BYTES)
                 greedy.next()
             time.sleep(0.3 * seconds)

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from raftkv.load.accounts import WAITING_EIGHTHS, Account, Priority, Trust
+from raftkv.load.accounts import Account, Priority, Trust
 from raftkv.load.connections import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import WAITING_EIGHTHS, Limits
 from raftkv.server.config.memory import memory_budget
 from raftkv.transport.http.handshakes import TLS_BYTES
 
@@ -16,7 +17,7 @@ MIB = 1 << 20
 
 
 def new_budget(connections: int = 100) -> ConnectionBudget:
-    return ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB), connections)
+    return ConnectionBudget(MemoryBudget(Limits(96 * MIB, 16 * MIB)), connections)
 
 
 def connect(
@@ -128,7 +129,7 @@ async def test_unfinished_input_cannot_keep_the_reserve() -> None:
 
 async def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> None:
     fits = True
-    client = connect(ConnectionBudget(MemoryBudget(96 * MIB, 16 * MIB, fits=lambda size: fits)), Trust.CLIENT)
+    client = connect(ConnectionBudget(MemoryBudget(Limits(96 * MIB, 16 * MIB), fits=lambda size: fits)), Trust.CLIENT)
     client.count_write(10 * MIB, MIB)
     assert (client.closed, client.buffered_bytes) == (False, 10 * MIB)
     fits = False
@@ -137,7 +138,7 @@ async def test_buffers_are_evicted_if_the_process_is_larger_than_its_count() -> 
 
 
 async def test_idle_connections_give_way_to_a_growing_index() -> None:
-    memory = MemoryBudget(8 * MIB, MIB, limited=True)
+    memory = MemoryBudget(Limits(8 * MIB, MIB, limited=True))
     budget = ConnectionBudget(memory, 1000)
     *idle, renewing = [connect(budget, Trust.CLIENT) for _ in range(500)]
     renewing.count(16 << 10)
@@ -159,7 +160,7 @@ async def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_othe
 
 
 async def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> None:
-    memory = MemoryBudget(8 * MIB, MIB, limited=True)
+    memory = MemoryBudget(Limits(8 * MIB, MIB, limited=True))
     budget = ConnectionBudget(memory, 1000)
     watching, renewing = connect(budget, Trust.CLIENT), connect(budget, Trust.CLIENT)
     for account, size, priority in ((watching, 4 * MIB, Priority.BULK), (renewing, 64 << 10, Priority.URGENT)):

@@ -3,10 +3,11 @@
 from unittest.mock import Mock
 
 from raftkv.load.memory import MEASURED_BYTES, Holding, MemoryBudget
+from raftkv.load.policy import Limits
 
 
 def test_only_essential_work_uses_the_reserve() -> None:
-    budget = MemoryBudget(100, 20)
+    budget = MemoryBudget(Limits(100, 20))
     assert budget.has_room(100)
     budget.reserve(100)
     assert not budget.has_room()
@@ -15,7 +16,7 @@ def test_only_essential_work_uses_the_reserve() -> None:
 
 
 def test_caches_are_dropped_before_clients_are_evicted() -> None:
-    budget, evict = MemoryBudget(100, 20), Mock()
+    budget, evict = MemoryBudget(Limits(100, 20)), Mock()
     budget.evictors.append(evict)
     budget.reclaimers.append(budget.release)
     budget.reserve(100)
@@ -37,7 +38,7 @@ def test_a_release_wakes_each_waiter_once() -> None:
 
 
 def test_a_holding_displaces_clients_but_leaves_the_reserve() -> None:
-    budget = MemoryBudget(100, 20, limited=True)
+    budget = MemoryBudget(Limits(100, 20, limited=True))
     budget.evictors.append(budget.release)
     budget.reserve(100)
     Holding(budget).resize(1000)
@@ -45,7 +46,7 @@ def test_a_holding_displaces_clients_but_leaves_the_reserve() -> None:
 
 
 def test_holdings_end_with_their_replica() -> None:
-    budget = MemoryBudget(100, 20, limited=True)
+    budget = MemoryBudget(Limits(100, 20, limited=True))
     old = Holding(budget)
     old.resize(50)
     budget.release_holdings()
@@ -55,7 +56,7 @@ def test_holdings_end_with_their_replica() -> None:
 
 
 def test_the_allowance_of_a_holding_shrinks_after_a_shortage() -> None:
-    budget = MemoryBudget(100, 20, limited=True)
+    budget = MemoryBudget(Limits(100, 20, limited=True))
     log = Holding(budget)
     log.resize(log.allowance())
     assert not budget.has_room(51)
@@ -63,7 +64,7 @@ def test_the_allowance_of_a_holding_shrinks_after_a_shortage() -> None:
 
 
 def test_the_process_is_measured_as_small_reservations_add_up() -> None:
-    budget = MemoryBudget(fits=lambda size: False)
+    budget = MemoryBudget(Limits(), fits=lambda size: False)
     assert budget.has_room()
     budget.reserve(MEASURED_BYTES)
     assert not budget.has_room()
@@ -71,14 +72,14 @@ def test_the_process_is_measured_as_small_reservations_add_up() -> None:
 
 
 def test_clients_are_evicted_if_only_the_measurement_shows_a_shortage() -> None:
-    budget, evict = MemoryBudget(10 * MEASURED_BYTES, 20, fits=lambda size: False), Mock()
+    budget, evict = MemoryBudget(Limits(10 * MEASURED_BYTES, 20), fits=lambda size: False), Mock()
     budget.evictors.append(evict)
     assert not budget.evict(MEASURED_BYTES)
     evict.assert_called_once_with(20)
 
 
 def test_caches_are_dropped_if_only_the_measurement_shows_a_shortage() -> None:
-    budget, drop = MemoryBudget(10 * MEASURED_BYTES, 20, fits=lambda size: False), Mock()
+    budget, drop = MemoryBudget(Limits(10 * MEASURED_BYTES, 20), fits=lambda size: False), Mock()
     budget.reclaimers.append(drop)
     budget.reserve(MEASURED_BYTES)
     assert not budget.has_room(MEASURED_BYTES)

@@ -8,7 +8,8 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.accounts import Account
-from raftkv.load.memory import EVICT_SECONDS, MEASURED_BYTES, WAIT_SECONDS, MemoryBudget
+from raftkv.load.memory import MEASURED_BYTES, MemoryBudget
+from raftkv.load.policy import EVICT_SECONDS, WAIT_SECONDS, Limits
 from raftkv.load.tasks import LARGE, Task, reserve, reserved_bytes
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
@@ -28,7 +29,7 @@ class SmallBudget:
     """The budget has seven units and a reserve of one, and one response may have six."""
 
     def __init__(self, fits: Callable[[int], bool] = lambda size: True) -> None:
-        self.memory = MemoryBudget(7 * UNIT, UNIT, limited=True, fits=fits)
+        self.memory = MemoryBudget(Limits(7 * UNIT, UNIT, limited=True), fits=fits)
         self.scheduler = ReadScheduler(10, memory=self.memory)
         self.most = 0
 

@@ -3,6 +3,7 @@
 import pytest
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Propose
 from raftkv.replica.driver.inbox import Inbox
 from tests.support.replica.alone import settle
@@ -53,7 +54,7 @@ async def test_entries_are_dropped_while_too_many_committed_ones_wait(committed:
 async def test_forwarded_proposals_wait_for_room_in_the_log(free_bytes: int, kept: int) -> None:
     one, group = Follower(), Group(3, max_uncommitted_bytes=500)
     group.elect(1)
-    leader, memory = group.nodes[1], MemoryBudget(free_bytes, limited=True)
+    leader, memory = group.nodes[1], MemoryBudget(Limits(free_bytes, limited=True))
     inbox = Inbox(leader, one.leadership, one.fail_stop, one.wakeup, max_unapplied_bytes=250, memory=memory)
     first, batches = leader.log.last_index, [bytes([number]) * 100 for number in range(10)]
     inbox.receive(*[Propose(2, 1, leader.term, (batch,)) for batch in batches])
@@ -69,7 +70,7 @@ async def test_forwarded_proposals_wait_for_room_in_the_log(free_bytes: int, kep
 async def test_a_delayed_proposal_is_dropped_when_its_call_has_timed_out() -> None:
     one, group = Follower(), Group(3)
     group.elect(1)
-    leader, memory = group.nodes[1], MemoryBudget(1000, limited=True)
+    leader, memory = group.nodes[1], MemoryBudget(Limits(1000, limited=True))
     parts = one.leadership, one.fail_stop, one.wakeup
     inbox = Inbox(leader, *parts, max_unapplied_bytes=10, max_delay_ticks=2, memory=memory)
     for data in (bytes(100), b"expires", b"waits"):

@@ -7,13 +7,14 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import MIN_LIMIT_BYTES, Limits
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.proposals import MAX_SUBMITTED_BYTES, PROBE_SECONDS, Proposals
 from raftkv.replica.driver.ready_loop import BATCH_BYTES
 from raftkv.replica.environment import LOG_WINDOWS
 from raftkv.replica.state.entries import encode_proposal
-from raftkv.server.config.memory import MIN_LIMIT_BYTES, memory_budget
+from raftkv.server.config.memory import memory_budget
 
 
 class Fixed:
@@ -96,7 +97,7 @@ async def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
 
 @pytest.mark.loop("virtual")
 async def test_a_part_of_a_window_is_submitted_at_a_time() -> None:
-    memory, sent = MemoryBudget(1 << 20, 16 * 1500, limited=True), list[bytes]()
+    memory, sent = MemoryBudget(Limits(1 << 20, 16 * 1500, limited=True)), list[bytes]()
     proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
     request = rpc_pb2.PutRequest(key=bytes(1000)).SerializeToString()
     prepared = [proposals.prepare("put", request, None) for _ in range(4)]
@@ -116,10 +117,10 @@ async def test_a_part_of_a_window_is_submitted_at_a_time() -> None:
 async def test_the_leader_has_room_for_what_seven_members_submit(size: int) -> None:
     memory, sent = memory_budget(MIN_LIMIT_BYTES), list[bytes]()
     proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
-    while proposals.pending_bytes + size < memory.window_bytes:
+    while proposals.pending_bytes + size < memory.limits.window_bytes:
         proposals.add(proposals.prepare("put", put(bytes(size))))
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
-    assert 0 < 7 * sum(map(len, sent)) <= LOG_WINDOWS * memory.window_bytes
+    assert 0 < 7 * sum(map(len, sent)) <= LOG_WINDOWS * memory.limits.window_bytes
 
 
 @pytest.mark.loop("virtual")
@@ -128,7 +129,7 @@ async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_su
     for _ in range(20):
         proposals.add(proposals.prepare("put", put(bytes(1_000_000))))
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
-    assert 0 < sum(map(len, sent)) <= LOG_WINDOWS * memory_budget(MIN_LIMIT_BYTES).window_bytes
+    assert 0 < sum(map(len, sent)) <= LOG_WINDOWS * memory_budget(MIN_LIMIT_BYTES).limits.window_bytes
 
 
 @pytest.mark.loop("virtual")

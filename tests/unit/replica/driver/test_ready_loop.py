@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.pb import log_pb2
 from raftkv.raft import (
     Message,
@@ -63,7 +64,7 @@ async def test_proposals_wait_for_a_stream_to_the_leader_and_leave_as_one_batch(
 @pytest.mark.loop("virtual")
 @pytest.mark.plain_python("replaces the applier")
 async def test_a_throttled_proposal_leaves_as_soon_as_the_previous_one_is_applied(tmp_path: Path) -> None:
-    one, sent, memory = Follower(), list[Message](), MemoryBudget(1 << 20, 16, limited=True)
+    one, sent, memory = Follower(), list[Message](), MemoryBudget(Limits(1 << 20, 16, limited=True))
     one.proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=memory)
     first, second = (one.proposals.prepare("put", PUT.SerializeToString()) for _ in range(2))
     one.proposals.add(first)

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import (
@@ -143,7 +144,7 @@ async def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_tra
 
 
 async def test_the_values_of_an_incoming_store_take_no_memory() -> None:
-    memory = MemoryBudget(1 << 20, limited=True)
+    memory = MemoryBudget(Limits(1 << 20, limited=True))
     transfers = IncomingSnapshots(
         accept=Mock(),
         install=Mock(),

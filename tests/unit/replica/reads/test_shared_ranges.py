@@ -237,7 +237,7 @@ async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: py
 
 async def test_a_body_is_kept_despite_the_reservation_for_its_first_response() -> None:
     world = SlowStore(keys=20, value=bytes(10_000))
-    world.memory.max_bytes = 500_000
+    world.memory.limits.max_bytes = 500_000
     for _ in range(2):
         await world.call()
     assert world.shared.reads == 1
@@ -265,14 +265,14 @@ async def test_kept_bodies_give_way_to_any_other_use() -> None:
     world = SlowStore(value=bytes(1000))
     await world.call(pb.RangeRequest(key=b"k", range_end=b"l"))
     assert world.memory.used_bytes
-    assert world.memory.has_room(world.memory.max_bytes)
+    assert world.memory.has_room(world.memory.limits.max_bytes)
 
 
 async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
     monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
     world = SlowStore(keys=2, value=bytes(100_000))
-    world.memory.page_bytes = 300_000
+    world.memory.limits.page_bytes = 300_000
     requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
     responses = await asyncio.gather(*[world.call(request) for request in requests * 100])
     assert {decoded(response).count for response in responses} == {2}
@@ -281,7 +281,7 @@ async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.Monk
 
 async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
     world, greedy = SlowStore(value=bytes(10_000)), Account()
-    greedy.response_bytes = world.memory.max_bytes * 7 // 8
+    greedy.response_bytes = world.memory.limits.max_bytes * 7 // 8
     world.memory.reserve(greedy.response_bytes)
     capped = world.call(account=greedy)
     await asyncio.sleep(1)

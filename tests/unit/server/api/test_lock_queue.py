@@ -11,6 +11,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from raftkv.protocol.status import StatusError
@@ -57,7 +58,7 @@ class Member:
             self.store,
             lambda revision: self.headers.encode(revision, 1),
             rng=random.Random(7),
-            memory=MemoryBudget(max_watch_bytes),
+            memory=MemoryBudget(Limits(max_watch_bytes)),
         )
         self.state = ReplicatedState(self.store, Membership(self.store), Responder(self.proposals, self.headers))
         self.proposed = asyncio.Event()

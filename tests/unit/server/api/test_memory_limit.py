@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.load.memory import WAIT_SECONDS, MemoryBudget
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import WAIT_SECONDS, Limits
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -57,9 +58,9 @@ async def limited_world(directory: Path) -> AsyncIterator[LimitedKV]:
     store = Store(Backend())
     for number in range(10):
         apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
-    memory = MemoryBudget(130_000, 30_000, limited=True)
+    memory = MemoryBudget(Limits(130_000, 30_000, limited=True))
     # This store cannot be flushed.
-    memory.window_bytes = 1 << 30
+    memory.limits.window_bytes = 1 << 30
     world = LimitedKV(await leading_replica(directory, store, memory))
     yield world
     assert world.memory.client_bytes == 0
@@ -111,7 +112,7 @@ async def test_a_write_waits_for_memory_before_it_is_proposed(tmp_path: Path) ->
 
 async def test_large_writes_take_turns_on_a_full_member(tmp_path: Path) -> None:
     async with limited_world(tmp_path) as world:
-        world.memory.window_bytes = 30_000
+        world.memory.limits.window_bytes = 30_000
         world.memory.reserve(130_000)
         await asyncio.gather(*[world.txn(pb.TxnRequest(success=[put(value=VALUE)])) for _ in range(5)])
         assert world.store.revision == 16
@@ -128,7 +129,7 @@ async def test_a_response_that_has_grown_since_its_check_is_sent(tmp_path: Path)
 
 async def test_a_cancelled_snapshot_makes_room_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
     api = (await idle_replica()).api
-    api.memory.max_bytes = 1
+    api.memory.limits.max_bytes = 1
     service = MaintenanceService(api)
     monkeypatch.setattr(service, "_catch_up", asyncio.Event().wait)
     for _ in range(2):

@@ -29,7 +29,7 @@ async def create_request() -> AsyncIterator[bytes]:
 @pytest.mark.loop("virtual")
 async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
-        member.api.memory.max_bytes = 1
+        member.api.memory.limits.max_bytes = 1
         auth = member.state.auth
         auth.user_add(pb.AuthUserAddRequest(name="root", options=auth_pb2.UserAddOptions(no_password=True)), b"")
         auth.user_grant_role("root", "root")
@@ -59,7 +59,7 @@ async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> N
             one_watcher = member.api.hub.memory.watcher_bytes
             member.api.hub.open(lambda: None).create(CREATE)
             for max_bytes, ends in ((one_watcher, 0), (one_watcher - 1, 1)):
-                memory.max_bytes = max_bytes
+                memory.limits.max_bytes = max_bytes
                 memory.evict(1)
                 await asyncio.sleep(0)
                 assert len(ended) == ends

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.server.gateway import Gateway, json_shared
@@ -63,7 +64,7 @@ async def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_f
     kvs = [kv_pb2.KeyValue(key=b"%d" % number, value=bytes(10_000)) for number in range(300)]
     encoded = rpc_pb2.RangeResponse(kvs=kvs, count=len(kvs)).SerializeToString()
     chunks = [encoded[at : at + 77_777] for at in range(0, len(encoded), 77_777)]
-    load, events = ServerLoad(MemoryBudget(8 << 20)), list[Any]()
+    load, events = ServerLoad(MemoryBudget(Limits(8 << 20))), list[Any]()
 
     async def handler(request: bytes, context: Context) -> SharedMessage | list[bytes]:
         return SharedMessage(head(1), SharedBody(chunks)) if shared else [head(1), *chunks]
@@ -87,7 +88,7 @@ async def test_a_large_response_is_converted_while_it_is_sent_and_counts_as_in_f
 
 async def test_a_large_event_waits_for_memory_instead_of_ending_its_watch() -> None:
     response = rpc_pb2.WatchResponse(events=[kv_pb2.Event(kv=kv_pb2.KeyValue(key=b"k", value=bytes(100_000)))])
-    load, body = ServerLoad(MemoryBudget(8 << 20, 1 << 20)), bytearray()
+    load, body = ServerLoad(MemoryBudget(Limits(8 << 20, 1 << 20))), bytearray()
 
     async def handler(request: bytes, context: Context) -> AsyncIterator[bytes]:
         load.memory.reserve(8 << 20)

@@ -8,6 +8,7 @@ import pytest
 from h2.settings import SettingCodes
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.router import PageResponse, Router
 from raftkv.system.listening import listen
@@ -30,7 +31,7 @@ RANGE = b'{"key":"YQ=="}'
 @contextlib.asynccontextmanager
 async def serving(reserve_bytes: int = 0, **settings: int) -> AsyncIterator[tuple[ServerLoad, str, Wire]]:
     """Run a server with everything that the client port serves. Yield its load, its address and a connection."""
-    load = ServerLoad(MemoryBudget(1 << 20, reserve_bytes))
+    load = ServerLoad(MemoryBudget(Limits(1 << 20, reserve_bytes)))
     _, app = Service().gateway(load)
     gateway = Gateway(app, max_receive_bytes=LIMIT, load=load)
 

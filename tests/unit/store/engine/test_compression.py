@@ -65,7 +65,7 @@ def test_random_updates_take_less_memory_than_in_etcd(keys: int) -> None:
         write_segment(store, rng.choices(range(keys), k=RECORDS))
     version_bytes = (store.index_bytes() - before) / (2 * RECORDS)
     # The rest is for the keys, and for the records that are not flushed.
-    assert version_bytes * ETCD_VERSIONS < 0.9 * memory_budget(384 << 20).max_index_bytes
+    assert version_bytes * ETCD_VERSIONS < 0.9 * memory_budget(384 << 20).limits.max_index_bytes
     assert open_store(disk).index_bytes() <= store.index_bytes()
 
 

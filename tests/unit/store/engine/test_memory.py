@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.policy import MIN_LIMIT_BYTES
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.persistence.quota import CLEAR_PERCENT
-from raftkv.server.config.memory import MIN_LIMIT_BYTES, memory_budget
+from raftkv.server.config.memory import memory_budget
 from raftkv.store.engine import Packer
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.writer import Writer
@@ -73,8 +74,8 @@ def test_a_flush_frees_too_little_of_the_index_to_end_nospace() -> None:
         store.commit()
     before, flushed_bytes = store.index_bytes(), store.history.pending_bytes
     store.flush()
-    freed_bytes = (before - store.index_bytes()) * 2 * budget.window_bytes // flushed_bytes
-    assert 100 * freed_bytes < (100 - CLEAR_PERCENT) * budget.max_index_bytes
+    freed_bytes = (before - store.index_bytes()) * 2 * budget.limits.window_bytes // flushed_bytes
+    assert 100 * freed_bytes < (100 - CLEAR_PERCENT) * budget.limits.max_index_bytes
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.load.tasks import Task, finish
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -221,7 +222,7 @@ class WatchedStore:
             lambda revision: headers.encode(revision, TERM),
             rng=random.Random(7),
             fragment_bytes=fragment_bytes,
-            memory=MemoryBudget(max_bytes, limited=limited),
+            memory=MemoryBudget(Limits(max_bytes, limited=limited)),
             on_unsynced=self._unsynced,
             clock=self._clock,
             is_catching_up=lambda: self.catching_up,

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.load.accounts import Account, Ledger, Priority
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedBody, SharedMessage
@@ -36,8 +37,8 @@ async def call(load: ServerLoad, account: Account, priority: Priority, seconds: 
 @contextlib.asynccontextmanager
 async def flood(priority: Priority) -> AsyncIterator[tuple[ServerLoad, Account]]:
     """Yield the load of a member whose reserve and queue are always full, and one of the flooding connections."""
-    load = ServerLoad(MemoryBudget(6 * RESERVE, RESERVE))
-    load.memory.reserve(load.memory.max_bytes)
+    load = ServerLoad(MemoryBudget(Limits(6 * RESERVE, RESERVE)))
+    load.memory.reserve(load.memory.limits.max_bytes)
     ledger = Ledger(load.memory)
 
     async def repeat(account: Account) -> None:
@@ -86,7 +87,7 @@ async def test_an_urgent_call_of_a_flooding_connection_waits_while_the_reserve_i
 
 @pytest.mark.loop("virtual")
 async def test_a_small_call_starts_while_urgent_ones_keep_the_whole_reserve() -> None:
-    load = ServerLoad(MemoryBudget(6 * RESERVE, RESERVE))
+    load = ServerLoad(MemoryBudget(Limits(6 * RESERVE, RESERVE)))
     ledger = Ledger(load.memory)
     Account(ledger).count(7 * RESERVE)
     calls = asyncio.gather(*(call(load, Account(ledger), Priority.SMALL, 0.5) for _ in range(10)))
@@ -96,7 +97,11 @@ async def test_a_small_call_starts_while_urgent_ones_keep_the_whole_reserve() ->
 
 
 def test_a_page_is_sent_although_others_have_taken_the_reserve_during_its_read() -> None:
-    load, method, page = ServerLoad(MemoryBudget(6 * RESERVE, RESERVE)), Method.unary(Mock()), bytes(RESERVE // 4)
+    load, method, page = (
+        ServerLoad(MemoryBudget(Limits(6 * RESERVE, RESERVE))),
+        Method.unary(Mock()),
+        bytes(RESERVE // 4),
+    )
     load.memory.reserve(7 * RESERVE)
     for response in (ChunkedMessage(page), SharedMessage(b"", SharedBody([page]))):
         assert len(method.encode_response(response, RESERVE, load)) > len(page)

@@ -13,6 +13,7 @@ from h2.settings import SettingCodes
 
 from raftkv.load.accounts import Ledger
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, FramedMessages, Method, responses
@@ -43,7 +44,7 @@ class LoadedServer:
     """A server whose load the test controls."""
 
     def __init__(self, max_bytes: int) -> None:
-        self.load = ServerLoad(MemoryBudget(max_bytes, RESERVE))
+        self.load = ServerLoad(MemoryBudget(Limits(max_bytes, RESERVE)))
         self.ledger = Ledger(self.load.memory)
         self.release = asyncio.Event()
         self.all: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -321,7 +322,7 @@ async def test_a_large_response_arrives_intact_with_any_window(window: int) -> N
 
 
 def test_a_response_may_have_any_size_while_little_is_in_flight() -> None:
-    load = ServerLoad(MemoryBudget(1000))
+    load = ServerLoad(MemoryBudget(Limits(1000)))
     load.memory.used_bytes = 125
     check_response_fits(load, 1 << 40)
     load.memory.used_bytes = 126

@@ -6,6 +6,7 @@ import tracemalloc
 import pytest
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.grpc.framing import frame
@@ -56,7 +57,7 @@ async def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -
 
 @pytest.mark.parametrize("chunks", [10, 20], ids=["queued at once", "sent by a task"])
 async def test_slow_clients_hold_one_body(chunks: int) -> None:
-    body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(MemoryBudget(chunks * 200_000))
+    body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(MemoryBudget(Limits(chunks * 200_000)))
     tracemalloc.start()
     try:
         clients = waiting_clients(50, body, load)

@@ -9,6 +9,7 @@ import pytest
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
+from raftkv.load.policy import Limits
 from raftkv.load.scheduler import BATCH_WORK, WORK_SECONDS, FairScheduler
 from raftkv.load.slices import SLICE_CALLS
 from raftkv.protocol.status import Code
@@ -195,7 +196,7 @@ async def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> N
 
 
 async def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
-    load = ServerLoad(MemoryBudget(1000))
+    load = ServerLoad(MemoryBudget(Limits(1000)))
     client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
     client.send(client.headers(1, call("/s/Plain"), end=False))
     await run_iterations()

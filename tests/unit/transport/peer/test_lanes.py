@@ -106,7 +106,7 @@ def test_the_queue_for_a_slow_link_fits_the_memory_limit() -> None:
     lane.call = Mock(congested=True, unsent_bytes=0)
     while lane.put(append(1, 2, 1, 1 << 20)):
         pass
-    assert 2 * memory.window_bytes < lane.unsent_bytes < memory.reserve_bytes + (1 << 20)
+    assert 2 * memory.limits.window_bytes < lane.unsent_bytes < memory.limits.reserve_bytes + (1 << 20)
 
 
 @pytest.mark.parametrize("connected", [True, False])
@@ -119,7 +119,7 @@ def test_the_queues_of_four_peers_are_counted_until_they_are_sent(connected: boo
         while lane.put(append(1, 2, 1, 2 << 20)):
             queued += 2 << 20
         lane.flush("")
-    assert queued == 4 * memory.reserve_bytes
+    assert queued == 4 * memory.limits.reserve_bytes
     assert memory.used_bytes == pytest.approx(queued, rel=0.01)
     for lane in lanes:
         lane.call = Mock(congested=False)

@@ -1,0 +1,173 @@
+"""Every limit that follows from a member's memory, with its derivation (docs/decisions/0042).
+
+Other modules compare their counts with these limits. `make lint` refuses a fraction of the budget anywhere else.
+
+    memory limit = the program + the budget + the reserve + the entries on their way through Raft
+                   64 MiB        6/8          1/8           1/8 of the rest
+"""
+
+from typing import Final
+
+from raftkv.system.resources import UNLIMITED
+
+BASE_BYTES: Final = 64 << 20
+"""Memory of an idle member, which is not counted."""
+MIN_LIMIT_BYTES: Final = 192 << 20
+"""Lowest limit that has room for the reserve. A member with less has a budget of half its limit, and may be killed."""
+DEFAULT_BYTES: Final = 2 << 30
+"""Memory that clients may hold if the member has no limit."""
+
+SMALL_BYTES: Final = 64 << 10
+"""Size up to which a request may use the budget's reserve."""
+
+ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
+"""Memory of the calls and buffers of all unauthenticated connections in a large budget."""
+ONE_UNAUTHENTICATED_BYTES: Final = 16 << 20
+"""Memory of one of them. The largest request fits, so that its expired token is reported."""
+WAITING_EIGHTHS: Final = 4
+"""Share of these caps up to which their calls may wait for a member that does not serve yet."""
+ADMITTED_EIGHTHS: Final = 3
+"""Share up to which their large requests are admitted. While one arrives, it counts twice: reserved and buffered."""
+BUFFERED_EIGHTHS: Final = 5
+"""Share up to which their requests are buffered before a call reads them."""
+PROBE_BYTES: Final = 4 << 10
+"""Size of a request below which it is buffered beyond that share, because it may be a probe or a login."""
+CONNECTED_EIGHTHS: Final = 6
+"""Share from which a new connection replaces one of them. The rest is for the requests of those that are open."""
+CALL_EIGHTHS: Final = 7
+"""Share up to which their small calls are admitted. The rest is for buffers: at the caps, connections are closed."""
+SHRUNK_EIGHTHS: Final = 4
+"""Share that is left after connections have been closed, so that the next search through them is not due at once."""
+
+WAIT_SECONDS = 10.0
+"""Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
+EVICT_SECONDS: Final = 1.0
+"""Time without progress after which a waiting call evicts clients that do not read."""
+
+
+class Limits:
+    """The limits of one member, in bytes.
+
+    Anything may use the budget. A *depth* says how far into the reserve the member's memory may reach, before one kind
+    of work must wait or give way. So work with a greater depth continues during a flood of work with a smaller one.
+
+    >>> limits = limits_for(256 << 20)
+    >>> limits.max_bytes >> 20, limits.reserve_bytes >> 20, limits.page_bytes >> 20
+    (144, 24, 12)
+    """
+
+    def __init__(self, budget: int = UNLIMITED, reserve: int = 0, *, limited: bool = False) -> None:
+        """Derive the limits from the sizes of the budget and of the reserve."""
+        self.max_bytes = budget
+        """The budget: the memory for any use."""
+        self.reserve_bytes = reserve
+        """Additional memory for essential work."""
+        self.limited = limited
+        """Whether the whole member must fit. Otherwise only clients are bounded, and no `Holding` counts."""
+
+        # The member's own needs
+        self.max_index_bytes = budget // 2 if limited else UNLIMITED
+        """Size at which the index is full. A member that receives a snapshot holds two."""
+        self.window_bytes = reserve // 4 if limited else UNLIMITED
+        """Bytes that one stage of replication passes on before it waits. Four windows fill Raft's eighth."""
+
+        # Depths of calls. Large calls, most streams and new watchers have none.
+        self.lasting_call_depth = reserve // 8
+        """For small calls that may never end, such as those that wait for a lock."""
+        self.busy_call_depth = reserve * 24 // 32
+        """For small calls of a connection that has many in progress."""
+        self.small_call_depth = reserve * 26 // 32
+        """For small calls of other connections, which thus pass such a flood."""
+        self.next_small_call_depth = reserve * 27 // 32
+        """For a small call at the head of its queue. Otherwise new calls would take all memory that is released."""
+        self.spare_bytes = reserve // 32
+        """Further memory for such calls, at any depth. Without it, a flood of urgent calls would keep them out."""
+        self.urgent_call_depth = reserve * 30 // 32
+        """For urgent calls. One at the head of its queue may use the whole reserve."""
+        self.upload_depth = reserve // 2
+        """For a large request that keeps arriving before its call reads it."""
+        self.waiting_bytes = reserve // 2
+        """Memory of all calls that wait for more."""
+
+        # Responses
+        self.page_bytes = reserve // 2
+        """The part of the reserve that pages may use together, and so the size up to which a response is a page."""
+        self.new_clients_bytes = reserve // 8
+        """Memory of the connections that become clients' while the budget is used up."""
+        self.page_start_depth = self.new_clients_bytes + self.lasting_call_depth
+        """Depth at which any page still begins, because connections and lock waiters can keep this much for good."""
+        self.overdue_page_depth = reserve + 2 * self.spare_bytes
+        """The same for a page that has waited for `EVICT_SECONDS`: more than calls of any priority can hold."""
+        self.ready_page_depth = self.next_small_call_depth + self.spare_bytes
+        """Depth at which a page is still sent although no read has reserved it: the most that small calls hold."""
+        self.ready_response_depth = self.busy_call_depth
+        """For any other response that exists already. It leaves room for quiet connections and urgent calls."""
+        self.quiet_bytes = budget // 8
+        """Memory of all clients up to which such a response may have any size."""
+
+        # Watches
+        self.max_event_bytes = max(budget // 4, reserve) if limited else UNLIMITED
+        """Size of the events of one revision above which their watcher is canceled. They are copied, and cannot wait,
+        because applying would wait with them."""
+        self.min_watch_queues_bytes = reserve // 8
+        """Memory for the queues of watch streams on a full member."""
+
+        # One client
+        self.client_bytes = max(budget // 2, reserve)
+        """Memory of the calls and buffers of one connection."""
+        self.others_bytes = budget // 8
+        """Free memory that the watchers or responses of a connection that `dominates` must leave."""
+
+        # Unauthenticated connections
+        self.min_unauthenticated_bytes = reserve // 4
+        """Their memory on a full member, because probes and new clients are among them."""
+        self.all_unauthenticated_bytes = max(min(budget // 4, ALL_UNAUTHENTICATED_BYTES), reserve // 4)
+        """Memory of their calls and buffers."""
+        self.one_unauthenticated_bytes = min(self.all_unauthenticated_bytes // 2, ONE_UNAUTHENTICATED_BYTES)
+        """Memory of one of them."""
+        self.max_unauthenticated_bytes = budget // 2
+        """Their memory including the connections themselves."""
+
+        # Calls that wait until the member serves
+        self.all_early_bytes = budget // 2
+        """Memory of all clients. The other half stays free for the index, which may not be loaded yet."""
+        self.one_early_bytes = self.all_early_bytes // 2
+        """Memory of one connection."""
+
+        # Eviction, when calls wait or the reserve is used up
+        self.watcher_depth = reserve // 4
+        """Depth to which a growing index may push watchers, before their streams end."""
+        self.lasting_depth = reserve // 2
+        """The same with connections, streams and unfinished requests. The other half is for short calls."""
+        self.input_depth = reserve // 4
+        """Depth from which a client's unread input counts against it, like output that it does not read."""
+        self.buffers_bytes = reserve // 2
+        """Memory of all buffers above which they are to blame for a reserve that is used up."""
+        self.watch_queues_bytes = reserve // 4
+        """Memory of the queues of watch streams above which those end whose clients do not read."""
+
+        assert self.page_start_depth + self.page_bytes <= self.busy_call_depth, "pages must leave room for small calls"
+        assert self.lasting_depth <= self.busy_call_depth <= self.small_call_depth <= self.next_small_call_depth
+        assert self.ready_page_depth <= self.urgent_call_depth <= reserve, "small calls must leave room for urgent ones"
+
+    def dominates(self, size: int, index_bytes: int) -> bool:
+        """Return whether a connection's watchers or responses of `size` bytes take half of what the index leaves."""
+        return 2 * size > self.max_bytes - index_bytes > 0
+
+    def max_response_bytes(self, index_bytes: int) -> int:
+        """Return the size above which waiting cannot help, because the index and the shortest log leave too little."""
+        return max(self.page_bytes, self.max_bytes - index_bytes - self.reserve_bytes) if self.limited else UNLIMITED
+
+
+def limits_for(limit_bytes: int) -> Limits:
+    """Return the limits of a process that may use `limit_bytes` of memory; 0 or less: any amount."""
+    if limit_bytes <= 0:
+        return Limits(DEFAULT_BYTES, DEFAULT_BYTES // 16)
+    usable = max(limit_bytes, MIN_LIMIT_BYTES) - BASE_BYTES
+    budget = usable - usable // 4 if limit_bytes >= MIN_LIMIT_BYTES else limit_bytes // 2
+    return Limits(budget, usable // 8, limited=True)
+
+
+def process_bytes(limit_bytes: int) -> int:
+    """Return the measured size of a process with this memory limit, at which its budget counts as used up."""
+    return BASE_BYTES + limits_for(max(limit_bytes, MIN_LIMIT_BYTES)).max_bytes
