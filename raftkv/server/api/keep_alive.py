@@ -8,7 +8,7 @@ response for a lease confirms the nth request for it, because a later renewal al
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -48,12 +48,15 @@ class _Renewal:
 
 
 class KeepAliveStream:
-    """The renewals of one call. A lone renewal is started and answered inline, without waking the call's task."""
+    """The renewals of one call.
+
+    Callbacks start them and write their responses. The call's task wakes only for a request that has to wait.
+    """
 
     def __init__(
         self, replica: ReplicaApi, requests: Requests, context: Context, caught_up: asyncio.Event | None = None
     ) -> None:
-        """Prepare a call, which `responses` serves.
+        """Prepare a call, which `serve` then runs.
 
         Args:
             replica: passes renewals to the leader.
@@ -70,40 +73,38 @@ class KeepAliveStream:
         self._aside: dict[int, _Renewal] = {}
         """The newest overdue renewal of each lease."""
         self._changed = Waiter()
-        self._reader: asyncio.Future[bytes | None] | None = None
-        """Reads the next request while renewals are set aside."""
-        self._inline = False
-        """Whether the call's task waits for nothing but the next request, so that responses must be pushed."""
-        self._ended = False
-        """Whether no more requests are accepted."""
+        self._responses = context.responses
+        self._drainer: asyncio.Task[None] | None = None
+        """Writes the responses while the stream is congested."""
         self._error: Exception | None = None
         """The error that ends the call. Its task raises it, so that interceptors such as the audit log see it."""
         self._lease_id = 0
         self._renewed_at = 0.0
         """Loop time (seconds) of the previous renewal, which was of `_lease_id`."""
 
-    async def responses(self) -> AsyncIterator[bytes]:
+    async def serve(self) -> None:
         """Serve the call. An invalid request ends it after the earlier responses, except those set aside."""
-        self._requests.offer(self._try_inline)
+        # Only a lone renewal starts as it arrives. The task reads a burst, at the pace of the scheduler.
+        self._requests.offer(lambda request: not self._in_order and self._drainer is None and self._try_start(request))
         try:
-            while not self._ended or self._in_order or (self._aside and self._error is None):
-                if self._may_read():
-                    await self._read()
-                elif (response := self._take_response()) is not None:
-                    yield response
-                else:
-                    await self._wait()
+            await self._read()
+            while self._in_order or self._drainer is not None or (self._aside and self._error is None):
+                await self._changed.wait()
             if self._error is not None:
                 raise self._error
         finally:
-            self._close()
+            # Break the reference cycles, so that the call is freed immediately.
+            self._requests.offer(lambda _: True)
+            if self._drainer is not None:
+                self._drainer.cancel()
+            self._error = self._drainer = None
+            self._drop_renewals()
 
-    def _close(self) -> None:
-        # Break the reference cycles, so that the call is freed immediately.
-        self._requests.offer(lambda _: True)
-        if self._reader is not None:
-            self._reader.cancel()
-        self._error = self._reader = None
+    def _fail(self, error: Exception) -> None:
+        self._error = error
+        self._requests.stop()
+
+    def _drop_renewals(self) -> None:
         for renewal in (*self._in_order, *self._aside.values()):
             renewal.ttl.cancel()
         self._in_order.clear()
@@ -111,49 +112,68 @@ class KeepAliveStream:
 
     # Requests
 
-    def _may_read(self) -> bool:
-        """Return whether a request can be read without holding up a response."""
-        if self._ended or len(self._in_order) >= MAX_RENEWALS_IN_ORDER:
-            return False
-        if self._in_order and self._in_order[0].ttl.done():
-            return False
-        if self._reader is not None:
-            return self._reader.done()
-        return self._requests.available() or not (self._in_order or self._aside)
-
     async def _read(self) -> None:
-        reader, self._reader = self._reader, None
         try:
-            self._inline = True
-            request = await (reader or anext(self._requests, None))
-            self._inline = False
-            if request is None or self._ended:
-                self._ended = True
-                return
+            async for request in self._requests:
+                if not self._try_start(request):
+                    wanted = decode(rpc_pb2.LeaseKeepAliveRequest, request)
+                    await self._authorize(wanted)
+                    self._start(wanted)
+                while self._must_pause():
+                    await self._changed.wait()
+                if self._error is not None:
+                    return
+        except StatusError as error:
+            self._error = self._error or error
+
+    def _must_pause(self) -> bool:
+        """Return whether the next request waits for responses. Those that arrive meanwhile are read as one burst."""
+        if self._drainer is not None or len(self._in_order) >= MAX_RENEWALS_IN_ORDER:
+            return True
+        return bool(self._in_order) and not self._requests.available()
+
+    def _try_start(self, request: bytes) -> bool:
+        """Start a renewal, or end the call. Return False instead if the check of its permissions has to wait."""
+        if self._error is not None:
+            return True
+        try:
             wanted = decode(rpc_pb2.LeaseKeepAliveRequest, request)
             if self._replica.state.auth.enabled:
-                await self._authorize(wanted)
+                if not self._authenticated or self._has_many_keys(wanted.ID):
+                    return False
+                with self._reporting_refusal(wanted):
+                    finish(self._replica.state.authorizer.check_renewal(self._known_caller(), wanted.ID))
             self._start(wanted)
-        except StatusError as error:
-            self._error, self._ended, self._inline = error, True, False
+        except Exception as error:
+            self._fail(error)
+        return True
 
-    async def _authorize(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> None:
+    @contextlib.contextmanager
+    def _reporting_refusal(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> Iterator[None]:
         try:
-            if self._caught_up is None or self._caught_up.is_set():
-                await self._check(await self._caller(), wanted.ID)
-            else:
-                await self._check_while_catching_up(wanted.ID)
+            yield
         except StatusError as error:
             self._context.report_request(wanted, error.code)
             raise
 
+    def _has_many_keys(self, lease_id: int) -> bool:
+        return len(self._replica.state.leases.keys_of(lease_id)) > BATCH_ITEMS
+
+    async def _authorize(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> None:
+        with self._reporting_refusal(wanted):
+            if self._caught_up is None or self._caught_up.is_set():
+                await self._check(
+                    self._known_caller() if self._authenticated else await self._first_caller(), wanted.ID
+                )
+            else:
+                await self._check_while_catching_up(wanted.ID)
+
     async def _check(self, who: Caller, lease_id: int) -> None:
-        state = self._replica.state
-        check = partial(state.authorizer.check_renewal, who, lease_id)
-        if len(state.leases.keys_of(lease_id)) <= BATCH_ITEMS:
-            finish(check())
-        else:
+        check = partial(self._replica.state.authorizer.check_renewal, who, lease_id)
+        if self._has_many_keys(lease_id):
             await self._replica.scheduler.run_check(check)
+        else:
+            finish(check())
 
     async def _check_while_catching_up(self, lease_id: int) -> None:
         """Admit a renewal by this member's old rules, or else let the leader decide.
@@ -172,22 +192,26 @@ class KeepAliveStream:
         if verdict.code:
             raise StatusError(Code(verdict.code), verdict.message)
 
-    async def _caller(self) -> Caller:
+    async def _first_caller(self) -> Caller:
         """Authenticate the first renewal. The stream then outlives its token, but not its user or the permissions.
 
         Renewals before this member has caught up do not count as the first, because their token may have been revoked.
         """
-        if self._authenticated:
-            # Renewals count as uses of a simple token, so it stays valid for the client's other calls.
-            self._replica.authenticator.token_user(self._context.metadata)
-            return Caller(caller(self._context).user, self._replica.state.auth.revision)
         first = await authenticate(self._replica, self._context)
         if first.user:
             self._authenticated = True
             end_with_user(self._replica, self._context)
         return first
 
-    def _start(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> _Renewal:
+    def _known_caller(self) -> Caller:
+        # Renewals count as uses of a simple token, so it stays valid for the client's other calls.
+        self._replica.authenticator.token_user(self._context.metadata)
+        return Caller(caller(self._context).user, self._replica.state.auth.revision)
+
+    def _start(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> None:
+        if self._error is not None:
+            # An earlier renewal has failed while this one was checked.
+            return
         self._context.report_request(wanted, Code.OK)
         lease_id, now = wanted.ID, self._loop.time()
         period_seconds = now - self._renewed_at if lease_id == self._lease_id else 0.0
@@ -196,33 +220,48 @@ class KeepAliveStream:
         renewal = _Renewal(lease_id, self._replica.status.header() + int_field(_ID, lease_id))
         renewal.ttl = self._replica.leases.renew(lease_id, period_seconds, partial(self._deferred, renewal))
         self._in_order.append(renewal)
-        return renewal
+        renewal.ttl.add_done_callback(self._respond)
 
     # Responses
 
-    def _take_response(self) -> bytes | None:
-        """Return the next response if it is ready, or raise the error of its renewal."""
-        if not self._in_order or not self._in_order[0].ttl.done():
-            return None
+    def _respond(self, _: object = None) -> None:
+        """Write the responses that are ready, and set overdue renewals aside."""
+        in_order, responses = self._in_order, self._responses
+        if not in_order:
+            return
+        try:
+            while in_order and not responses.congested:
+                if in_order[0].ttl.done():
+                    responses.write(self._take_response())
+                elif in_order[0].overdue:
+                    self._set_aside(in_order.popleft())
+                else:
+                    break
+        except Exception as error:
+            self._drop_renewals()
+            self._fail(error)
+        if responses.congested and self._drainer is None:
+            self._drainer = self._loop.create_task(self._drain())
+        self._changed.wake()
+
+    def _take_response(self) -> FramedMessages:
+        """Return the response to the first renewal, or raise its error."""
         renewal = self._in_order[0]
         renewal.requests -= 1
         if not renewal.requests:
             self._in_order.popleft()
-        return renewal.start + int_field(_TTL, renewal.ttl.result())
+        response = renewal.start + int_field(_TTL, renewal.ttl.result())
+        return FramedMessages(frame(response, len(response)))
 
-    async def _wait(self) -> None:
-        """Set the first renewal aside if it is overdue. Otherwise wait for it, or for a request if there is none."""
-        if self._in_order and self._in_order[0].overdue:
-            self._set_aside(self._in_order.popleft())
-            return
-        if self._in_order:
-            self._in_order[0].ttl.add_done_callback(self._wake)
-        elif self._reader is None and not self._ended:
-            self._reader = asyncio.ensure_future(anext(self._requests, None))
-            self._reader.add_done_callback(self._wake)
-        await self._changed.wait()
-
-    def _wake(self, _: object) -> None:
+    async def _drain(self) -> None:
+        try:
+            while self._responses.congested:
+                await self._responses.drain()
+                self._respond()
+        except Exception as error:
+            self._drop_renewals()
+            self._fail(error)
+        self._drainer = None
         self._changed.wake()
 
     # Renewals that need the log
@@ -233,7 +272,7 @@ class KeepAliveStream:
 
     def _mark_overdue(self, renewal: _Renewal) -> None:
         renewal.overdue = True
-        self._changed.wake()
+        self._respond()
 
     def _set_aside(self, renewal: _Renewal) -> None:
         # Go's client repeats an unanswered renewal twice a second. The newest one answers them all.
@@ -246,31 +285,4 @@ class KeepAliveStream:
     def _bring_back(self, renewal: _Renewal, _: object) -> None:
         if self._aside.get(renewal.lease_id) is renewal:
             self._in_order.appendleft(self._aside.pop(renewal.lease_id))
-            self._changed.wake()
-
-    # Inline renewals
-
-    def _try_inline(self, request: bytes) -> bool:
-        """Start a renewal whose response is pushed. Return False if it may have to wait for a token or the client."""
-        if self._ended:
-            return True
-        push = self._context.push
-        if not self._inline or self._in_order or push is None or push.congested or self._replica.state.auth.enabled:
-            return False
-        try:
-            self._start(decode(rpc_pb2.LeaseKeepAliveRequest, request)).ttl.add_done_callback(self._push)
-        except Exception as error:
-            self._fail_inline(error)
-        return True
-
-    def _push(self, _: object) -> None:
-        push = self._context.push
-        try:
-            if self._inline and push is not None and (response := self._take_response()) is not None:
-                push(FramedMessages(frame(response, len(response))))
-        except Exception as error:
-            self._fail_inline(error)
-
-    def _fail_inline(self, error: Exception) -> None:
-        self._error, self._ended = error, True
-        self._requests.stop()
+            self._respond()

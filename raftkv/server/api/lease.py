@@ -16,7 +16,7 @@ from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.api.messages import decode
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc import validate
-from raftkv.transport.grpc import Context, Requests
+from raftkv.transport.grpc import Context, Requests, without_messages
 
 _LEASES_LEASES: Final = field_tag(rpc_pb2.LeaseLeasesResponse, "leases")
 _STATUS_ID: Final = field_tag(rpc_pb2.LeaseStatus, "ID")
@@ -54,7 +54,7 @@ class LeaseService:
 
     def lease_keep_alive(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed."""
-        return KeepAliveStream(self._replica, requests, context, self._caught_up).responses()
+        return without_messages(KeepAliveStream(self._replica, requests, context, self._caught_up).serve)
 
     async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
         """Return the remaining time of a lease and, on request, its keys. The caller must be allowed to read them."""

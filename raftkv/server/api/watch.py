@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator
+from functools import partial
 
 from raftkv import errors
 from raftkv.load.accounts import Account
@@ -25,7 +26,7 @@ from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet, WatchSender
 from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import cancel_reason
-from raftkv.transport.grpc import Context, FramedMessages, Requests
+from raftkv.transport.grpc import Context, Requests, without_messages
 
 MEMORY_WAIT_SECONDS = 1.0
 """Shortest time between two attempts of a new watcher to get memory. Thousands may wait, and releases are frequent."""
@@ -48,15 +49,17 @@ class WatchService:
         """Number of streams in `_keep_open`, for each connection that has any."""
         self._evicting = False
 
-    async def watch(self, requests: Requests, context: Context) -> AsyncIterator[FramedMessages]:
+    def watch(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Create and cancel watchers as requested, and send their events."""
+        return without_messages(partial(self._serve, requests, context))
+
+    async def _serve(self, requests: Requests, context: Context) -> None:
         stream = _Stream(self._replica, requests, context, self._sender, self._progress, self._access)
         if not self._streams:
             self._replica.memory.evictors.append(self._evict_soon)
         self._streams[stream] = None
         try:
-            while (responses := await stream.responses()) is not None:
-                yield responses
+            await stream.serve()
             if stream.uncanceled:
                 await self._keep_open(stream.account)
         except asyncio.CancelledError:
@@ -143,7 +146,7 @@ class _Stream:
         """The user that created the latest watcher."""
         self._access = access
         self._progress = progress
-        self.outlet = Outlet(replica.hub, sender, context)
+        self.outlet = Outlet(replica.hub, sender, context.responses)
         self._watches = self.outlet.watches
         self.account = context.account or Account()
         self._watches.on_watcher_bytes = self.account.count_watchers
@@ -157,8 +160,8 @@ class _Stream:
     def _reader_done(self, _: object) -> None:
         self.outlet.call.wake()
 
-    async def responses(self) -> FramedMessages | None:
-        """Wait for the next responses and return them, or None when there can be no more.
+    async def serve(self) -> None:
+        """Send the responses that have to wait for the client, until there can be no more.
 
         There can be no more once the client has half-closed the call and its last watcher has ended. etcd keeps such a
         call open, but jetcd before 0.8.6 leaves one behind for each watcher that it closes.
@@ -166,21 +169,18 @@ class _Stream:
         Raises:
             StatusError: the client has sent a malformed request.
         """
-        outlet, push = self.outlet, self._context.push
+        outlet, responses = self.outlet, self._context.responses
         while True:
-            if push is None:
-                if (responses := outlet.take()) is not None:
-                    return responses
-            elif self._watches.queue.size:
-                await push.wait_writable()
-                if not outlet.send():
-                    self._sender.schedule(outlet)
+            if not outlet.send():
+                self._sender.schedule(outlet)
+            if was_congested := responses.congested:
+                await responses.drain()
             if self._reader is not None and self._reader.done():
                 # Raise the reader's exception, if any. After a half-close, the watchers continue.
                 self._reader.result()
             if outlet.finished:
-                return None
-            if push is None or not (push.congested and self._watches.queue.size):
+                return
+            if not was_congested:
                 await outlet.call.wait()
 
     def end(self, error: Overloaded) -> None:

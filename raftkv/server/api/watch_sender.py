@@ -6,13 +6,12 @@ queue fills up. If the client's flow-control window or the socket is full, the t
 
 import asyncio
 from collections import deque
-from functools import partial
 from typing import Final
 
 from raftkv.load.scheduler import IterationBudget
 from raftkv.store.watch import SEND_BYTES, WatchHub, WatchStream
 from raftkv.transport.grpc.framing import FramedMessages
-from raftkv.transport.grpc.method import Context
+from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.frames import FRAME_BYTES
 
@@ -63,29 +62,31 @@ class WatchSender:
 class Outlet:
     """A stream of the hub, and the way from its queue to the client of one call."""
 
-    def __init__(self, hub: WatchHub, sender: WatchSender, context: Context) -> None:
+    def __init__(self, hub: WatchHub, sender: WatchSender, responses: StreamResponses) -> None:
         self._sender = sender
         self._budget = sender.budget
         self.last_write = 0
         """Number of the latest write to this stream, among those to all streams."""
-        self._push = context.push
-        self._try_send = context.try_send
-        self._refused: FramedMessages | None = None
-        """Responses that `_try_send` did not accept. They precede the queue."""
+        self._responses = responses
         self._sent = 0
         """Number of responses taken from the queue."""
         self._half_closed = False
+        self._needed_task = False
+        """Whether the latest write left the stream congested."""
         self.call = Waiter()
         """Wakes the task of the call when it has something to do."""
         self.space = Waiter()
         """Wakes the reader of requests when responses have left the queue."""
-        self.watches: WatchStream
-        if context.push is not None:
-            self.watches = hub.open(partial(sender.schedule, self), self._push_queue)
-        elif context.try_send is not None:
-            self.watches = hub.open(partial(sender.schedule, self), deep=True)
+        # A conversion to JSON must not delay the notification of other watchers, so such a stream queues more instead.
+        send_now = self._write_queue if responses.is_direct else None
+        self.watches: WatchStream = hub.open(self._on_ready, send_now, deep=send_now is None)
+
+    def _on_ready(self) -> None:
+        # If the sender has to wake the task anyway, that costs an iteration in which a busy stream falls behind.
+        if self._needed_task:
+            self.call.wake()
         else:
-            self.watches = hub.open(self.call.wake, deep=True)
+            self._sender.schedule(self)
 
     def half_close(self) -> None:
         """Record that the client's last request has been handled."""
@@ -99,42 +100,29 @@ class Outlet:
     @property
     def stalled(self) -> bool:
         """Whether queued responses wait for the client to read earlier ones."""
-        return self.watches.queue.size > 0 and (not self.call.awaited if self._push is None else self._push.congested)
-
-    def take(self) -> FramedMessages | None:
-        """Return the next responses for the task of the call to send, or None if there are none."""
-        refused, self._refused = self._refused, None
-        return self._take(SEND_BYTES) if refused is None and self.watches.queue.size else refused
+        return self.watches.queue.size > 0 and self._responses.congested
 
     def send(self) -> bool:
         """Send queued responses. Return False if this event loop iteration's budget ran out first.
 
         Responses that must wait for a slow client are left to the task of the call.
         """
-        push, queue = self._push, self.watches.queue
-        if push is not None:
-            self._push_queue()
-            if queue.size and not push.congested:
-                return False
-        elif self._try_send is not None and self.call.awaited and 0 < queue.size <= SEND_BYTES:
-            responses = self._take(SEND_BYTES)
-            self._budget.spend(len(responses.data))
-            if not self._try_send(responses):
-                self._refused = responses
-        if queue.size or self._refused is not None or self.finished:
+        self._write_queue()
+        if self._responses.congested or self.finished:
             self.call.wake()
-        return True
+            return True
+        return not self.watches.queue.size
 
-    def _push_queue(self) -> None:
+    def _write_queue(self) -> None:
         """Send queued responses as far as the client and the budget allow."""
-        push = self._push
-        assert push is not None
-        while self.watches.queue.size and not push.congested and self._budget.left > 0:
+        responses = self._responses
+        while self.watches.queue.size and not responses.congested and self._budget.left > 0:
             # Take about as much as the flow-control window allows. Any excess counts towards the in-flight limit, at
             # which the member refuses writes.
-            responses = self._take(min(max(push.available_window(), FRAME_BYTES), SEND_BYTES))
-            self._budget.spend(len(responses.data))
-            push(responses)
+            taken = self._take(min(max(responses.available_window(), FRAME_BYTES), SEND_BYTES))
+            self._budget.spend(len(taken.data))
+            responses.write(taken)
+            self._needed_task = responses.congested
 
     def _take(self, max_bytes: int) -> FramedMessages:
         data = self.watches.take(max_bytes)

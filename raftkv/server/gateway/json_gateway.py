@@ -28,6 +28,7 @@ from raftkv.server.gateway.rope import Rope
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
 from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
 from raftkv.transport.grpc.responses import READ_SECONDS
+from raftkv.transport.grpc.sink import ASGI_WINDOW_BYTES, SINK, AsgiSink
 from raftkv.transport.http.asgi import (
     BODY_COMPLETE,
     DIRECT,
@@ -150,7 +151,7 @@ class Gateway:
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
         if try_send is not None:
-            call["extensions"][TRY_SEND] = responses.try_send_watch
+            call["extensions"][SINK] = AsgiSink(responses.handle, responses.try_send_watch)
         await self._grpc(call, requests.receive, responses.handle)
 
 
@@ -382,7 +383,8 @@ class _Responses:
 
     def try_send_watch(self, body: bytes) -> bool:
         """Send a body of whole watch responses now, or return False if it must go through `handle`."""
-        if not self._started or self._frames.waiting_bytes:
+        # A full window rarely ends with a whole response.
+        if not self._started or self._frames.waiting_bytes or len(body) >= ASGI_WINDOW_BYTES:
             return False
         frames, lines = Deframer(b"", _MAX_FRAME_BYTES), []
         for message in frames.feed(body):

@@ -21,7 +21,6 @@ from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnec
 from raftkv.transport.grpc.counters import ClientVersionCounter
 from raftkv.transport.grpc.framing import (
     Deframer,
-    FramedMessages,
     single_message,
 )
 from raftkv.transport.grpc.inflight import (
@@ -37,6 +36,7 @@ from raftkv.transport.grpc.responses import (
     send_error,
     send_status,
 )
+from raftkv.transport.grpc.sink import SINK, AsgiSink, Sink
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.unary_call import UnaryCall
 from raftkv.transport.http.asgi import (
@@ -47,7 +47,6 @@ from raftkv.transport.http.asgi import (
     DIRECT,
     IDENTITY,
     TEXT,
-    TRY_SEND,
     ASGIApp,
     Headers,
     Receive,
@@ -243,10 +242,8 @@ class App:
         is_stream = method.limited and not (is_unary and _body_complete(scope))
         counts = is_stream and not scope.get(COUNTED_STREAM)
         load.streams += counts
-        try_send = scope["extensions"].get(TRY_SEND)
-        responses = StreamResponses(
-            send, self._max_send_bytes, method.calls, load, load.account_of(scope), direct, try_send
-        )
+        sink: Sink = direct or scope["extensions"].get(SINK) or AsgiSink(send)
+        responses = StreamResponses(send, self._max_send_bytes, method.calls, load, load.account_of(scope), sink)
         # Calls with a single request, such as RangeStream, are small even if they are served as streams.
         overhead = self._reservation(
             scope, Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK
@@ -261,12 +258,7 @@ class App:
                 if encoding and encoding not in (b"identity", b"gzip"):
                     text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
                     raise StatusError(Code.UNIMPLEMENTED, text)
-                if is_unary:
-                    context = _context(scope, headers)
-                elif direct is not None:
-                    context = _context(scope, headers, cancel_scope, responses)
-                else:
-                    context = _context(scope, headers, cancel_scope, None, responses.try_send if try_send else None)
+                context = _context(scope, headers) if is_unary else _context(scope, headers, cancel_scope, responses)
                 if context.deadline is not None:
                     self._deadlines.add(context.deadline, cancel_scope)
                 if method.limited:
@@ -371,8 +363,7 @@ def _context(
     scope: Scope,
     headers: dict[bytes, bytes],
     cancel_scope: TaskCancelScope | None = None,
-    push: StreamResponses | None = None,
-    try_send: Callable[[FramedMessages], bool] | None = None,
+    responses: StreamResponses | None = None,
 ) -> Context:
     """Return the context of a call.
 
@@ -383,7 +374,7 @@ def _context(
     deadline = None if timeout is None else deadline_of(timeout)
     user, account = scope.get(CERTIFICATE_USER, ""), scope.get(ACCOUNT)
     peer, identity = scope.get("client"), scope.get(IDENTITY, "")
-    return Context(scope["headers"], peer, deadline, user, cancel_scope, push, try_send, account, identity)
+    return Context(scope["headers"], peer, deadline, user, cancel_scope, responses, account, identity)
 
 
 def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:

@@ -47,8 +47,7 @@ class Context:
         deadline: float | None,
         certificate_user: str = "",
         cancel_scope: TaskCancelScope | None = None,
-        push: StreamResponses | None = None,
-        try_send: Callable[[FramedMessages], bool] | None = None,
+        responses: StreamResponses | None = None,
         account: Account | None = None,
         identity: str = "",
     ) -> None:
@@ -60,8 +59,7 @@ class Context:
             deadline: the loop time (seconds) at which the call ends; None: never.
             certificate_user: the user named by the client's certificate, or an empty string.
             cancel_scope: ends a streaming call from outside its handler.
-            push: sends responses of a streaming call from outside its handler, if the server supports that.
-            try_send: `StreamResponses.try_send`, if the server supports only that.
+            responses: the sending side of a streaming call.
             account: that of the call's connection, if the server keeps one.
             identity: what the connection has proved (`raftkv.transport.http.asgi.IDENTITY`).
         """
@@ -85,12 +83,15 @@ class Context:
         self.waits = False
         """Whether an interceptor holds the call back from its handler; set by that interceptor."""
         self._on_request: Callable[[Any, Code], None] | None = None
-        self.push = push
-        """Sends responses of a streaming call immediately, if the server supports it."""
-        self.try_send = try_send
-        """Offers responses to a server that has no `push`, and returns whether it has sent them."""
+        self._responses = responses
         self.cancel_scope = cancel_scope
         """Ends a streaming call from outside; None for unary calls."""
+
+    @property
+    def responses(self) -> StreamResponses:
+        """The sending side of a streaming call, for a handler that writes its responses instead of yielding them."""
+        assert self._responses is not None, "a unary call returns its response"
+        return self._responses
 
     def trust_connection(self) -> None:
         """Note that the caller's credentials are valid, so that its connection is no longer unauthenticated."""

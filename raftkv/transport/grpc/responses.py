@@ -141,6 +141,13 @@ async def respond_after(
         await close_stream(responses)
 
 
+async def without_messages(serve: Callable[[], Awaitable[None]]) -> AsyncIterator[bytes]:
+    """Run a streaming handler that writes to `Context.responses`, in the form that interceptors expect."""
+    await serve()
+    return
+    yield  # type: ignore[unreachable]
+
+
 async def send_status(send: Send, error: Exception | None, *, started: bool) -> None:
     """End a call with a status; OK without an error.
 

@@ -1,6 +1,5 @@
 """The sending side of a streaming call."""
 
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftkv.load.accounts import Account
@@ -16,6 +15,7 @@ from raftkv.transport.grpc.framing import (
 )
 from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.responses import EMPTY_BODY, START, send_all_but_last
+from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.http.asgi import Send
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
@@ -25,9 +25,8 @@ from raftkv.transport.http.stream import Stream
 class StreamResponses:
     """Sends the responses of a streaming call.
 
-    Normally a handler yields its messages, and `App` passes them to `send`. On raftkv's own server, code outside the
-    handler may also call this object to write messages immediately. Such a call has no backpressure, so check
-    `congested` first.
+    Normally a handler yields its messages, and `App` passes them to `send`. Watches and renewals are too frequent to
+    wake a task for each, so callbacks `write` them, by the rules of a `Sink`.
     """
 
     _send: Send
@@ -35,9 +34,7 @@ class StreamResponses:
     _calls: MethodCounters
     _load: ServerLoad
     _account: Account
-    _direct: Stream | None
-    _try_send: Callable[[bytes], bool] | None = None
-    """The extension `TRY_SEND`, if the server has it."""
+    _sink: Sink
     started: bool = False
     _busy: bool = False
     """Whether a message is partly sent, so that nothing else may be sent."""
@@ -89,39 +86,37 @@ class StreamResponses:
             self._account.response_bytes -= size
         self._count(size, count)
 
-    def try_send(self, messages: FramedMessages) -> bool:
-        """Send messages now through the extension `TRY_SEND`. Return False if they must go through `send`."""
-        if self._busy or self._try_send is None or not self._try_send(messages.data):
-            return False
-        self._count(len(messages.data), messages.count)
-        return True
-
     def _count(self, size: int, count: int) -> None:
         self._calls.sent += count
         self._calls.sent_bytes += size - count * PREFIX_BYTES
 
+    @property
+    def is_direct(self) -> bool:
+        """Whether messages go to the connection as they are, so that a write is cheap enough for any moment."""
+        return isinstance(self._sink, Stream)
+
     def available_window(self) -> int:
         """Return how many bytes can be sent now; 0 while earlier responses wait."""
-        return 0 if self._busy or self._direct is None else self._direct.available_window()
+        return 0 if self._busy else self._sink.available_window()
 
     @property
     def congested(self) -> bool:
-        """Whether earlier responses wait for the client, or the client has disconnected."""
-        return self._busy or self._direct is None or self._direct.closed or bool(self._direct.unsent)
+        """Whether earlier responses wait, or the client has disconnected. Nothing may be written then."""
+        return self._busy or self._sink.congested
 
-    async def wait_writable(self) -> None:
-        """Wait until earlier responses are sent.
+    def write(self, messages: FramedMessages) -> None:
+        """Send messages without waiting. If the stream is `congested` afterwards, call `drain`."""
+        self._sink.write(messages.data)
+        self._count(len(messages.data), messages.count)
+
+    async def drain(self) -> None:
+        """Wait until the written responses are sent.
 
         Raises:
             Disconnected: the client disconnects.
+            StatusError: a response cannot be sent.
         """
-        assert self._direct is not None
-        await self._direct.wait_writable()
-        if self._direct.closed:
-            raise Disconnected
-
-    def __call__(self, messages: FramedMessages) -> None:
-        """Send messages now."""
-        assert self._direct is not None
-        self._direct.write(messages.data)
-        self._count(len(messages.data), messages.count)
+        try:
+            await self._sink.drain()
+        except OSError as error:
+            raise Disconnected from error

@@ -16,11 +16,6 @@ class Waiter:
         future = self._future = asyncio.get_running_loop().create_future()
         return future
 
-    @property
-    def awaited(self) -> bool:
-        """Whether a task waits, and has not been woken."""
-        return self._future is not None and not self._future.done()
-
     def wake(self) -> None:
         """Wake the waiting task, if there is one."""
         future, self._future = self._future, None

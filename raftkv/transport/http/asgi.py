@@ -22,7 +22,7 @@ BODY_COMPLETE = "raftkv.body_complete"
 """Key in the extensions of a scope without `DIRECT`: a function that returns whether the whole body has arrived."""
 
 TRY_SEND = "raftkv.try_send"
-"""Key in the extensions of a scope without `DIRECT`: a function that sends its arguments, chunks of a started
+"""Key in the extensions of a request over HTTP/1.1: a function that sends its arguments, chunks of a started
 response's body, in one write and returns True, or returns False if they must go through `send`."""
 
 COUNTED_STREAM = "raftkv.counted_stream"

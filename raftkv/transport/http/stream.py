@@ -263,11 +263,18 @@ class Stream(SendQueue):
         """Return how many bytes of a started response can be sent now."""
         return 0 if self.closed or self.unsent or not self.started else self._connection.available_window(self)
 
-    async def wait_writable(self) -> None:
-        """Wait until no data waits for the client, or the stream is closed."""
+    @property
+    def congested(self) -> bool:
+        """Whether data waits for the client, or the stream is closed."""
+        return self.closed or bool(self.unsent)
+
+    async def drain(self) -> None:
+        """Wait until no data waits for the client. Raise ConnectionError if the stream is closed."""
         while self.unsent:
             self._send_waiter = asyncio.get_running_loop().create_future()
             await self._send_waiter
+        if self.closed:
+            raise ConnectionResetError("the client disconnected")
 
     def write(self, body: bytes) -> None:
         """Send a chunk of the body of a started response. What exceeds the window is queued."""

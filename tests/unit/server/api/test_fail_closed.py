@@ -18,6 +18,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context, Method
 from tests.support.replica.idle import leading_replica
+from tests.unit.server.api.streams import writes_of
 
 KV = "/etcdserverpb.KV/"
 PUT = pb.PutRequest(key=b"/ann/a").SerializeToString()
@@ -98,8 +99,9 @@ async def test_an_open_stream_gets_no_new_watcher(world: ClosedMember) -> None:
         world.auth.disable()
         yield pb.WatchRequest(create_request={"key": b"/payroll/ann"}).SerializeToString()
 
-    async with aclosing(world.call("/etcdserverpb.Watch/Watch", requests())) as responses:
-        assert errors.AuthenticationOff.TEXT.encode() in (await anext(responses)).data
+    watch = world.methods["/etcdserverpb.Watch/Watch"].handler
+    async with aclosing(writes_of(watch, requests(), certificate_user="ann", identity="ann")) as responses:
+        assert errors.AuthenticationOff.TEXT.encode() in await anext(responses)
 
 
 async def test_a_member_catches_up_before_it_refuses(world: ClosedMember) -> None:

@@ -15,9 +15,9 @@ from raftkv.protocol.drain import USER_AGENT
 from raftkv.protocol.overload import Overloaded
 from raftkv.server.api.watch import MAX_ABANDONED_STREAMS, MEMORY_WAIT_SECONDS, WatchService
 from raftkv.store.watch.stream import TOO_MANY
-from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.framing import PREFIX_BYTES
 from tests.support.replica.controlled import follower
+from tests.unit.server.api.streams import writes_of
 
 CREATE = pb.WatchCreateRequest(key=b"secret")
 
@@ -38,9 +38,9 @@ async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: P
         for change in (auth.enable, other.close):
             asyncio.get_running_loop().call_later(MEMORY_WAIT_SECONDS / 2, change)
         requests: Any = create_request()
-        call: Any = WatchService(member.api, progress_seconds=5).watch(requests, Context([], None, None))
+        call: Any = writes_of(WatchService(member.api, progress_seconds=5).watch, requests)
         async with aclosing(call):
-            response = pb.WatchResponse.FromString((await anext(call)).data[PREFIX_BYTES:])
+            response = pb.WatchResponse.FromString((await anext(call))[PREFIX_BYTES:])
             assert (response.created, response.canceled) == (True, True)
             assert member.api.hub.count().watchers == 0
 
@@ -53,7 +53,7 @@ async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> N
         requests: Any = create_request()
         ended: list[Exception] = []
         cancel: Any = ended.append
-        call: Any = WatchService(member.api, progress_seconds=5).watch(requests, Context([], None, None, "", cancel))
+        call: Any = writes_of(WatchService(member.api, progress_seconds=5).watch, requests, cancel_scope=cancel)
         async with aclosing(call):
             await anext(call)
             one_watcher = member.api.hub.memory.watcher_bytes
@@ -77,17 +77,16 @@ async def test_a_lack_of_memory_ends_other_watchers_only_if_their_client_resumes
 
     async with follower(tmp_path) as member:
         requests: Any = three_requests()
-        context = Context([(b"user-agent", agent.encode())], None, None)
-        call: Any = WatchService(member.api, progress_seconds=60).watch(requests, context)
+        call: Any = writes_of(WatchService(member.api, progress_seconds=60).watch, requests, agent)
         async with aclosing(call):
             await anext(call)
             if agent == USER_AGENT:
                 with pytest.raises(Overloaded):
                     await anext(call)
             else:
-                assert TOO_MANY.encode() in (await anext(call)).data
+                assert TOO_MANY.encode() in (await anext(call))
                 async with asyncio.timeout(MEMORY_WAIT_SECONDS):
-                    assert TOO_MANY.encode() in (await anext(call)).data
+                    assert TOO_MANY.encode() in (await anext(call))
                 assert member.api.hub.count().watchers == 1
 
 
@@ -99,9 +98,7 @@ async def test_a_watcher_that_the_server_cancels_no_longer_counts_against_its_co
 
     async with follower(tmp_path) as member:
         account, source = Account(), cast(Any, requests())
-        call: Any = WatchService(member.api, progress_seconds=60).watch(
-            source, Context([], None, None, account=account)
-        )
+        call: Any = writes_of(WatchService(member.api, progress_seconds=60).watch, source, account=account)
         async with aclosing(call):
             await anext(call)
             assert account.watcher_bytes == member.api.hub.memory.watcher_bytes > 0
@@ -120,14 +117,14 @@ async def test_a_half_closed_stream_stays_open_if_the_member_ended_its_watcher(t
     """As in etcd. jetcd takes the end of the call for the end of a watcher that it is about to create again."""
     async with follower(tmp_path) as member:
         requests: Any = refused_request() if refused else create_request()
-        call: Any = WatchService(member.api, progress_seconds=60).watch(requests, Context([], None, None))
+        call: Any = writes_of(WatchService(member.api, progress_seconds=60).watch, requests)
         async with aclosing(call):
             response = await anext(call)
             if not refused:
                 (stream,) = member.api.hub._streams
                 stream.cancel(0, "revoked")
                 response = await anext(call)
-            assert pb.WatchResponse.FromString(response.data[PREFIX_BYTES:]).canceled
+            assert pb.WatchResponse.FromString(response[PREFIX_BYTES:]).canceled
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(anext(call), 10)
 
@@ -136,7 +133,7 @@ async def test_a_half_closed_stream_stays_open_if_the_member_ended_its_watcher(t
 @pytest.mark.loop("virtual")
 async def test_each_connection_may_abandon_a_limited_number_of_streams(tmp_path: Path) -> None:
     async def abandon(account: Account) -> "asyncio.Future[object]":
-        call: Any = service.watch(cast(Any, refused_request()), Context([], None, None, account=account))
+        call: Any = writes_of(service.watch, cast(Any, refused_request()), account=account)
         await anext(call)
         end = asyncio.ensure_future(anext(call))
         opened.push_async_callback(asyncio.wait, [end])
@@ -152,5 +149,6 @@ async def test_each_connection_may_abandon_a_limited_number_of_streams(tmp_path:
             assert isinstance((await abandon(account)).exception(), Overloaded)
             assert not (await abandon(Account())).done()
             ends[0].cancel()
+            await asyncio.wait(ends[:1])
             assert not (await abandon(account)).done()
         assert not service._abandoned

@@ -23,12 +23,11 @@ HEADERS = [
 
 async def told(requests: AsyncIterator[bytes], context: Context) -> AsyncIterator[FramedMessages]:
     """Yield one large message, and push small ones whenever the window allows."""
-    loop, push = asyncio.get_running_loop(), context.push
-    assert push is not None
+    loop, responses = asyncio.get_running_loop(), context.responses
 
     def soon() -> None:
-        if push.available_window() > 2 * len(SMALL):
-            push(FramedMessages(frame(SMALL, 100), 1))
+        if responses.available_window() > 2 * len(SMALL):
+            responses.write(FramedMessages(frame(SMALL, 100), 1))
         loop.call_soon(soon)
 
     soon()
