@@ -199,9 +199,11 @@ class Holding:
     def allowance(self) -> int:
         """Return the bytes to which a holding that can shrink should keep: half of what others leave free.
 
-        It is never less than the size of the reserve, and not more if memory `was_short`.
+        It is never less than `Limits.min_holding_bytes`, and not more if memory `was_short`.
         """
         budget = self._budget
         if not budget.limits.limited:
             return UNLIMITED
-        return max(budget.limits.reserve_bytes, 0 if self.was_short() else (budget.free_bytes + self.size_bytes) // 2)
+        return max(
+            budget.limits.min_holding_bytes, 0 if self.was_short() else (budget.free_bytes + self.size_bytes) // 2
+        )

@@ -70,6 +70,8 @@ class Limits:
         """Size at which the index is full. A member that receives a snapshot holds two."""
         self.window_bytes = reserve // 4 if limited else UNLIMITED
         """Bytes that one stage of replication passes on before it waits. Four windows fill Raft's eighth."""
+        self.min_holding_bytes = reserve
+        """Size below which a `Holding` need not shrink: the same four windows."""
 
         # Depths of calls. Large calls, most streams and new watchers have none.
         self.lasting_call_depth = reserve // 8

@@ -17,7 +17,8 @@ The simulated cluster:
     scheduler       the heap of events, and an event loop for each process
     disk            a disk that loses unsynced data in a power failure
     network         links between members and clients
-    calls           gRPC calls over these links
+    sockets         connections over these links, which the real HTTP/2 server reads
+    calls           gRPC calls over these connections
     transport       the Raft messages, calls and snapshots of one member
     hardware        the volumes of one machine, their speed and their faults
     threads         jobs that take virtual time

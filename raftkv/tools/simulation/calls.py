@@ -1,21 +1,19 @@
-"""gRPC calls without sockets.
-
-A request passes through the same ASGI application as on a real port, with its framing, deadlines, cancellation and
-errors. Only HTTP/2 is replaced: by two channels of the simulated network and a flow-control window for responses.
-"""
+"""A minimal gRPC client for the simulated network. The member's side is the production code (`sockets`)."""
 
 import asyncio
 import struct
-from collections.abc import Callable, MutableMapping, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from functools import partial
 from urllib.parse import unquote
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.tools.simulation.network import Channel, SimulatedNetwork
 from raftkv.tools.simulation.scheduler import ProcessLoop, ScheduledEvent
+from raftkv.tools.simulation.sockets import Server, ServerSocket
 from raftkv.transport.grpc.framing import Deframer
-from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http import frames
+from raftkv.transport.http.asgi import Headers
+from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.peer.paths import SNAPSHOT
 
 WINDOW_BYTES = 64 << 10
@@ -24,7 +22,7 @@ SNAPSHOT_SECONDS = 20.0
 """Time without a response after which the call of a snapshot counts as broken. It stands in for pings."""
 _PREFIX = struct.Struct(">BI")
 _MAX_BYTES = 1 << 30
-_TRAILERS: dict[str, dict[str, object]] = {"http.response.trailers": {}}
+_HEADERS = ((b":method", b"POST"), (b":scheme", b"http"))
 
 Metadata = Sequence[tuple[str, str]]
 OnMessage = Callable[[bytes], None]
@@ -32,12 +30,99 @@ OnEnd = Callable[[int | None, str], None]
 """Called with the gRPC status and its message, or with None and a reason if there was no response."""
 
 
+class ClientConnection:
+    """The client's end of an HTTP/2 connection. It ignores the member's windows, which no simulated request fills."""
+
+    def __init__(
+        self,
+        caller: "SimulatedCaller",
+        target: int,
+        port: str = "client",
+        *,
+        bulk: bool = False,
+        window_bytes: int = WINDOW_BYTES,
+    ) -> None:
+        """Begin to connect.
+
+        Args:
+            caller: the endpoint and the event loop of the client.
+            target: the number of the server's machine.
+            port: `client` or `peer`.
+            bulk: whether requests travel in the bulk lane.
+            window_bytes: the flow-control window for the responses of each call.
+        """
+        self._caller = caller
+        self._up = Channel(caller.network, (caller.endpoint, target), bulk=bulk)
+        self._down = Channel(caller.network, (target, caller.endpoint))
+        self._socket: ServerSocket | None = None
+        self._unsent = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, window_bytes)])
+        self._unsent += frames.number_frame(frames.WINDOW_UPDATE, 0, frames.MAX_WINDOW - frames.DEFAULT_WINDOW)
+        self.window_bytes = window_bytes
+        self._last_stream = -1
+        self.calls: dict[int, Exchange] = {}
+        """The open calls, by the IDs of their streams."""
+        self.closed = False
+        self._up.put(self._connect, target, port)
+
+    def _connect(self, target: int, port: str) -> None:
+        server = self._caller.find_server(target)
+        if server is None or server.ports[port].app is None:
+            self._down.put(self._caller.loop.run_in, self._lose, "connection refused")
+        else:
+            self._socket = ServerSocket(server.ports[port], self._down, partial(self._caller.loop.run_in, self._read))
+
+    def open_stream(self, call: "Exchange", headers: Headers) -> int:
+        """Return the ID of a new stream. As with real clients, its headers share a write with its first message."""
+        self._last_stream += 2
+        self.calls[self._last_stream] = call
+        self._unsent += frames.header_frames(frames.header_block(headers), self._last_stream, 0)
+        return self._last_stream
+
+    def write(self, data: bytes) -> None:
+        """Send frames."""
+        head, self._unsent = self._unsent, b""
+        if not self.closed:
+            self._up.put(self._arrive, head + data, size_bytes=len(data))
+
+    def _arrive(self, data: bytes) -> None:
+        if self._socket is not None:
+            self._socket.arrive(data)
+
+    def reset(self) -> None:
+        """Break the connection after the data that was sent so far. Both sides notice that."""
+        self._up.put(self._arrive, b"")
+
+    def close(self) -> None:
+        """Stop receiving. The server learns of it when the network delivers that."""
+        if not self.closed:
+            self.closed = True
+            self._down.close()
+            self.reset()
+
+    def _read(self, data: bytes) -> None:
+        """Process one write of the member, which consists of whole frames."""
+        if not data:
+            self._lose("the connection is lost")
+        end = 0
+        while end < len(data):
+            _, size, kind, flags, stream = frames.FRAME_HEADER.unpack_from(data, end)
+            end += frames.FRAME_HEADER_BYTES + size
+            assert kind != frames.GOAWAY, f"the member reports a protocol error: {data[end - size : end]!r}"
+            if (call := self.calls.get(stream)) is not None:
+                call.receive(kind, flags, data[end - size : end])
+
+    def _lose(self, reason: str) -> None:
+        self.close()
+        for call in list(self.calls.values()):
+            call.end(None, reason)
+
+
 class Exchange:
-    """One call: its client side and its server side.
+    """One call.
 
     Invariants:
     1. `on_end` is called at most once. No callback runs after it or after `close`.
-    2. At most `WINDOW_BYTES` and one message are buffered for a client that does not read.
+    2. At most `WINDOW_BYTES` are buffered for a client that does not read.
     """
 
     def __init__(
@@ -49,8 +134,9 @@ class Exchange:
         on_end: OnEnd,
         port: str = "client",
         metadata: Metadata = (),
+        connection: ClientConnection | None = None,
     ) -> None:
-        """Open a call.
+        """Open a call, which reaches the member with its first request.
 
         Args:
             caller: the endpoint and the event loop of the client.
@@ -60,54 +146,42 @@ class Exchange:
             on_end: called when the call ends, unless the client has closed it.
             port: `client` or `peer`.
             metadata: the gRPC metadata of the request.
+            connection: an open connection to that port; by default, the call has its own.
         """
-        self._caller = caller
-        self._target = target
-        self.port = port
-        self._path = path
-        self._metadata = metadata
         self._on_message = on_message
         self._on_end = on_end
-        self._up = Channel(caller.network, (caller.endpoint, target), bulk=path == SNAPSHOT)
-        self._down = Channel(caller.network, (target, caller.endpoint))
+        self._owns_connection = connection is None
+        self.connection = connection or ClientConnection(caller, target, port, bulk=path == SNAPSHOT)
+        named = [(":path", path), ("content-type", "application/grpc"), *metadata]
+        headers = _HEADERS + tuple([(name.encode(), value.encode()) for name, value in named])
+        self._id = self.connection.open_stream(self, headers)
         self._deframer = Deframer(b"", _MAX_BYTES)
-        self._inbox: asyncio.Queue[MutableMapping[str, Any]] = asyncio.Queue()
-        self._unread = 0
-        self._read = 0
-        self._window_open = asyncio.Event()
+        self._read_bytes = 0
+        """Bytes that have been read, but not returned to the window."""
         self._held: list[bytes] | None = None
-        self._task: asyncio.Task[None] | None = None
         self._over = False
         """Whether the client no longer waits for responses."""
-        self._gone = False
-        """Whether the server side has ended: the call was refused, its handler has ended, or its process died."""
-        self._up.put(self._open)
-
-    # The client
 
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Send a request message."""
-        body = _PREFIX.pack(0, len(message)) + message
-        event = {"type": "http.request", "body": body, "more_body": not last}
-        self._up.put(self._in_server, self._inbox.put_nowait, event, size_bytes=len(body))
+        body, parts = _PREFIX.pack(0, len(message)) + message, []
+        for start in range(0, len(body), frames.FRAME_BYTES):
+            end = start + frames.FRAME_BYTES
+            flags = frames.END_STREAM if last and end >= len(body) else 0
+            parts.append(frames.frame(frames.DATA, flags, self._id, body[start:end]))
+        self.connection.write(b"".join(parts))
 
     def close(self) -> None:
-        """Cancel the call. The server learns of it when the network delivers the cancellation."""
+        """Cancel the call, unless it has ended."""
         if not self._over:
-            self._over = True
-            self._down.close()
-            self._to_server(self._inbox.put_nowait, {"type": "http.disconnect"})
-            self._to_server(self._increase_window, 0)
+            self.connection.write(frames.number_frame(frames.RST_STREAM, self._id, frames.ErrorCode.CANCEL))
+            self._forget()
 
-    def break_connection(self) -> None:
-        """Break the connection after the requests that were sent so far. Both sides notice that."""
-
-        def reset() -> None:
-            if not self._gone:
-                self._in_server(self._inbox.put_nowait, {"type": "http.disconnect"})
-            self._to_caller(self._end, None, "the connection is lost")
-
-        self._up.put(reset)
+    def _forget(self) -> None:
+        self._over = True
+        del self.connection.calls[self._id]
+        if self._owns_connection:
+            self.connection.close()
 
     def hold(self) -> None:
         """Stop reading responses."""
@@ -119,95 +193,38 @@ class Exchange:
         for body in held:
             self._take(body)
 
+    def receive(self, kind: int, flags: int, payload: bytes) -> None:
+        """Process a frame of this call's stream."""
+        if kind == frames.DATA:
+            self._take(payload)
+        elif kind == frames.RST_STREAM:
+            code = frames.ErrorCode(int.from_bytes(payload, "big"))
+            assert code in (frames.ErrorCode.CANCEL, frames.ErrorCode.REFUSED_STREAM), f"a call ends with {code.name}"
+            self.end(None, "the stream is reset")
+        elif kind == frames.HEADERS and flags & frames.END_STREAM:
+            # The member's header blocks do not depend on each other.
+            status = dict(Decoder(_MAX_BYTES).decode(payload))
+            self.end(int(status[b"grpc-status"]), unquote(status.get(b"grpc-message", b"").decode("latin-1")))
+
     def _take(self, body: bytes) -> None:
         if self._over:
             return
         if self._held is not None:
             self._held.append(body)
             return
-        self._read += len(body)
-        if self._read > WINDOW_BYTES // 4:
-            self._to_server(self._increase_window, self._read)
-            self._read = 0
+        self._read_bytes += len(body)
+        if self._read_bytes > self.connection.window_bytes // 4:
+            self.connection.write(frames.number_frame(frames.WINDOW_UPDATE, self._id, self._read_bytes))
+            self._read_bytes = 0
         for message in self._deframer.feed(body):
             if not self._over:
                 self._on_message(message)
 
-    def _end(self, code: int | None, details: str) -> None:
-        if self._over:
-            return
-        self._over = True
-        self._up.close()
-        self._down.close()
-        self._on_end(code, details)
-
-    def _to_server(self, callback: Callable[..., None], *args: Any) -> None:
-        self._up.put(self._in_server, callback, *args)
-
-    def _to_caller(self, callback: Callable[..., None], *args: Any) -> None:
-        self._down.put(self._caller.loop.run_in, callback, *args)
-
-    def broken(self, seconds: float) -> None:
-        """End the call because the server's process died. The client notices after a delay."""
-        self._gone = True
-        self._caller.loop.scheduler.after(seconds, self._to_caller, self._end, None, "the connection is lost")
-
-    # The server
-
-    def _open(self) -> None:
-        server = self._caller.find_server(self._target)
-        app = None if server is None else server.apps.get(self.port)
-        if server is None or app is None:
-            self._gone = True
-            self._to_caller(self._end, None, "connection refused")
-            return
-        self._server: Server = server
-        server.exchanges[self] = None
-        server.loop.run_in(self._start, app)
-
-    def _in_server(self, callback: Callable[..., None], *args: Any) -> None:
-        if not self._gone:
-            self._server.loop.run_in(callback, *args)
-
-    def _start(self, app: ASGIApp) -> None:
-        if self._gone:
-            return
-        headers = [(b"content-type", b"application/grpc"), *((k.encode(), v.encode()) for k, v in self._metadata)]
-        scope = {"type": "http", "method": "POST", "path": self._path, "headers": headers, "extensions": _TRAILERS}
-        self._task = self._server.loop.create_task(app(scope, self._inbox.get, self._send))
-        self._task.add_done_callback(self._handler_ended)
-
-    def _handler_ended(self, task: "asyncio.Task[None]") -> None:
-        self._server.exchanges.pop(self, None)
-        self._gone = True
-        if not task.cancelled() and task.exception() is not None:
-            self._server.loop.call_exception_handler({"message": self._path, "exception": task.exception()})
-
-    def abort(self) -> "asyncio.Task[None] | None":
-        """End the call because its port is no longer served. Return its handler, which is being cancelled."""
-        self.broken(0.0)
-        if self._task is not None:
-            self._task.cancel()
-        return self._task
-
-    def _increase_window(self, size: int) -> None:
-        self._unread -= size
-        self._window_open.set()
-
-    async def _send(self, event: MutableMapping[str, Any]) -> None:
-        if self._over:
-            raise OSError("the client is gone")
-        kind = event["type"]
-        if kind == "http.response.trailers":
-            status = dict(event["headers"])
-            details = unquote(status.get(b"grpc-message", b"").decode("latin-1"))
-            self._to_caller(self._end, int(status[b"grpc-status"]), details)
-        elif kind == "http.response.body" and event["body"]:
-            while self._unread > WINDOW_BYTES and not self._over:
-                self._window_open.clear()
-                await self._window_open.wait()
-            self._unread += len(event["body"])
-            self._to_caller(self._take, event["body"])
+    def end(self, code: int | None, details: str) -> None:
+        """Report the end of the call, unless it has ended."""
+        if not self._over:
+            self._forget()
+            self._on_end(code, details)
 
 
 class SnapshotCall:
@@ -238,7 +255,7 @@ class SnapshotCall:
         self._sent_bytes += len(message)
         self._broken = self._sent_bytes > self._caller.network.fragile.get(self._link, self._sent_bytes)
         if self._broken:
-            self._exchange.break_connection()
+            self._exchange.connection.reset()
         else:
             self._exchange.send(message)
 
@@ -259,47 +276,6 @@ class SnapshotCall:
     def _end(self, code: int | None, details: str) -> None:
         if not self.ended.done():
             self.ended.set_result((code, details))
-
-
-class Server:
-    """The ports of one process, and the calls that it serves."""
-
-    def __init__(self, loop: ProcessLoop) -> None:
-        self.loop = loop
-        self.apps: dict[str, ASGIApp] = {}
-        """The applications that listen on the client port and the peer port."""
-        self.exchanges: dict[Exchange, None] = {}
-        """The calls in progress, oldest first."""
-
-    def break_calls(self, seconds: float) -> None:
-        """End all calls because the process died. Their clients notice after a delay."""
-        for exchange in self.exchanges:
-            exchange.broken(seconds)
-        self.exchanges.clear()
-
-
-class Port:
-    """One port of a process: the `Listening` of `raftkv.server.member.host`."""
-
-    def __init__(self, server: Server, name: str) -> None:
-        self._server = server
-        self._name = name
-
-    async def serve(self, app: ASGIApp, load: ServerLoad | None = None) -> None:
-        """Answer new calls with an application."""
-        self._server.apps[self._name] = app
-
-    async def stop(self) -> None:
-        """Refuse new calls, and end those in progress."""
-        server = self._server
-        server.apps.pop(self._name, None)
-        handlers = []
-        for exchange in [one for one in server.exchanges if one.port == self._name]:
-            del server.exchanges[exchange]
-            if (handler := exchange.abort()) is not None:
-                handlers.append(handler)
-        if handlers:
-            await asyncio.wait(handlers)
 
 
 class SimulatedCaller:
@@ -330,6 +306,7 @@ class SimulatedCaller:
         *,
         port: str = "client",
         metadata: Metadata = (),
+        connection: ClientConnection | None = None,
     ) -> bytes:
         """Make a call, and return its single encoded response.
 
@@ -340,6 +317,7 @@ class SimulatedCaller:
             timeout: seconds to wait for the response.
             port: `client` or `peer`.
             metadata: the gRPC metadata of the request.
+            connection: an open connection to that port; by default, the call has its own.
 
         Raises:
             StatusError: the server returned an error.
@@ -352,7 +330,7 @@ class SimulatedCaller:
             if not ended.done():
                 ended.set_result((code, details))
 
-        exchange = Exchange(self, target, path, responses.append, on_end, port, metadata)
+        exchange = Exchange(self, target, path, responses.append, on_end, port, metadata, connection)
         timer = self.loop.call_later(timeout, on_end, None, "no answer in time")
         try:
             for number, request in enumerate(requests, 1):

@@ -17,7 +17,7 @@ from raftkv.server.member.starter import Refused
 from raftkv.server.member.states import State
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.archivers import Archivers
-from raftkv.tools.simulation.calls import Server, SimulatedCaller
+from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.tools.simulation.copies import lost_change
 from raftkv.tools.simulation.invariants import VOTES, Invariants
 from raftkv.tools.simulation.machine import LOSSES, Machine, Process
@@ -25,6 +25,7 @@ from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.options import BACKUP, REJOINS, Options
 from raftkv.tools.simulation.repair_checks import RepairChecks
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop, Scheduler
+from raftkv.tools.simulation.sockets import Server
 from raftkv.tools.simulation.transport import SimulatedTransport
 from raftkv.tools.simulation.trigger import Trigger
 

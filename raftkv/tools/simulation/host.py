@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Limits
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
@@ -11,18 +13,33 @@ from raftkv.replica.runtime.protocols import Volume
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.drain import ClientDrain
 from raftkv.server.config import Config
+from raftkv.server.member.client_port import ESSENTIAL, LASTING
 from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.host import Listening
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.system.clocks import BootTime
 from raftkv.system.disk import Disk
-from raftkv.tools.simulation.calls import Port, Server
 from raftkv.tools.simulation.hardware import Hardware
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop
+from raftkv.tools.simulation.sockets import Server
 from raftkv.tools.simulation.threads import THREADS, SimulatedThread
 from raftkv.transport.grpc import Context
-from raftkv.transport.http import ServerLoad
+
+BUDGET_BYTES = 64 << 20
+RESERVE_BYTES = 2 << 20
+"""The memory of a member with a limit. The reserve has room for about a hundred connections or streams."""
+
+
+def _limits(small_reserve_bytes: int | None) -> Limits:
+    """Return the limits of a process. Those on data follow from a smaller reserve, because stores are tiny."""
+    if small_reserve_bytes is None:
+        return Limits()
+    limits = Limits(BUDGET_BYTES, RESERVE_BYTES, limited=True)
+    small = Limits(BUDGET_BYTES, small_reserve_bytes, limited=True)
+    for name in ("window_bytes", "page_bytes", "min_holding_bytes", "min_watch_queues_bytes", "watch_queues_bytes"):
+        setattr(limits, name, getattr(small, name))
+    return limits
 
 
 class SimulatedHost:
@@ -40,11 +57,13 @@ class SimulatedHost:
         self.loop = loop
         self._config = config
         self._scope, self._current = ResourceScope(), CurrentState()
-        self.server = Server(loop)
+        self.memory = MemoryBudget(_limits(hardware.options.memory_reserve_bytes))
+        self.server = Server(loop, self.memory)
         self._threads = [SimulatedThread(hardware, self.loop, name, on_job) for name in THREADS]
         self.loop.executor = partial(in_thread, self._threads[-1].run)
-        self._gate = ClientGate(config, self._current, ClientDrain(), ServerLoad())
-        self.server.apps["client"] = self._gate.app
+        clients = self.server.ports["client"]
+        self._gate = ClientGate(config, self._current, ClientDrain(), clients.load, urgent=ESSENTIAL, lasting=LASTING)
+        clients.app = self._gate.app
         self._serving = asyncio.Event()
 
         self.disk: Disk = hardware.disk
@@ -57,7 +76,7 @@ class SimulatedHost:
         # Leave the version empty, or every release would change the sizes of entries, and so the runs of all seeds.
         self.version = ""
         self.audit: AuditLog | None = None
-        self.peer_port: Listening = Port(self.server, "peer")
+        self.peer_port: Listening = self.server.ports["peer"]
 
     @property
     def state(self) -> State:

@@ -17,8 +17,6 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from raftkv.backup.archive import Bucket
-from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import Limits
 from raftkv.pb import peer_pb2
 from raftkv.raft import LostEntries, Message, NodeId, RaftConfig
 from raftkv.replica.driver.availability import Outage
@@ -321,8 +319,6 @@ class Process(SimulatedHost):
         self.number = machine.number
         self._owner = owner
         self.rng = random.Random(f"{machine.rng.getrandbits(64)}")
-        reserve = options.memory_reserve_bytes
-        self.memory = MemoryBudget() if reserve is None else MemoryBudget(Limits(64 << 20, reserve, limited=True))
         loop = ProcessLoop(
             machine.scheduler,
             self.number,

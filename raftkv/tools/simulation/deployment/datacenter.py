@@ -16,7 +16,7 @@ from raftkv.server.member.states import State
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.archivers import close_archiver
 from raftkv.tools.simulation.bucket import BucketThread, FaultyBucket
-from raftkv.tools.simulation.calls import Server, SimulatedCaller
+from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.tools.simulation.cluster import CLIENTS, RESTART_SECONDS
 from raftkv.tools.simulation.liveness import BeyondRepair
 from raftkv.tools.simulation.machine import Machine, Process
@@ -24,6 +24,7 @@ from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.options import DEPLOYMENT, MEMBER_CHANGES, Options, generator
 from raftkv.tools.simulation.repair_checks import RepairChecks
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop, Scheduler
+from raftkv.tools.simulation.sockets import Server
 from raftkv.tools.simulation.threads import SimulatedThread
 from raftkv.tools.simulation.transport import SimulatedTransport
 from raftkv.tools.simulation.wall_clocks import WallClocks
