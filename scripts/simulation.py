@@ -24,8 +24,8 @@ PAGE = """\
 ## Fault types
 
 Each seed draws each type with the chance in the table, and adds the types that those need. Seeds up to {no_backup:,}
-draw no backup, watch backlog, short watch queue or broken connections. `raftkv sim --faults crash,partition` selects
-types instead.
+draw no backup, memory limit, watch backlog, short watch queue or broken connections.
+`raftkv sim --faults crash,partition` selects types instead.
 
 | fault type | chance | what happens |
 |---|---|---|

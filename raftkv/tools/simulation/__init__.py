@@ -49,4 +49,5 @@ Checks:
     stalls          availability while disks stall
     failover        availability when the leader dies
     space           availability while one disk is too small
+    greedy          availability while clients fill the memory, and its release
 """

@@ -23,6 +23,7 @@ from raftkv.tools.simulation.options import (
     BACKUP,
     CLOCK_SKEW,
     DEPLOYMENT,
+    GREEDY_CLIENTS,
     LEADER_DEATH,
     LONG_STALL,
     MEMBER_CHANGES,
@@ -33,7 +34,17 @@ from raftkv.tools.simulation.scheduler import ITERATION_NS, SECOND
 from raftkv.tools.simulation.staged import FAULTS, fault
 
 STATIC = frozenset(
-    {ADDRESS_CHANGES, BACKUP, CLOCK_SKEW, LEADER_DEATH, LONG_STALL, MEMBER_CHANGES, DEPLOYMENT, *SCENARIOS}
+    {
+        ADDRESS_CHANGES,
+        BACKUP,
+        CLOCK_SKEW,
+        GREEDY_CLIENTS,
+        LEADER_DEATH,
+        LONG_STALL,
+        MEMBER_CHANGES,
+        DEPLOYMENT,
+        *SCENARIOS,
+    }
 )
 """Fault types that are a property of the whole run instead of events."""
 

@@ -43,6 +43,9 @@ SMALL_DISK = "small-disk"
 small, and the cluster must keep accepting puts."""
 MEMORY_PRESSURE = "memory-pressure"
 """Fault type: the members have a memory limit, with small windows."""
+GREEDY_CLIENTS = "greedy-clients"
+"""Fault type: after all other faults and checks, clients fill a member's memory with small calls, unread responses or
+idle streams, and a quiet client must still be served."""
 BACKUP = "backup"
 """Fault type: the members have --backup-url, and the archive is restored at the end."""
 FAILING_ARCHIVE = "failing-archive"
@@ -55,7 +58,7 @@ the unit, Compose or `raftkv.embed`. Its members may crash or lose power wheneve
 SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
-"""Highest seed that never draws a backup, memory pressure, a watch backlog or short queue, compression, small deltas,
+"""Highest seed that never draws a backup, a memory limit, a watch backlog or short queue, compression, small deltas,
 broken connections or small parts of snapshots.
 
 They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
@@ -122,7 +125,7 @@ class Options:
     early_bytes: int = 16 << 20
     """Maximum size of the entries that a member applies before they are on its own disk."""
     memory_reserve_bytes: int | None = None
-    """Reserve of each member's memory budget; None: it has no limit."""
+    """The reserve from which the sizes of windows and pages follow; None: members have no memory limit."""
     inflight_messages: int = 4096
     inflight_bytes: int = 64 << 20
     """Maximum number and size of unacknowledged appends to a follower."""
@@ -186,6 +189,7 @@ PROBABILITIES = {
     LEADER_DEATH: 0.15,
     SMALL_DISK: 0.12,
     MEMORY_PRESSURE: 0.15,
+    GREEDY_CLIENTS: 0.15,
     BACKUP: 0.15,
     DEPLOYMENT: 0.25,
     FAILING_ARCHIVE: 0.1,
@@ -237,7 +241,7 @@ def draw(
     if faults is None:
         faults = frozenset(kind for kind in kinds if generator(seed, f"with/{kind}").random() < probability(kind))
         if seed <= RECORDED_SEEDS:
-            faults -= {BACKUP, FAILING_ARCHIVE, MEMORY_PRESSURE, "broken-connections"}
+            faults -= {BACKUP, FAILING_ARCHIVE, MEMORY_PRESSURE, GREEDY_CLIENTS, "broken-connections"}
         if not faults & {BACKUP, FAILING_ARCHIVE}:
             faults = faults.difference(BACKUP_FAULTS)
         if DEPLOYMENT not in faults:
@@ -293,7 +297,7 @@ def draw(
         # As in a real member, the reserve is a segment of the log.
         options.reserve_bytes = options.segment_bytes
         options.snapshot_count = min(options.snapshot_count, 40)
-    if MEMORY_PRESSURE in faults:
+    if faults & {MEMORY_PRESSURE, GREEDY_CLIENTS}:
         options.memory_reserve_bytes = choose("memory_reserve_bytes", (8 << 10, 128 << 10))
     if OVERLOAD in faults:
         # Many requests together exceed these limits, but none does alone.

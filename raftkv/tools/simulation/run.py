@@ -31,10 +31,19 @@ from raftkv.tools.simulation.deployment.datacenter import Datacenter
 from raftkv.tools.simulation.deployment.scenarios import run_scenarios
 from raftkv.tools.simulation.failover import FailoverTrial
 from raftkv.tools.simulation.faults import Fault, Nemesis, OnFault, plan_faults
+from raftkv.tools.simulation.greedy import GreedyTrial, check_memory_at_rest
 from raftkv.tools.simulation.limits import limited
 from raftkv.tools.simulation.liveness import BeyondRepair, describe_members, excuse
 from raftkv.tools.simulation.machine import Process
-from raftkv.tools.simulation.options import DEPLOYMENT, LEADER_DEATH, LONG_STALL, SMALL_DISK, Options, generator
+from raftkv.tools.simulation.options import (
+    DEPLOYMENT,
+    GREEDY_CLIENTS,
+    LEADER_DEATH,
+    LONG_STALL,
+    SMALL_DISK,
+    Options,
+    generator,
+)
 from raftkv.tools.simulation.repair_checks import mark_of
 from raftkv.tools.simulation.replay import replay_members, replay_steps
 from raftkv.tools.simulation.scheduler import SECOND
@@ -160,6 +169,8 @@ class Simulation:
             StallTrial(self.cluster).run(generator(self.options.seed, LONG_STALL))
         elif LEADER_DEATH in self.options.faults:
             FailoverTrial(self.cluster).run(generator(self.options.seed, LEADER_DEATH))
+        elif GREEDY_CLIENTS in self.options.faults:
+            GreedyTrial(self.cluster).run(generator(self.options.seed, GREEDY_CLIENTS))
 
     def _statistics(self) -> dict[str, float]:
         cluster, operations = self.cluster, self.history.operations
@@ -331,6 +342,7 @@ class Simulation:
         for learner in sorted(model.learners & model.owed_a_vote):
             raise Violation(f"I23 liveness: {learner:x} has replaced a voter, but is not promoted")
         self._check_files()
+        check_memory_at_rest(self.cluster)
 
     def _check_beyond_repair(self) -> None:
         """Run all checks of safety on a cluster whose members may be stopped, damaged or at different entries."""

@@ -97,6 +97,11 @@ class ServerSocket(asyncio.Transport):
         self._port.sockets.pop(self, None)
         self.finished.set()
 
+    @property
+    def held_bytes(self) -> int:
+        """Memory that the member counts for this connection."""
+        return 0 if self._protocol is None else self._protocol.account.total_bytes
+
     def arrive(self, data: bytes) -> None:
         """Pass the client's data to the member; b"": the client has closed the connection."""
         self._port.loop.run_in(self._read, data)

@@ -5,7 +5,7 @@ Without a name, it lists them, each with the search that finds it.
 """
 
 # Importing a module registers its mutants.
-from tests.simulation.mutants import backup, consensus, deployment, log, recovery, services, space, store  # noqa: F401
+from tests.simulation.mutants import backup, consensus, deployment, load, log, recovery, services, space, store  # noqa: F401
 from tests.simulation.mutants.registry import MUTANTS
 
 __all__ = ["MUTANTS"]

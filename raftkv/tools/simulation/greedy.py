@@ -1,0 +1,134 @@
+"""Checks that greedy clients keep no essential call out (I58), and that calls return all their memory (I59).
+
+Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults.
+"""
+
+import asyncio
+import contextlib
+import random
+
+from raftkv.load.memory import Holding
+from raftkv.load.policy import WAIT_SECONDS
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import StatusError
+from raftkv.server.api.drain import WATCH
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.calls import ClientConnection, Exchange
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.failover import RANGE
+from raftkv.tools.simulation.machine import Process
+from raftkv.tools.simulation.stalls import KEEP_ALIVE, LEASE_ID, TRIAL_TIMEOUT_SECONDS, StallTrial
+
+RENEWAL = rpc_pb2.LeaseKeepAliveRequest(ID=LEASE_ID).SerializeToString()
+ESSENTIAL = {
+    KEEP_ALIVE: RENEWAL,
+    RANGE: rpc_pb2.RangeRequest(key=b"k", range_end=b"l", limit=2, keys_only=True).SerializeToString(),
+    "/etcdserverpb.KV/DeleteRange": rpc_pb2.DeleteRangeRequest(key=b"probe").SerializeToString(),
+}
+"""The calls of the quiet client."""
+CALLS = 200
+"""Concurrent calls of a greedy client. At 16 KiB each, they need more than a simulated member's reserve."""
+
+
+class GreedyTrial(StallTrial):
+    """Fills the memory of one member of a cluster that has no other faults and no other clients."""
+
+    def run(self, rng: random.Random) -> None:
+        """Let a quiet client make its calls beside greedy ones.
+
+        Raises:
+            Violation: the cluster breaks an invariant, one of these calls fails, or memory is not returned.
+        """
+        cluster = self._cluster
+        self.prepare()
+        member = rng.choice([one for one in cluster.serving() if one.number in self.voters()])
+        quiet = ClientConnection(cluster.caller(-1), member.number)
+        cluster.run_for(1.0)
+        # As if the index had grown.
+        index = Holding(member.memory)
+        member.loop.run_in(index.resize, member.memory.free_bytes - rng.choice((0, 1 << 20)))
+        tasks: list[asyncio.Task[None]] = []
+        clients = self._compete(rng, member.number, quiet)
+        cluster.client_loop.run_in(lambda: tasks.append(cluster.client_loop.create_task(clients)))
+        self._await(lambda: bool(tasks) and tasks[0].done(), "answer a quiet client")
+        tasks[0].result()
+        quiet.close()
+        member.loop.run_in(index.resize, 0)
+        check_memory_at_rest(cluster)
+
+    async def _compete(self, rng: random.Random, number: int, quiet: ClientConnection) -> None:
+        caller = self._cluster.caller(-1)
+        kinds = rng.sample([self._flood, self._unread_responses, self._idle_streams], rng.choice((1, 1, 2)))
+        with contextlib.ExitStack() as greedy:
+            for kind in kinds:
+                greedy.callback(kind(rng, number).close)
+            await asyncio.sleep(0.1 * rng.random())
+            for path in rng.sample(list(ESSENTIAL), len(ESSENTIAL)):
+                try:
+                    await caller.call(number, path, [ESSENTIAL[path]], 2 * WAIT_SECONDS, connection=quiet)
+                except (StatusError, ConnectionError) as error:
+                    beside = " and ".join(kind.__name__.strip("_") for kind in kinds)
+                    raise Violation(f"I58 overload: {path} fails at member {number} beside {beside}: {error}") from None
+
+    def _flood(self, rng: random.Random, number: int) -> ClientConnection:
+        """Keep many small calls in progress, and repeat each one that ends."""
+        caller = self._cluster.caller(-2)
+        connection = ClientConnection(caller, number)
+        request = rpc_pb2.RangeRequest(key=bytes(rng.choice((12_000, 40_000)))).SerializeToString()
+
+        def call() -> None:
+            if not connection.closed:
+                Exchange(caller, number, RANGE, _ignore, repeat, connection=connection).send(request, last=True)
+
+        def repeat(code: int | None, details: str) -> None:
+            caller.loop.call_later(0.1, call)
+
+        for _ in range(CALLS):
+            call()
+        return connection
+
+    def _unread_responses(self, rng: random.Random, number: int) -> ClientConnection:
+        """Make calls whose responses never get a flow-control window. Each then holds 4 KiB."""
+        caller = self._cluster.caller(-3)
+        connection = ClientConnection(caller, number, window_bytes=0)
+        for _ in range(4 * CALLS):
+            Exchange(caller, number, RANGE, _ignore, _ignore, connection=connection).send(ESSENTIAL[RANGE], last=True)
+        return connection
+
+    def _idle_streams(self, rng: random.Random, number: int) -> ClientConnection:
+        """Open streams for renewals or watches, and leave them open."""
+        caller = self._cluster.caller(-4)
+        connection = ClientConnection(caller, number)
+        watch = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k")).SerializeToString()
+        path, request = rng.choice([(KEEP_ALIVE, RENEWAL), (WATCH, watch)])
+        for _ in range(CALLS):
+            Exchange(caller, number, path, _ignore, _ignore, connection=connection).send(request)
+        return connection
+
+
+def _ignore(*_: object) -> None:
+    pass
+
+
+def check_memory_at_rest(cluster: SimulatedCluster) -> None:
+    """Wait until the members count no memory for clients, all of which must have left.
+
+    Raises:
+        Violation: some memory was never released, or was released twice.
+    """
+
+    def unexplained_bytes(process: Process) -> int:
+        # Members keep calling each other.
+        peers = sum(socket.held_bytes for socket in process.server.ports["peer"].sockets)
+        return process.memory.client_bytes - peers
+
+    def is_returned() -> bool:
+        holders = [one for one in cluster.serving() if unexplained_bytes(one)]
+        for process in holders:
+            for drop_cache in process.memory.reclaimers:
+                process.loop.run_in(drop_cache, process.memory.used_bytes)
+        return not holders
+
+    if not cluster.run_until(is_returned, TRIAL_TIMEOUT_SECONDS):
+        counted = {one.number: unexplained_bytes(one) for one in cluster.serving()}
+        raise Violation(f"I59 memory: no client is left, but the members count these bytes for clients: {counted}")
