@@ -19,8 +19,6 @@ from raftkv.store.engine.view import META, Tables
 from raftkv.system.disk import Disk
 
 FORMAT_VERSION = 2
-_WITHOUT_DELTAS = 1
-"""The previous format version. It differs only in that it has no delta files, so it can still be read."""
 _STEP_ITEMS = 4096
 """Maximum number of changes in one `raftkvpb.Table`. A thread holds the interpreter lock while it converts them."""
 _MAGIC = b"raftkvdb"
@@ -50,9 +48,9 @@ def decode_manifest(path: str, data: bytes) -> storage_pb2.Manifest:
     head, checksum, body = data[: _HEAD.size], data[_HEAD.size : start], data[start:]
     if not head.startswith(_MAGIC) or checksum != _checksum(head, body):
         raise StoreDamaged(path, "fails its checksum")
-    if (version := _HEAD.unpack(head)[1]) not in (_WITHOUT_DELTAS, FORMAT_VERSION):
+    if (version := _HEAD.unpack(head)[1]) != FORMAT_VERSION:
         raise UnsupportedFormat(
-            f"{path} has format version {version}, but this version of raftkv reads only 1 to {FORMAT_VERSION}. Use "
+            f"{path} has format version {version}, but this version of raftkv reads only {FORMAT_VERSION}. Use "
             "the version that wrote it, or move the data with its `raftctl snapshot save` and `raftctl snapshot "
             "restore`"
         )

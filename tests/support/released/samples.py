@@ -7,6 +7,9 @@ A file in `data` never changes after its release. It contains:
     plain/           an archive of that member
     encrypted/       an archive of the same writes, with its private key in `key`, which protects nothing else
     expected.json    what clients saw, and the hash of the state at the end of the log
+
+`tests/unit/fuzz/corpus/archive.txt` selects parts of the first sample's archive by position. Adjust it if you record
+that sample again.
 """
 
 import json

@@ -299,7 +299,7 @@ def test_a_lasting_read_error_at_a_start_is_reported_as_damage(
         first_start.open_store(disk, data_dir, WalContents(b"", (1, 0, 0)))
 
 
-@pytest.mark.parametrize("version", [0, 3])
+@pytest.mark.parametrize("version", [1, 3])
 def test_another_format_version_is_refused_untouched(version: int, monkeypatch: pytest.MonkeyPatch) -> None:
     disk = FaultyDisk()
     with monkeypatch.context() as patched:
