@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.pb.members_pb2 import KeepHistoryRequest
+from raftkv.server.api.members import MembersService
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
@@ -18,6 +19,7 @@ from raftkv.tools.simulation.deployment.service import Service, serves
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.scheduler import Scheduler
+from raftkv.transport.grpc import Context
 from raftkv.transport.peer.client import PeerClient
 
 pytestmark = pytest.mark.slow
@@ -48,6 +50,15 @@ def force_one(site: Deployment) -> tuple[Machine, list[Machine]]:
     site.service.close()
     force(site.datacenter, forced)
     return forced, old
+
+
+def enable_auth(site: Deployment, machine: Machine) -> None:
+    for method, request in (
+        ("UserAdd", rpc_pb2.AuthUserAddRequest(name="root", options={"no_password": True})),
+        ("UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
+        ("AuthEnable", rpc_pb2.AuthEnableRequest()),
+    ):
+        site.service.call(f"/etcdserverpb.Auth/{method}", request, machine)
 
 
 def describe(site: Deployment, machine: Machine, **request: object) -> None:
@@ -302,12 +313,7 @@ def test_a_founder_does_not_yield_before_it_has_replayed_its_members(
 def test_a_member_with_a_leader_does_not_keep_its_history_by_old_access_rules(site: Deployment) -> None:
     datacenter, (_, current, lagging) = site.datacenter, site.machines
     datacenter.stop(lagging)
-    for method, request in (
-        ("UserAdd", rpc_pb2.AuthUserAddRequest(name="root", options={"no_password": True})),
-        ("UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
-        ("AuthEnable", rpc_pb2.AuthEnableRequest()),
-    ):
-        site.service.call(f"/etcdserverpb.Auth/{method}", request, current)
+    enable_auth(site, current)
     force_one(site)
     datacenter.start(lagging)
     assert datacenter.run_until(lambda: yielded(lagging), 3)
@@ -323,3 +329,23 @@ def test_a_member_with_a_leader_does_not_keep_its_history_by_old_access_rules(si
     datacenter.run_for(2)
     assert replica.state.auth.enabled
     assert yielded(current, lagging)
+
+
+def test_only_root_keeps_a_history_whose_log_is_about_to_enable_authentication(site: Deployment) -> None:
+    datacenter, alone = site.datacenter, site.machines[1]
+    enable_auth(site, alone)
+    # The entry becomes durable, but the commit index and the store do not.
+    datacenter.run_for(0.05)
+    force_one(site)
+    datacenter.start(alone)
+    datacenter.run_for(3)
+    api = alone.process.replica.api
+    assert not api.state.auth.enabled
+    assert datacenter.call(alone, KEEP, KeepHistoryRequest()) is None
+    assert yielded(alone)
+
+    # The simulated network has no certificates.
+    kept = alone.process.loop.create_task(MembersService(api).keep_history(b"", Context([], None, None, "root")))
+    assert datacenter.run_until(kept.done, 3)
+    assert kept.result()
+    assert not api.standing.yields_to

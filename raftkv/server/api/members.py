@@ -1,11 +1,13 @@
 """raftkvpb.Members: changes the members to a list, and relays calls to them. etcd has no such service."""
 
+from raftkv import errors
 from raftkv.pb.members_pb2 import KeepHistoryResponse, ReconcileRequest, RelayRequest, RelayResponse
 from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay
 from raftkv.server.api.access import Rule, authorize
 from raftkv.server.api.messages import decode
+from raftkv.store.auth.permissions import ROOT
 from raftkv.transport.grpc import Context
 
 
@@ -39,6 +41,9 @@ class MembersService:
         # A member yields even before it has caught up, so the interceptor may have used old access rules.
         if self._replica.state.auth.enabled:
             await authorize(self._replica, Rule.ROOT, context)
+        elif context.certificate_user != ROOT and self._replica.status.enables_auth_after(self._replica.state.index):
+            # After a crash, only a leader can tell whether that entry is committed. The user root passes either way.
+            raise errors.PermissionDenied
         others = await self._replica.standing.keep()
         response = KeepHistoryResponse(history=self._replica.state.membership.history, others=others)
         return [self._replica.status.header(revision=0), response.SerializeToString()]
