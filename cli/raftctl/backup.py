@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from raftkv.backup.archive.pruning import PrunePlan
 
 _RESTORE_ADVICE = """\
-A restore needs no file. Stop the old cluster, move its data away, and start every member with:
+A restore needs no file. Stop all members, move `member` out of each data directory, and start them with:
 
   {flags}
 

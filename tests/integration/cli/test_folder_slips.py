@@ -281,6 +281,19 @@ def restore_a_point_before_the_first_grant(site: Site) -> None:
         site.check_read_only(name)
 
 
+def restore_with_older_folders(site: Site) -> None:
+    """Follow the guide, which moves only `member` away."""
+    older = site.duplicate()
+    replace(site, "reports")
+    site.check_withdrawn()
+    file, names = save(site), site.stop()
+    for name in names:
+        shutil.move(site.root / "data" / name / "member", site.root / f"old-{name}")
+    site.copy(source=older)
+    site.start(*names, flags=(f"--restore-from={file}", "--restore-start-revision=1000000"))
+    site.check_serving()
+
+
 def replace_a_member_and_restore(site: Site) -> None:
     remove(site, "c")
     site.run("revoke", "c")
@@ -374,6 +387,7 @@ SLIPS = [
     row(start_in_another_working_directory),
     row(lose_all_data, "authentication-off"),
     row(restore_a_point_before_the_first_grant, "authentication-off", soak=False),
+    row(restore_with_older_folders, "missed-copy"),
     row(replace_a_member_and_restore, soak=False),
     row(remove_a_member_without_revoking_it_and_restore),
     row(add_a_member_in_another_copy_and_restore),
