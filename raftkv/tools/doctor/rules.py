@@ -109,7 +109,7 @@ def _member(facts: Facts, one: MemberFacts, problems: Sequence[Finding]) -> Memb
     seen = one.seen
     worst = next((problem for problem in problems if one.name in problem.members), None)
     if worst is None and problems and (facts.refused or not seen.responds):
-        # It refuses this client, so it is neither known to be healthy nor affected by another member's problem.
+        # A member that refuses this client is not known to be healthy. Prefer a problem that names no other member.
         worst = next((problem for problem in problems if not problem.members), problems[0])
     if worst is None and not availability.has_quorum(facts):
         worst = problems[0]
