@@ -31,9 +31,9 @@ logger = logging.getLogger(__name__)
 NO_MAJORITY = (
     "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, stop the "
     "member, put the data back in place of its --data-dir (never an older copy), and start it again. If a majority is "
-    "lost for good, stop all members, move their data away, and restore a backup (--restore-from; in the Helm chart, "
-    "restore.from). If members have separate flags, unlike in the chart, you can instead restart one that has its data "
-    "with --force-new-cluster"
+    "lost for good, stop all members, move `member` out of each data directory, and restore a backup (--restore-from; "
+    "in the Helm chart, restore.from). If members have separate flags, unlike in the chart, you can instead restart "
+    "one that has its data with --force-new-cluster"
 )
 
 

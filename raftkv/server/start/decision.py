@@ -31,7 +31,8 @@ PATIENCE_SECONDS = 10.0
 """Time for which a limited wait lasts, in addition to two election timeouts."""
 _ADD_FIRST = "run `raftctl member add` first, and use the --initial-cluster it prints"
 _CLUSTER_EXISTS = (
-    "To restore, stop all members and move their data away. To return to that cluster, put this member's data back"
+    "To restore, stop all members and move `member` out of each data directory. To return to that cluster, "
+    "put this member's data back"
 )
 _FORGOTTEN = (
     "it has forgotten its votes and must not vote again. If its --data-dir was only moved or not mounted, put it back, "

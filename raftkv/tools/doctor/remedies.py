@@ -164,8 +164,8 @@ class Remedy(Enum):
     LEAVE_ARCHIVE = "If this cluster is meant to run, give it another --backup-url. See which one has replaced it:"
     OWN_ARCHIVE = "Stop the other cluster, or give it a --backup-url of its own. See which one it is:"
     RESTORE_TIMELINE = (
-        "If this cluster has lost that data, stop its members, move their data away, and start them with "
-        "--restore-from and --restore-timeline."
+        "If this cluster has lost that data, stop its members, move `member` out of each data directory, and start "
+        "them with --restore-from and --restore-timeline."
     )
     PRUNE_TIMELINE = "If nobody needs it, delete it with `raftctl backup prune URL --timeline ID`. Find its ID:"
     SET_CLOCKS = (

@@ -690,8 +690,8 @@ def test_a_member_that_finds_a_cluster_returns_joins_or_replaces_it(from_file: t
         running.kill()
         running.members[1].start()
         wipe(first)
-        advised(first, "To restore, stop all members and move their data away")
+        advised(first, "To restore, stop all members and move `member` out of each data directory")
         running.stop()
         for member in running.members[1:]:
-            member.data.rename(tmp_path / f"{member}.away")
+            (member.data / "member").rename(tmp_path / f"{member}.away")
         check_restores(running, b"good")

@@ -276,10 +276,10 @@ def test_a_rejoin_without_a_majority_ends_with_a_new_cluster(tmp_path: Path, rem
         assert remedy in waiting.log()
         if remedy == "--restore-from":
             # A member that has data would ignore the flag.
-            assert "stop all members, move their data away, and restore" in waiting.log()
+            assert "stop all members, move `member` out of each data directory, and restore" in waiting.log()
             three.stop()
             for member in three.members:
-                member.data.rename(tmp_path / f"{member}.away")
+                shutil.rmtree(member.data / "member", ignore_errors=True)
                 member.arguments += [remedy, str(tmp_path / "backup.db"), "--restore-start-revision=1000"]
             three.start()
         else:
