@@ -43,6 +43,13 @@ complete -o nosort -F %(complete_func)s %(prog_name)s"""
 _BASH_SPECIAL = re.compile(r"[^\w/.,:=@%+-]")
 """Characters that need a backslash outside quotes."""
 _BASH_SPECIAL_IN_QUOTES = re.compile(r"""['"$`\\!]""")
+_CORRECTIONS = {
+    # A key would be cut at its first comma, so Tab would insert another key.
+    "fish": ('string split ","', 'string split --max 1 ","'),
+    # For a file in $fpath, click's condition holds only at the first Tab, so the second one would do nothing.
+    "zsh": ("$zsh_eval_context[-1] == loadautofunc", "$funcstack[1] == _raftctl"),
+}
+"""The faulty text in click's script for a shell, and its replacement."""
 
 
 class _Bash(BashComplete):
@@ -78,7 +85,8 @@ def script(command: click.Command, shell: str) -> str:
     """Return the script that makes a shell complete raftctl."""
     found = _Bash if shell == "bash" else get_completion_class(shell)
     assert found is not None
-    return found(command, {}, "raftctl", VARIABLE).source()
+    source = found(command, {}, "raftctl", VARIABLE).source()
+    return source.replace(*_CORRECTIONS[shell]) if shell in _CORRECTIONS else source
 
 
 def respond(command: click.Command) -> None:

@@ -2,19 +2,20 @@
 
 import json
 import os
-import pty
+import shutil
 import socket
-import subprocess
-import sys
 from pathlib import Path
+
+import pytest
 
 from raftkv.client import AsyncClient, Client, Put
 from raftkv.tools.browse import tree
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.shells import bash, install
 from tests.support.faults.interceptor import Interceptor
 from tests.support.programs import zygote
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
+from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.servers import serve
 from tests.support.users import CHEAP, PASSWORD, set_up
 
@@ -105,35 +106,34 @@ def test_a_silent_server_offers_nothing() -> None:
         assert offered(f"127.0.0.1:{silent.getsockname()[1]}", "get /", timeout="200ms") == []
 
 
+SHELLS = {
+    "bash": ("--norc", "source <(raftctl completion bash)"),
+    "zsh": ("--no-rcs", "raftctl completion zsh > _raftctl; fpath+=($PWD); autoload compinit; compinit -u"),
+    "fish": ("--no-config", "raftctl completion fish | source"),
+}
+"""The flag that skips each shell's configuration, and the line that installs the completion."""
+
+
 @ONLY_RAFTKV
-def test_tab_completes_keys_in_bash(keys: Keys, tmp_path: Path) -> None:
-    keys.put(**{"roles/system:basic-user": "colon", "roles/x $(touch run) *'!": "special", "roles/y z": "quoted"})
-    program = tmp_path / "raftctl"
-    program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m raftctl "$@"\n')
-    program.chmod(0o755)
+@pytest.mark.parametrize("shell", SHELLS)
+def test_tab_completes_keys(keys: Keys, tmp_path: Path, shell: str) -> None:
+    if not shutil.which(shell):
+        pytest.skip(f"needs {shell}")
+    flag, setup = SHELLS[shell]
+    # Without this directory, fish starts a background process that reads all manual pages.
+    (tmp_path / ".local/share/fish/generated_completions").mkdir(parents=True)
+    keys.put(**{"roles/system:basic-user": "colon", "roles/x $(touch run) *'!": "special", "roles/y, z": "quoted"})
+    install("raftctl", tmp_path).rename(tmp_path / "raftctl")
     get = f"raftctl get --endpoints={keys.endpoint} --print-value-only"
     lines = (
-        "source <(raftctl completion bash)",
+        setup,
         f"{get} {keys.prefix}r\tsystem:b\t>> values",
         f"{get} {keys.prefix}roles/x\t>> values",
         f"{get} '{keys.prefix}roles/y\t>> values",
         "exit",
     )
-    variables = environment(
-        PATH=f"{tmp_path}:{os.environ['PATH']}", RAFTCTL_COMMAND_TIMEOUT="60s", HOME=str(tmp_path), TERM="dumb"
-    )
-    ours, theirs = pty.openpty()
-    with open(ours, "wb", buffering=0) as keyboard, open(theirs, "rb") as terminal:
-        keyboard.write("\n".join((*lines, "")).encode())
-        done = subprocess.run(
-            ["bash", "--norc", "-i"],
-            stdin=terminal,
-            capture_output=True,
-            cwd=tmp_path,
-            env=variables,
-            start_new_session=True,
-            timeout=BOUND_SECONDS,
-            check=False,
-        )
-    assert (tmp_path / "values").read_text().split() == ["colon", "special", "quoted"], done.stderr.decode()
+    with bash(f"HOME=$PWD TERM=dumb exec {shell} {flag}", tmp_path, keys.endpoint, terminal=True) as script:
+        script.type("\n".join((*lines, "")))
+        _, shown = script.end()
+    assert (tmp_path / "values").read_text().split() == ["colon", "special", "quoted"], shown
     assert not (tmp_path / "run").exists()
