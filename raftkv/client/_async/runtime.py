@@ -5,12 +5,14 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import itertools
 import signal
 import time
 import traceback
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from threading import current_thread, main_thread
+from types import FrameType
 from typing import Any, Generic, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -150,13 +152,21 @@ def _is_from_signal(error: BaseException) -> bool:
     """Return whether a signal handler wants to end the program. It raises that in whichever task is running."""
     if not isinstance(error, SystemExit | KeyboardInterrupt) or current_thread() is not main_thread():
         return False
-    if isinstance(error, KeyboardInterrupt) and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+    handlers = [signal.getsignal(number) for number in signal.valid_signals()]
+    if isinstance(error, KeyboardInterrupt) and signal.default_int_handler in handlers:
         # This handler is written in C, so it leaves no frame.
         return True
-    handlers = map(signal.getsignal, signal.valid_signals())
     # The handler of `asyncio.run` is a `functools.partial`.
     codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers}
-    return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    # A handler may have uninstalled itself. It is then known by its last argument: the frame that it has interrupted.
+    return any(frame.f_code in codes or _has_argument(frame, caller) for caller, frame in itertools.pairwise(frames))
+
+
+def _has_argument(frame: FrameType, value: object) -> bool:
+    names, rest_name, _, variables = inspect.getargvalues(frame)
+    rest = variables.get(rest_name or "")
+    return any(one is value for one in (*map(variables.get, names), *(rest if isinstance(rest, tuple) else ())))
 
 
 class _TaskFactory:

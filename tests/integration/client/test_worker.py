@@ -122,6 +122,39 @@ async def test_an_async_job_can_neither_cancel_nor_outrun_its_worker(live, prefi
                 assert error in (await deaths.next(CALL_SECONDS)).item.value.decode()
 
 
+def exit_once(number, frame):
+    signal.signal(number, signal.SIG_DFL)
+    sys.exit(7)
+
+
+def exit_without_arguments(number, frame):
+    del number, frame
+    sys.exit(7)
+
+
+class Exit:
+    def __call__(self, *_):
+        sys.exit(7)
+
+
+@pytest.mark.parametrize("handler", [exit_once, exit_without_arguments, Exit(), signal.default_int_handler])
+def test_any_signal_handler_can_end_the_program_during_a_job(live, prefix, handler):
+    async def main():
+        async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+            queue = client.queue(prefix, max_attempts=1)
+            await queue.put("a")
+            async with client.watch(prefix=f"{prefix}.raftkv-queue/dead/") as deaths:
+                await queue.start(lambda job: signal.raise_signal(signal.SIGTERM), ttl=LONG)
+                await deaths.next(CALL_SECONDS)
+
+    before = signal.signal(signal.SIGTERM, handler)
+    try:
+        with pytest.raises((SystemExit, KeyboardInterrupt)), asyncio.Runner() as runner:
+            runner.run(main())
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+
 def test_only_a_signal_lets_a_subtask_end_the_program(live, prefix):
     created = []
 
