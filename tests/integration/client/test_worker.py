@@ -248,6 +248,29 @@ def test_a_time_limit_that_passes_in_an_outage_causes_no_retry(
     assert keys.count(prefix="q.raftkv-queue/owners/") == queue.count() == 0
 
 
+def test_a_worker_that_returns_late_does_not_give_up_a_retried_job(connect, live, keys, prefix, caplog):
+    queue = keys.queue("q", max_attempts=1)
+    job = queue.put("a")
+    with Interceptor(live) as proxy, contextlib.ExitStack() as outage:
+        client = connect(proxy.endpoint)
+        hang = Hang(client)
+
+        def work(job):
+            outage.enter_context(proxy.outage())
+            return hang.function(job)
+
+        with client.namespace(prefix).queue("q").start(work, ttl=LONG, time_limit=0.1), hang:
+            until(lambda: hang.jobs and "time limit" in caplog.text)
+            keys.revoke_lease(hang.jobs[0].lease.id)
+            with pytest.raises(TimeoutError):
+                queue.claim(timeout=0)
+            assert queue.retry(job)
+            with queue.claim(ttl=LONG):
+                outage.close()
+                until(lambda: keys.count(prefix="q.raftkv-queue/idle/"))
+    assert dead(queue) == []
+
+
 def test_a_blocking_job_can_wait_for_its_time_limit(live, prefix):
     answers = []
     with Client(live, timeout=CALL_SECONDS) as client:

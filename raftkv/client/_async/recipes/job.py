@@ -218,7 +218,8 @@ class AsyncAttempt(AsyncHolder[V]):
             found = await keys.txn(then=[current := Get(reserved), dead := Get(f"dead/{self.id}")])
             if (item := found[dead]) is not None and item.value == record.encode():
                 break
-            if (item := found[current]) is None or Record.decode(item.value).attempts != self.attempt:
+            # Each claim creates this key anew. The number of the attempt would repeat after `AsyncQueue.retry`.
+            if (item := found[current]) is None or item.create_revision != self.token:
                 return
             if await keys.txn(when=[Key(reserved).revision == item.revision], then=writes):
                 break

@@ -211,7 +211,8 @@ class Attempt(Holder[V]):
             found = keys.txn(then=[current := Get(reserved), dead := Get(f"dead/{self.id}")])
             if (item := found[dead]) is not None and item.value == record.encode():
                 break
-            if (item := found[current]) is None or Record.decode(item.value).attempts != self.attempt:
+            # Each claim creates this key anew. The number of the attempt would repeat after `Queue.retry`.
+            if (item := found[current]) is None or item.create_revision != self.token:
                 return
             if keys.txn(when=[Key(reserved).revision == item.revision], then=writes):
                 break
