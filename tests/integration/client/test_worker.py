@@ -386,6 +386,19 @@ def test_a_long_outage_is_logged_once(connect, live, keys, prefix, caplog, monke
             outage.close()
 
 
+def test_an_idle_worker_of_a_queue_logs_an_outage(connect, live, keys, prefix, caplog, monkeypatch):
+    for side in ("_sync", "_async"):
+        monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.OUTAGE_SECONDS", 0)
+        monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.OUTAGE_CHECK_SECONDS", 0.01)
+    with Interceptor(live) as proxy:
+        client = connect(proxy.endpoint)
+        with client.queue(prefix).start(for_client(client, lambda job: None), ttl=LONG):
+            until(lambda: proxy.calls["Watch"])
+            assert not caplog.text
+            with proxy.outage():
+                until(lambda: "until the cluster responds" in caplog.text)
+
+
 def test_the_job_of_a_dead_worker_is_logged(keys, queue, caplog):
     job = queue.put("a")
     keys.revoke_lease(queue.claim(ttl=LONG).lease.id)

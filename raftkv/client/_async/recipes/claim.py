@@ -59,7 +59,7 @@ class AsyncClaim:
         """Return a claimed job as an instance of `kind`. `AsyncQueue.claim` lists the errors."""
         try:
             return await self._session.repeat(
-                lambda _: self._waiter.log_outage(self._spec, lambda: self._claim(kind, deadline)), deadline
+                lambda _: self._waiter.log_outage(lambda: self._claim(kind, deadline)), deadline
             )
         finally:
             await self._place.leave(deadline.request_seconds(self._session.timeout))

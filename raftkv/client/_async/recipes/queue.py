@@ -146,7 +146,7 @@ class AsyncQueue(Generic[V]):
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
-        claim = AsyncClaim(self._session, self._spec, valid_ttl(ttl), AsyncWaiter())
+        claim = AsyncClaim(self._session, self._spec, valid_ttl(ttl), AsyncWaiter(self._spec))
         return await claim.run(AsyncJob, Deadline(timeout))
 
     async def count(self, *, timeout: float | None = None) -> int:

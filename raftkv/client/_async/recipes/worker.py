@@ -27,7 +27,9 @@ T = TypeVar("T")
 REFUSED_SECONDS = 5.0
 """Pause of a worker after the cluster has refused a request."""
 OUTAGE_SECONDS = 30.0
-"""Time for which the requests of a claim fail before that is logged. A failover is shorter."""
+"""Duration of an outage after which it is logged. A failover is shorter."""
+OUTAGE_CHECK_SECONDS = 10.0
+"""Time between checks whether the watch of an idle worker still reaches the cluster. They send no request."""
 _STOPPED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
@@ -62,7 +64,8 @@ class Work:
 class AsyncWaiter:
     """Waits for a watch until another task interrupts it, so that an idle worker need not poll for its end."""
 
-    def __init__(self, check: Callable[[], None] = lambda: None, final_limit: float = 0) -> None:
+    def __init__(self, queue: QueueSpec[Any], check: Callable[[], None] = lambda: None, final_limit: float = 0) -> None:
+        self._queue = queue
         self.check = check
         """The function that checks whether the worker has ended, as `AsyncKeeper.check` does."""
         self.final_limit = final_limit
@@ -71,15 +74,12 @@ class AsyncWaiter:
         self._outage: Deadline | None = None
         """When to log the current outage, if there is one."""
 
-    async def log_outage(self, queue: QueueSpec[Any], step: Callable[[], Awaitable[T]]) -> T:
+    async def log_outage(self, step: Callable[[], Awaitable[T]]) -> T:
         """Return the result of a step that is repeated until the cluster responds. Log a long outage once."""
         try:
             result = await step()
         except ClientError as error:
-            self._outage = self._outage or Deadline(OUTAGE_SECONDS)
-            if is_transient(error) and not self._outage.remaining:
-                log.warning("nothing of %s runs here until the cluster responds: %s", queue, error)
-                self._outage = Deadline(None)
+            self._note_outage(error)
             raise
         self._outage = None
         return result
@@ -92,12 +92,27 @@ class AsyncWaiter:
         """
         self._watch, self._outage = watch, None
         self.check()
-        return await watch.wait(seconds)
+        deadline = Deadline(seconds)
+        while not await watch.wait(min(deadline.remaining, OUTAGE_CHECK_SECONDS)):
+            if not deadline.remaining:
+                return False
+            # A watch reconnects without an error, so no request of an idle worker fails.
+            if problem := watch.problem:
+                self._note_outage(problem)
+            else:
+                self._outage = None
+        return True
 
     async def interrupt(self) -> None:
         """End the current wait. Call this after `check` has begun to raise its error."""
         if self._watch is not None:
             await self._watch.close()
+
+    def _note_outage(self, error: ClientError) -> None:
+        self._outage = self._outage or Deadline(OUTAGE_SECONDS)
+        if is_transient(error) and not self._outage.remaining:
+            log.warning("%s cannot run in this process until the cluster responds: %s", self._queue, error)
+            self._outage = Deadline(None)
 
 
 _AnyJob = AsyncAttempt[Any]
@@ -136,7 +151,7 @@ class _Loop(AsyncKeeper):
 
     def __init__(self, session: AsyncSession, queue: QueueSpec[Any], claim: Claimer, work: Work) -> None:
         super().__init__(session, f"the worker of {queue}")
-        self.waiter = AsyncWaiter(self.check, work.final_limit)
+        self.waiter = AsyncWaiter(queue, self.check, work.final_limit)
         self.caller: object = None
         """The task of the latest call of the function."""
         self._queue = queue

@@ -60,7 +60,7 @@ class Claim:
         """Return a claimed job as an instance of `kind`. `Queue.claim` lists the errors."""
         try:
             return self._session.repeat(
-                lambda _: self._waiter.log_outage(self._spec, lambda: self._claim(kind, deadline)), deadline
+                lambda _: self._waiter.log_outage(lambda: self._claim(kind, deadline)), deadline
             )
         finally:
             self._place.leave(deadline.request_seconds(self._session.timeout))

@@ -145,7 +145,7 @@ class Queue(Generic[V]):
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
         """
-        claim = Claim(self._session, self._spec, valid_ttl(ttl), Waiter())
+        claim = Claim(self._session, self._spec, valid_ttl(ttl), Waiter(self._spec))
         return claim.run(Job, Deadline(timeout))
 
     def count(self, *, timeout: float | None = None) -> int:

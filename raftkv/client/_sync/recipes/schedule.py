@@ -210,7 +210,7 @@ class Schedule(Generic[V]):
             # A loop may create this object anew for each run. It must not undo a deployment each time.
             first = (self._spec.keys.prefix, self._times) not in self._session.timetables
             self._session.repeat(lambda seconds: self._declare(seconds, replacing=first), deadline)
-        return self._claim(ttl, deadline, Waiter())
+        return self._claim(ttl, deadline, Waiter(self._spec))
 
     def status(self, *, timeout: float | None = None) -> ScheduleStatus | None:
         """Return the timetable, the next due time and the latest outcomes, or None if the schedule is not stored.
@@ -303,7 +303,7 @@ class Schedule(Generic[V]):
         while True:
             with contextlib.suppress(errors.Compacted):
                 if run := self._session.repeat(
-                    lambda _: waiter.log_outage(self._spec, lambda: self._step(ttl, deadline, waiter)), deadline
+                    lambda _: waiter.log_outage(lambda: self._step(ttl, deadline, waiter)), deadline
                 ):
                     return run
 

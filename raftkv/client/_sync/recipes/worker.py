@@ -28,7 +28,9 @@ T = TypeVar("T")
 REFUSED_SECONDS = 5.0
 """Pause of a worker after the cluster has refused a request."""
 OUTAGE_SECONDS = 30.0
-"""Time for which the requests of a claim fail before that is logged. A failover is shorter."""
+"""Duration of an outage after which it is logged. A failover is shorter."""
+OUTAGE_CHECK_SECONDS = 10.0
+"""Time between checks whether the watch of an idle worker still reaches the cluster. They send no request."""
 _STOPPED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
@@ -63,7 +65,8 @@ class Work:
 class Waiter:
     """Waits for a watch until another thread interrupts it, so that an idle worker need not poll for its end."""
 
-    def __init__(self, check: Callable[[], None] = lambda: None, final_limit: float = 0) -> None:
+    def __init__(self, queue: QueueSpec[Any], check: Callable[[], None] = lambda: None, final_limit: float = 0) -> None:
+        self._queue = queue
         self.check = check
         """The function that checks whether the worker has ended, as `Keeper.check` does."""
         self.final_limit = final_limit
@@ -72,15 +75,12 @@ class Waiter:
         self._outage: Deadline | None = None
         """When to log the current outage, if there is one."""
 
-    def log_outage(self, queue: QueueSpec[Any], step: Callable[[], T]) -> T:
+    def log_outage(self, step: Callable[[], T]) -> T:
         """Return the result of a step that is repeated until the cluster responds. Log a long outage once."""
         try:
             result = step()
         except ClientError as error:
-            self._outage = self._outage or Deadline(OUTAGE_SECONDS)
-            if is_transient(error) and not self._outage.remaining:
-                log.warning("nothing of %s runs here until the cluster responds: %s", queue, error)
-                self._outage = Deadline(None)
+            self._note_outage(error)
             raise
         self._outage = None
         return result
@@ -93,12 +93,27 @@ class Waiter:
         """
         self._watch, self._outage = watch, None
         self.check()
-        return watch.wait(seconds)
+        deadline = Deadline(seconds)
+        while not watch.wait(min(deadline.remaining, OUTAGE_CHECK_SECONDS)):
+            if not deadline.remaining:
+                return False
+            # A watch reconnects without an error, so no request of an idle worker fails.
+            if problem := watch.problem:
+                self._note_outage(problem)
+            else:
+                self._outage = None
+        return True
 
     def interrupt(self) -> None:
         """End the current wait. Call this after `check` has begun to raise its error."""
         if self._watch is not None:
             self._watch.close()
+
+    def _note_outage(self, error: ClientError) -> None:
+        self._outage = self._outage or Deadline(OUTAGE_SECONDS)
+        if is_transient(error) and not self._outage.remaining:
+            log.warning("%s cannot run in this process until the cluster responds: %s", self._queue, error)
+            self._outage = Deadline(None)
 
 
 _AnyJob = Attempt[Any]
@@ -137,7 +152,7 @@ class _Loop(Keeper):
 
     def __init__(self, session: Session, queue: QueueSpec[Any], claim: Claimer, work: Work) -> None:
         super().__init__(session, f"the worker of {queue}")
-        self.waiter = Waiter(self.check, work.final_limit)
+        self.waiter = Waiter(queue, self.check, work.final_limit)
         self.caller: object = None
         """The thread of the latest call of the function."""
         self._queue = queue
