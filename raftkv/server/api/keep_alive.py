@@ -30,7 +30,7 @@ _ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
 _TTL: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "TTL")
 
 MAX_RENEWALS_IN_ORDER = 1024
-"""Number of waiting renewals, except those set aside, at which a stream stops reading requests."""
+"""Number of waiting renewals and unsent responses at which a stream stops reading. Those set aside do not count."""
 ORDER_SECONDS = 0.25
 """Time for which a renewal that needs the log keeps its place. A healthy cluster commits an entry much sooner."""
 
@@ -75,7 +75,10 @@ class KeepAliveStream:
         self._changed = Waiter()
         self._responses = context.responses
         self._drainer: asyncio.Task[None] | None = None
-        """Writes the responses while the stream is congested."""
+        """Drains the stream while it is congested."""
+        self._unsent = 0
+        """Number of responses written since the stream became congested. Renewals continue meanwhile, because other
+        calls may have filled the connection."""
         self._error: Exception | None = None
         """The error that ends the call. Its task raises it, so that interceptors such as the audit log see it."""
         self._lease_id = 0
@@ -85,10 +88,10 @@ class KeepAliveStream:
     async def serve(self) -> None:
         """Serve the call. An invalid request ends it after the earlier responses, except those set aside."""
         # Only a lone renewal starts as it arrives. The task reads a burst, at the pace of the scheduler.
-        self._requests.offer(lambda request: not self._in_order and self._drainer is None and self._try_start(request))
+        self._requests.offer(lambda request: not self._in_order and not self._unsent and self._try_start(request))
         try:
             await self._read()
-            while self._in_order or self._drainer is not None or (self._aside and self._error is None):
+            while self._in_order or self._unsent or (self._aside and self._error is None):
                 await self._changed.wait()
             if self._error is not None:
                 raise self._error
@@ -128,7 +131,7 @@ class KeepAliveStream:
 
     def _must_pause(self) -> bool:
         """Return whether the next request waits for responses. Those that arrive meanwhile are read as one burst."""
-        if self._drainer is not None or len(self._in_order) >= MAX_RENEWALS_IN_ORDER:
+        if len(self._in_order) + self._unsent >= MAX_RENEWALS_IN_ORDER:
             return True
         return bool(self._in_order) and not self._requests.available()
 
@@ -230,9 +233,10 @@ class KeepAliveStream:
         if not in_order:
             return
         try:
-            while in_order and not responses.congested:
+            while in_order and self._unsent < MAX_RENEWALS_IN_ORDER:
                 if in_order[0].ttl.done():
                     responses.write(self._take_response())
+                    self._unsent += responses.congested
                 elif in_order[0].overdue:
                     self._set_aside(in_order.popleft())
                 else:
@@ -240,7 +244,7 @@ class KeepAliveStream:
         except Exception as error:
             self._drop_renewals()
             self._fail(error)
-        if responses.congested and self._drainer is None:
+        if self._unsent and self._drainer is None:
             self._drainer = self._loop.create_task(self._drain())
         self._changed.wake()
 
@@ -255,13 +259,12 @@ class KeepAliveStream:
 
     async def _drain(self) -> None:
         try:
-            while self._responses.congested:
-                await self._responses.drain()
-                self._respond()
+            await self._responses.drain()
         except Exception as error:
             self._drop_renewals()
             self._fail(error)
-        self._drainer = None
+        self._drainer, self._unsent = None, 0
+        self._respond()
         self._changed.wake()
 
     # Renewals that need the log

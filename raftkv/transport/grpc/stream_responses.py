@@ -101,11 +101,14 @@ class StreamResponses:
 
     @property
     def congested(self) -> bool:
-        """Whether earlier responses wait, or the client has disconnected. Nothing may be written then."""
+        """Whether earlier responses wait, or the client has disconnected. Further writes only queue up."""
         return self._busy or self._sink.congested
 
     def write(self, messages: FramedMessages) -> None:
-        """Send messages without waiting. If the stream is `congested` afterwards, call `drain`."""
+        """Send messages without waiting. If the stream is `congested` afterwards, call `drain`.
+
+        It must not be called during `send`, which may have sent only a part of its message.
+        """
         self._sink.write(messages.data)
         self._count(len(messages.data), messages.count)
 

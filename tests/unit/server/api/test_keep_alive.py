@@ -121,7 +121,11 @@ async def test_only_a_stalled_log_changes_the_order(
         assert await exchange([], ORDER_SECONDS) == [fast]
         assert await exchange([fast]) == [fast]
     assert all(future.cancelled() for future in deferred[:-1])
+    # The responses also have to wait for the client.
+    client.send(frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)]))
     deferred[-1].set_result(10)
+    assert await exchange([]) == []
+    client.send(frames.settings([(frames.INITIAL_WINDOW_SIZE, frames.DEFAULT_WINDOW)]))
     assert await exchange([]) == ([slow] * count if stalled else [slow, fast])
     for _ in range(2):
         assert await exchange([fast]) == [fast]
