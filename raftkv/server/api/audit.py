@@ -21,7 +21,7 @@ from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
-from raftkv.transport.grpc import Context, FramedMessages, Method, Requests, Response, close_stream
+from raftkv.transport.grpc import Context, Method, Requests, Response, close_stream
 
 AUDITED = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.")
 """Path prefixes of the audited methods. Health checks and reflection do not access user data."""
@@ -144,7 +144,7 @@ def with_audit(
     def server_stream(request: bytes, context: Context) -> AsyncIterator[bytes]:
         return stream(request, context, request)
 
-    def bidi(requests: Requests, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+    def bidi(requests: Requests, context: Context) -> AsyncIterator[bytes]:
         renewed: set[int] = set()
 
         def on_request(request: Message, code: Code) -> None:

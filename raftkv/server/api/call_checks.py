@@ -17,7 +17,7 @@ from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
 from raftkv.server.api.drain import ClientDrain, awaits_quorum, requires_leader, with_quorum
 from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.local_calls import RELAY, STATUS
-from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
+from raftkv.transport.grpc import Context, Kind, Method, Response, respond_after
 
 
 def end_without_leader(replica: ReplicaApi, context: Context) -> None:
@@ -91,7 +91,7 @@ def with_call_checks(
         response: Awaitable[Response] = handler(request, context)
         return response
 
-    def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+    def stream(request: Any, context: Context) -> AsyncIterator[bytes]:
         if drain is not None and (refusal := drain.refusal(path, request, context)):
             return respond_after(refusal, partial(stream, request, context))
         if status.learner:
@@ -106,7 +106,7 @@ def with_call_checks(
             return respond_after(fail_closed.confirm, partial(stream, request, context))
         if auth.enabled and restricted:
             return respond_after(partial(authorize, replica, rule, context), partial(handler, request, context))
-        responses: AsyncIterator[bytes | FramedMessages] = handler(request, context)
+        responses: AsyncIterator[bytes] = handler(request, context)
         return responses
 
     if restricted if method.kind is Kind.BIDI else rule is Rule.EACH_REQUEST:

@@ -18,7 +18,7 @@ from raftkv import errors
 from raftkv.load.slices import end_in_slices
 from raftkv.replica.api import ReplicaApi
 from raftkv.store.auth.permissions import ROOT
-from raftkv.transport.grpc import Context, FramedMessages, Method, respond_after
+from raftkv.transport.grpc import Context, Method, respond_after
 from raftkv.transport.grpc.cancellation import CancelScope
 from raftkv.transport.http.asgi import UNIX_SOCKET
 
@@ -70,7 +70,7 @@ class FailClosed:
         """Return a streaming method that has no other checks with this one."""
         handler = method.handler
 
-        def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+        def stream(request: Any, context: Context) -> AsyncIterator[bytes]:
             start = partial(handler, request, context)
             return respond_after(self.confirm, start) if self.must_wait(context) else start()
 

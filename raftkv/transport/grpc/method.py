@@ -16,7 +16,6 @@ from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import (
     COPIED_BYTES,
     PREFIX_BYTES,
-    FramedMessages,
     FramedResponse,
     Response,
     frame_response,
@@ -136,9 +135,9 @@ def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[str, str
 
 Unary = Callable[[bytes, Context], Awaitable[Response]]
 """The handler of a unary method. Like all handlers, it receives and returns encoded messages."""
-ServerStream = Callable[[bytes, Context], AsyncIterator[bytes | FramedMessages]]
+ServerStream = Callable[[bytes, Context], AsyncIterator[bytes]]
 ClientStream = Callable[[Requests, Context], Awaitable[bytes]]
-Bidi = Callable[[Requests, Context], AsyncIterator[bytes | FramedMessages]]
+Bidi = Callable[[Requests, Context], AsyncIterator[bytes]]
 
 
 @dataclass(eq=False, repr=False, slots=True)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.framing import ChunkedMessage, FramedMessages, FramedResponse, percent_encode
+from raftkv.transport.grpc.framing import ChunkedMessage, FramedResponse, percent_encode
 from raftkv.transport.http.asgi import SHARED_REST, Send
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import MAX_UNSENT_BYTES
@@ -104,9 +104,7 @@ async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) 
     return chunk
 
 
-async def forward(
-    responses: AsyncIterator[bytes | FramedMessages], send: Callable[[bytes | FramedMessages], Awaitable[None]]
-) -> None:
+async def forward(responses: AsyncIterator[bytes], send: Callable[[bytes], Awaitable[None]]) -> None:
     """Send each message of a streaming handler, and always close the handler."""
     try:
         async for message in responses:
@@ -117,7 +115,7 @@ async def forward(
             await close_stream(responses)
 
 
-async def close_stream(responses: AsyncIterator[bytes | FramedMessages]) -> None:
+async def close_stream(responses: AsyncIterator[bytes]) -> None:
     """Close a streaming handler now, so that its `finally` blocks do not wait for the garbage collector.
 
     An interceptor that iterates over another handler's responses must also close them.
@@ -129,8 +127,8 @@ async def close_stream(responses: AsyncIterator[bytes | FramedMessages]) -> None
 
 
 async def respond_after(
-    ready: Callable[[], Awaitable[None]], start: Callable[[], AsyncIterator[bytes | FramedMessages]]
-) -> AsyncIterator[bytes | FramedMessages]:
+    ready: Callable[[], Awaitable[None]], start: Callable[[], AsyncIterator[bytes]]
+) -> AsyncIterator[bytes]:
     """Wait until `ready` returns, then start a stream and pass on its responses."""
     await ready()
     responses = start()

@@ -6,7 +6,6 @@ from raftkv.load.accounts import Account
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import (
-    CHUNK_BYTES,
     PREFIX_BYTES,
     ChunkedMessage,
     FramedMessages,
@@ -54,7 +53,7 @@ class StreamResponses:
         except OSError as error:
             raise Disconnected from error
 
-    async def send(self, message: Response | FramedMessages) -> None:
+    async def send(self, message: Response) -> None:
         """Send a message and wait until the server has taken it.
 
         Raises:
@@ -62,13 +61,7 @@ class StreamResponses:
             StatusError: RESOURCE_EXHAUSTED if the message exceeds its size limit, or UNAVAILABLE if it exceeds the
                 limit on bytes in flight.
         """
-        body: bytes | ChunkedMessage
-        if isinstance(message, FramedMessages):
-            body, count = message.data, message.count
-            if len(body) > CHUNK_BYTES:
-                body = ChunkedMessage(body)
-        else:
-            body, count = frame_response(message, self._max_bytes), 1
+        body: bytes | ChunkedMessage = frame_response(message, self._max_bytes)
         size = len(body)
         if not self.started:
             await self.start()
@@ -84,7 +77,7 @@ class StreamResponses:
         finally:
             self._busy = False
             self._account.response_bytes -= size
-        self._count(size, count)
+        self._count(size, 1)
 
     def _count(self, size: int, count: int) -> None:
         self._calls.sent += count

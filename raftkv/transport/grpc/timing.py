@@ -4,7 +4,7 @@ import time
 from collections.abc import AsyncIterator
 from typing import Any
 
-from raftkv.transport.grpc.framing import FramedMessages, Response
+from raftkv.transport.grpc.framing import Response
 from raftkv.transport.grpc.method import Context, Method
 from raftkv.transport.grpc.responses import close_stream
 
@@ -25,7 +25,7 @@ def with_timing(method: Method) -> Method:
         finally:
             times.observe(time.perf_counter() - started)
 
-    async def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+    async def stream(request: Any, context: Context) -> AsyncIterator[bytes]:
         started = time.perf_counter()
         responses = handler(request, context)
         try:

@@ -16,7 +16,7 @@ from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system.listening import listen
-from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, FramedMessages, Method, responses
+from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, Method, responses
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.grpc.inflight import BODY_SECONDS, STREAM_BYTES, check_response_fits
@@ -336,10 +336,10 @@ def test_closing_an_unfinished_call_logs_nothing() -> None:
         yield b"one"
         await asyncio.sleep(0)
 
-    async def give(message: bytes | FramedMessages) -> None:
+    async def give(message: bytes) -> None:
         given.append(message)
 
-    given: list[bytes | FramedMessages] = []
+    given: list[bytes] = []
     call = responses.forward(forever(), give)
     call.send(None)
     call.close()

@@ -21,7 +21,7 @@ HEADERS = [
 ]
 
 
-async def told(requests: AsyncIterator[bytes], context: Context) -> AsyncIterator[FramedMessages]:
+async def told(requests: AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
     """Yield one large message, and push small ones whenever the window allows."""
     loop, responses = asyncio.get_running_loop(), context.responses
 
@@ -31,8 +31,8 @@ async def told(requests: AsyncIterator[bytes], context: Context) -> AsyncIterato
         loop.call_soon(soon)
 
     soon()
-    yield FramedMessages(frame(LARGE, len(LARGE)), 1)
-    yield FramedMessages(frame(b"end", 100), 1)
+    yield LARGE
+    yield b"end"
 
 
 @pytest.mark.parametrize("window", [frames.MAX_WINDOW, 300_000])
