@@ -48,7 +48,7 @@ EVICT_SECONDS: Final = 1.0
 class Limits:
     """The limits of one member, in bytes.
 
-    Anything may use the budget. A *depth* says how far into the reserve the member's memory may reach, before one kind
+    Anything may use the budget. A *depth* says how far into the reserve the member's memory may reach before one kind
     of work must wait or give way. So work with a greater depth continues during a flood of work with a smaller one.
 
     >>> limits = limits_for(256 << 20)
@@ -95,7 +95,7 @@ class Limits:
         self.page_bytes = reserve // 2
         """The part of the reserve that pages may use together, and so the size up to which a response is a page."""
         self.new_clients_bytes = reserve // 8
-        """Memory of the connections that become clients' while the budget is used up."""
+        """Memory of the connections that are promoted to clients while the budget is used up."""
         self.page_start_depth = self.new_clients_bytes + self.lasting_call_depth
         """Depth at which any page still begins, because connections and lock waiters can keep this much for good."""
         self.overdue_page_depth = reserve + 2 * self.spare_bytes
@@ -138,22 +138,22 @@ class Limits:
 
         # Eviction, when calls wait or the reserve is used up
         self.watcher_depth = reserve // 4
-        """Depth to which a growing index may push watchers, before their streams end."""
+        """Depth to which a growing index may push watchers before their streams end."""
         self.lasting_depth = reserve // 2
         """The same with connections, streams and unfinished requests. The other half is for short calls."""
         self.input_depth = reserve // 4
         """Depth from which a client's unread input counts against it, like output that it does not read."""
         self.buffers_bytes = reserve // 2
-        """Memory of all buffers above which they are to blame for a reserve that is used up."""
+        """Memory of all buffers above which they are evicted once the reserve is used up."""
         self.watch_queues_bytes = reserve // 4
-        """Memory of the queues of watch streams above which those end whose clients do not read."""
+        """Memory of the queues of watch streams above which stalled streams are ended."""
 
         assert self.page_start_depth + self.page_bytes <= self.busy_call_depth, "pages must leave room for small calls"
         assert self.lasting_depth <= self.busy_call_depth <= self.small_call_depth <= self.next_small_call_depth
         assert self.ready_page_depth <= self.urgent_call_depth <= reserve, "small calls must leave room for urgent ones"
 
     def dominates(self, size: int, index_bytes: int) -> bool:
-        """Return whether a connection's watchers or responses of `size` bytes take half of what the index leaves."""
+        """Return whether a connection's watchers or responses (`size` bytes) exceed half of what the index leaves."""
         return 2 * size > self.max_bytes - index_bytes > 0
 
     def max_response_bytes(self, index_bytes: int) -> int:

@@ -82,7 +82,7 @@ class Outlet:
         self.watches: WatchStream = hub.open(self._on_ready, send_now, deep=send_now is None)
 
     def _on_ready(self) -> None:
-        # If the sender has to wake the task anyway, that costs an iteration in which a busy stream falls behind.
+        # The sender would only wake the task, but an iteration later, so a busy stream would fall behind.
         if self._needed_task:
             self.call.wake()
         else:

@@ -195,7 +195,7 @@ class Copies:
 
 
 def copy_caveats(members: Sequence[MemberFacts]) -> Iterator[str]:
-    """Yield evidence for the members that `Copies.copy_commands` omits, or whose path a stranger may have sent."""
+    """Yield evidence for the members that `Copies.copy_commands` omits, or whose path an impostor may have sent."""
     if unknown := [one.name for one in members if not (one.seen.tls.report and one.seen.tls.report.folder)]:
         yield f"No command below copies to {listed(unknown)}, because the path there is unknown."
     if doubtful := [one.name for one in members if one.name not in unknown and not one.seen.tls.verified]:

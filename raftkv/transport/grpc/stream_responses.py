@@ -85,7 +85,7 @@ class StreamResponses:
 
     @property
     def is_direct(self) -> bool:
-        """Whether messages go to the connection as they are, so that a write is cheap enough for any moment."""
+        """Whether messages go to the connection without a conversion, which makes a write cheap."""
         return isinstance(self._sink, Stream)
 
     def available_window(self) -> int:
