@@ -1,4 +1,4 @@
-"""Every limit that follows from a member's memory, with its derivation (docs/decisions/0042).
+"""The limits that follow from a member's budget and reserve, each with its derivation (docs/decisions/0042).
 
 Other modules compare their counts with these limits. `make lint` refuses a fraction of the budget anywhere else.
 
