@@ -299,7 +299,7 @@ SPRING, AUTUMN = date(2027, 3, 28), date(2027, 10, 31)
     "month",
     [
         pytest.param((False, SPRING), id="blocking-spring"),
-        pytest.param((True, AUTUMN), id="asyncio-autumn"),
+        pytest.param((True, AUTUMN), id="asyncio-autumn", marks=pytest.mark.soak),
         pytest.param((False, AUTUMN), id="blocking-autumn", marks=pytest.mark.soak),
         pytest.param((True, SPRING), id="asyncio-spring", marks=pytest.mark.soak),
     ],
