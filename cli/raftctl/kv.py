@@ -230,7 +230,7 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
     """
     request = range_request(*words, **flags)
     printer = range_printer(request, value_only=print_value_only)
-    with read(request, stream=stream) as found:
+    with read(request, stream=stream, format_page=printer.format_page) as found:
         print_range(printer, request, found)
 
 
@@ -252,6 +252,8 @@ def print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -
     """Print the response to a get."""
     if request.count_only:
         printer.answer(found.summary, str(found.summary.count))
+    elif found.formatted is not None:
+        printer.formatted_pages(found.summary, found.formatted)
     elif request.keys_only:
         printer.key_pages(found.summary, found.pages)
     else:

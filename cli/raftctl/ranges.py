@@ -8,6 +8,7 @@ bounded by refusing a large response, and asking for fewer keys. grpcio 1.85 ref
 """
 
 import contextlib
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -28,7 +29,11 @@ MAX_PAGE_BYTES = 4 << 20
 """Maximum size of a page with several keys. Receiving and printing it takes several times as much memory."""
 PAGED_ATTEMPTS = 2
 """Number of times that a compaction may interrupt paging, before the range is fetched with a single request."""
+SWITCH_SECONDS = 0.0001
+"""Python's switch interval while pages are formatted. A request takes the interpreter lock several times, so with the
+default of 5 ms, it would be sent only after the formatting."""
 
+Format = Callable[[RangeResponse], bytes]
 Call = Callable[[RangeRequest], RangeResponse]
 _Encoded = tuple[RangeResponse, bytes]
 
@@ -40,6 +45,8 @@ class Range(NamedTuple):
     """The header, `more` and `count` of the whole range."""
     pages: Iterable[RangeResponse]
     """The pages in order. Use only their `kvs`: the other fields need not describe the whole range."""
+    formatted: Iterable[bytes] | None = None
+    """The output for each page, if it was formatted while the range was fetched. `pages` is empty then."""
 
 
 def whole(response: RangeResponse) -> Range:
@@ -49,11 +56,17 @@ def whole(response: RangeResponse) -> Range:
 
 @contextlib.contextmanager
 def read(
-    request: RangeRequest, progress: Callable[[int, int], None] | None = None, *, stream: bool = False
+    request: RangeRequest,
+    progress: Callable[[int, int], None] | None = None,
+    *,
+    stream: bool = False,
+    format_page: Format | None = None,
 ) -> Iterator[Range]:
     """Fetch a range from the cluster of the running command, and keep it until the block ends.
 
-    `progress` receives the number of keys so far, and their total. With `stream`, RangeStream is tried before pages.
+    Args:
+        request, progress, format_page: as for `fetch`.
+        stream: whether RangeStream is tried before pages.
 
     Raises:
         Failure: the global flags are invalid.
@@ -63,7 +76,9 @@ def read(
         with session().connections() as connections, for_pages(connections) as limited:
             rpc, chunks = range_rpc(request), partial(_chunks, limited) if stream else None
             call, page = partial(connections.call, rpc), partial(limited.call, rpc)
-            found = stack.enter_context(fetch(call, request, chunks, page=page, progress=progress))
+            found = stack.enter_context(
+                fetch(call, request, chunks, page=page, progress=progress, format_page=format_page)
+            )
         yield found
 
 
@@ -85,6 +100,7 @@ def fetch(
     *,
     page: Call | None = None,
     progress: Callable[[int, int], None] | None = None,
+    format_page: Format | None = None,
 ) -> Iterator[Range]:
     """Fetch what `call(request)` would return, and keep it until the block ends.
 
@@ -94,6 +110,7 @@ def fetch(
         stream: returns the chunks of a RangeStream call, which replace the pages unless one is too large.
         page: sends the request for a page, and refuses a large response; None: `call`, which does not bound the memory.
         progress: called with the number of keys so far, and their total.
+        format_page: returns the output for a page. A thread calls it while the server assembles the next page.
 
     Raises:
         ClientError: a request failed.
@@ -103,7 +120,7 @@ def fetch(
         with contextlib.closing(_Spool()) as spool:
             try:
                 pages = _encoded(stream(request)) if stream else _pages(call, page or call, request)
-                summary = _collect(pages, spool, progress)
+                summary = _collect(_formatted(pages, format_page) if format_page else pages, spool, progress)
             except Compacted:
                 attempts -= 1
                 continue
@@ -114,7 +131,7 @@ def fetch(
                     raise
                 stream, attempts = None, attempts if _suits_paging(request) else 0
                 continue
-            yield Range(summary, spool)
+            yield Range(summary, (), spool.stored()) if format_page else Range(summary, spool)
             return
     # Fall back to a single request, which a compaction cannot interrupt. If the caller asked for a compacted revision,
     # this raises `Compacted`.
@@ -154,6 +171,26 @@ def _pages(call: Call, page: Call, request: RangeRequest) -> Iterator[_Encoded]:
 
 def _encoded(chunks: Iterable[RangeResponse]) -> Iterator[_Encoded]:
     return ((chunk, chunk.SerializeToString()) for chunk in chunks)
+
+
+def _formatted(pages: Iterable[_Encoded], format_page: Format) -> Iterator[_Encoded]:
+    """Yield each page with its output instead of its encoding. Requests stay in this thread, so Ctrl-C ends them."""
+    # Imported here because it would slow down every get.
+    from concurrent.futures import Future, ThreadPoolExecutor
+
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(SWITCH_SECONDS)
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            previous: Future[_Encoded] | None = None
+            for page, _ in pages:
+                if previous is not None:
+                    yield previous.result()
+                previous = pool.submit(lambda one: (one, format_page(one)), page)
+            if previous is not None:
+                yield previous.result()
+    finally:
+        sys.setswitchinterval(interval)
 
 
 def _collect(pages: Iterable[_Encoded], spool: "_Spool", progress: Callable[[int, int], None] | None) -> RangeResponse:
@@ -200,8 +237,11 @@ class _Spool:
         return None
 
     def __iter__(self) -> Iterator[RangeResponse]:
+        return map(RangeResponse.FromString, self.stored())
+
+    def stored(self) -> Iterator[bytes]:
         for page in self._pages:
-            yield RangeResponse.FromString(page if isinstance(page, bytes) else self._read(*page))
+            yield page if isinstance(page, bytes) else self._read(*page)
 
     def _read(self, offset: int, size: int) -> bytes:
         assert self._file is not None

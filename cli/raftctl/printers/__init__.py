@@ -5,7 +5,7 @@
 """
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from google.protobuf.message import Message
 
@@ -24,6 +24,8 @@ class Printer:
 
     compares = False
     """Whether the format prints changes as diffs, so that a watch must request the previous values."""
+    format_page: Callable[[rpc_pb2.RangeResponse], bytes] | None = None
+    """Returns the output for the keys of a page, if the format can produce that before the range is complete."""
 
     def __init__(self, *, hexadecimal: bool, value_only: bool = False) -> None:
         self.hexadecimal = hexadecimal
@@ -42,6 +44,10 @@ class Printer:
         """Print the keys in `pages` as one response, with the header, `more` and `count` of `summary`."""
         for page in pages:
             self.keys(page)
+
+    def formatted_pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[bytes]) -> None:
+        """Like `pages`, for the results of `format_page`."""
+        raise NotImplementedError
 
     def key_pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse]) -> None:
         """Print `pages` whose values were not requested."""

@@ -15,8 +15,14 @@ from raftctl.printers import Printer, write, write_line
 from raftkv.pb import kv_pb2, rpc_pb2
 
 
+def _format_page(page: rpc_pb2.RangeResponse) -> bytes:
+    return b",".join(map(_key_value, page.kvs))
+
+
 class JsonPrinter(Printer):
     """Prints messages as JSON. --hex applies to the IDs of members, when these are listed or changed."""
+
+    format_page = staticmethod(_format_page)
 
     def answer(self, response: Message, *lines: str) -> None:
         rendered = render(response)
@@ -25,14 +31,17 @@ class JsonPrinter(Printer):
         _print(rendered)
 
     def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
+        self.formatted_pages(summary, map(_format_page, pages))
+
+    def formatted_pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[bytes]) -> None:
         header = summary.header if summary.HasField("header") else None
         outline = render(rpc_pb2.RangeResponse(header=header, kvs=[{}], more=summary.more, count=summary.count))
         before, after = _text(outline).split("[{}]")
         started = False
         for page in pages:
-            if page.kvs:
+            if page:
                 write(b"," if started else f"{before}[".encode())
-                write(b",".join(map(_key_value, page.kvs)))
+                write(page)
                 started = True
         if started:
             write_line("]" + after)

@@ -56,6 +56,8 @@ def test_large_values_after_small_ones_need_little_memory(
         for flags in ([], ["--stream"]):
             assert measure([*command, *flags], output, environment()).peak_mib < MAX_MIB, flags
             assert output.stat().st_size == printed
+        assert measure([*command, "-w=json"], output, environment()).peak_mib < MAX_MIB
+        assert output.stat().st_size > printed
     output.unlink()
 
 

@@ -4,6 +4,7 @@ import io
 import subprocess
 import sys
 import tempfile
+import threading
 import tracemalloc
 from collections.abc import Iterator
 from functools import partial
@@ -11,6 +12,7 @@ from functools import partial
 import pytest
 
 from raftctl import ranges
+from raftctl.kv import print_range
 from raftctl.make_mirror import Mirror
 from raftctl.printers.formats import make_printer
 from raftkv.client import Client
@@ -103,6 +105,26 @@ def test_pages_that_end_early_are_replaced_by_one_request(client: Client, limit:
         assert keys(found) == KEYS[: limit or None]
 
 
+def test_a_page_is_formatted_during_the_next_request_and_dropped_at_a_restart(client: Client) -> None:
+    requests, second_request = [], threading.Event()
+
+    def call(request: RangeRequest) -> RangeResponse:
+        requests.append(request.key)
+        if len(requests) == 2:
+            second_request.set()
+        elif len(requests) == 3:
+            compact(client)
+        return client.call(RANGE, request)
+
+    def format_page(page: RangeResponse) -> bytes:
+        assert second_request.wait(BOUND_SECONDS)
+        return b"".join(kv.key for kv in page.kvs)
+
+    with ranges.fetch(call, RangeRequest(**ALL), format_page=format_page) as found:
+        assert b"".join(found.formatted) == b"".join(KEYS)
+    assert requests.count(ALL["key"]) == 2
+
+
 def test_a_compacted_revision_is_an_error(client: Client) -> None:
     compact(client)
     with pytest.raises(Compacted), ranges.fetch(partial(client.call, RANGE), RangeRequest(**ALL, revision=2)):
@@ -154,6 +176,6 @@ def test_pages_are_printed_like_one_response(
     request, printer = RangeRequest(**fields, keys_only=True), make_printer(form, hexadecimal=False, value_only=False)
     printer.keys(client.call(RANGE, request))
     expected = capsysbinary.readouterr().out
-    with ranges.fetch(partial(client.call, RANGE), request) as found:
-        printer.pages(*found, one_key=False)
+    with ranges.fetch(partial(client.call, RANGE), request, format_page=printer.format_page) as found:
+        print_range(printer, request, found)
     assert capsysbinary.readouterr().out == expected
