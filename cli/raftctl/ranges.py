@@ -2,6 +2,7 @@
 
 Pages are read at one revision, which a compaction may remove at any time. So they must not wait for a slow consumer,
 such as the reader of a pipe or the destination of a mirror. They are kept in a temporary file instead.
+With `-w json`, that file holds the output, which is at least a third larger.
 
 etcd limits a page by its number of keys, also in RangeStream, and tells the size of no value in advance. So a page is
 bounded by refusing a large response, and asking for fewer keys. grpcio 1.85 refuses it before it receives the content.
@@ -31,7 +32,7 @@ PAGED_ATTEMPTS = 2
 """Number of times that a compaction may interrupt paging, before the range is fetched with a single request."""
 SWITCH_SECONDS = 0.0001
 """Python's switch interval while pages are formatted. A request takes the interpreter lock several times, so with the
-default of 5 ms, it would be sent only after the formatting."""
+default of 5 ms, the request would be sent only after the formatting."""
 
 Format = Callable[[RangeResponse], bytes]
 Call = Callable[[RangeRequest], RangeResponse]
@@ -214,7 +215,7 @@ class _Spool:
 
     def __init__(self) -> None:
         self._pages: list[bytes | tuple[int, int]] = []
-        """Each encoded page, or its offset and size in the file."""
+        """Each encoded or formatted page, or its offset and size in the file."""
         self._bytes = 0
         self._file: IO[bytes] | None = None
 
@@ -240,6 +241,7 @@ class _Spool:
         return map(RangeResponse.FromString, self.stored())
 
     def stored(self) -> Iterator[bytes]:
+        """Yield the pages as they were added, without decoding them."""
         for page in self._pages:
             yield page if isinstance(page, bytes) else self._read(*page)
 

@@ -1,7 +1,7 @@
 """What a member does under too much load: which call waits, fails or is evicted.
 
 Memory:
-    policy              the fractions of the budget, each with its derivation
+    policy              the fractions of the budget and the reserve, each with its derivation
     memory              the one budget, and the order in which a shortage is met
     accounts            the part of the budget that one connection holds
     waiting             how a call waits for memory

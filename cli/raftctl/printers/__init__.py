@@ -25,7 +25,7 @@ class Printer:
     compares = False
     """Whether the format prints changes as diffs, so that a watch must request the previous values."""
     format_page: Callable[[rpc_pb2.RangeResponse], bytes] | None = None
-    """Returns the output for the keys of a page, if the format can produce that before the range is complete."""
+    """The function that formats a page's keys before the range is complete, if there is one."""
 
     def __init__(self, *, hexadecimal: bool, value_only: bool = False) -> None:
         self.hexadecimal = hexadecimal

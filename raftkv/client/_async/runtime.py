@@ -159,7 +159,7 @@ def _is_from_signal(error: BaseException) -> bool:
     # The handler of `asyncio.run` is a `functools.partial`.
     codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers}
     frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    # A handler may have uninstalled itself. It is then known by its last argument: the frame that it has interrupted.
+    # A callable object, or a handler that has uninstalled itself, is recognized by an argument: the interrupted frame.
     return any(frame.f_code in codes or _has_argument(frame, caller) for caller, frame in itertools.pairwise(frames))
 
 

@@ -30,7 +30,7 @@ _ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
 _TTL: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "TTL")
 
 MAX_RENEWALS_IN_ORDER = 1024
-"""Number of waiting renewals and unsent responses at which a stream stops reading. Those set aside do not count."""
+"""Number of unsent responses and waiting renewals, except those set aside, at which a stream stops reading."""
 ORDER_SECONDS = 0.25
 """Time for which a renewal that needs the log keeps its place. A healthy cluster commits an entry much sooner."""
 

@@ -29,7 +29,7 @@ REFUSED_SECONDS = 5.0
 OUTAGE_SECONDS = 30.0
 """Duration of an outage after which it is logged. A failover is shorter."""
 OUTAGE_CHECK_SECONDS = 10.0
-"""Time between checks whether the watch of an idle worker still reaches the cluster. They send no request."""
+"""Interval at which a queue's idle worker checks its watch for an outage. The check sends no request."""
 _STOPPED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
