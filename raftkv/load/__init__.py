@@ -12,7 +12,6 @@ Memory:
 The event loop:
     tasks               divides large operations into steps with a cost
     pacer               spreads the work of thousands of clients over many iterations
-    scheduler           lets connections that send too much take turns
-    slices              ends many calls over several iterations
+    scheduler           lets connections that send too much take turns, and ends many calls in slices
     fair_queue          lets groups of clients take turns
 """

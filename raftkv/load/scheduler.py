@@ -1,10 +1,10 @@
-"""Divides an iteration of the event loop among connections, and among the streams that send."""
+"""Divides an iteration of the event loop among connections, streams that send, and calls that end."""
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from raftkv.load.pacer import MIN_SLICE_SECONDS, Pacer
 
@@ -18,6 +18,10 @@ SEND_WORK: Final = 16
 """Work units spent on requests that entitle a large response to send another `stream.ITERATION_BYTES` without yielding
 to the event loop."""
 MAX_SEND_CREDIT: Final = 8 * SEND_WORK
+SLICE_CALLS = 200
+"""Number of calls that end in one iteration. Unwinding their tasks takes about 10 ms."""
+
+T = TypeVar("T")
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -132,3 +136,12 @@ class IterationBudget:
         self.left = min(self.left + self._amount, self._amount)
         if self.left < self._amount:
             asyncio.get_running_loop().call_soon(self._renew)
+
+
+def end_in_slices(calls: Sequence[T], end: Callable[[T], object], start: int = 0) -> None:
+    """Call `end` for the calls from index `start`: for one slice now, and for another one in each later iteration."""
+    stop = start + SLICE_CALLS
+    if stop < len(calls):
+        asyncio.get_running_loop().call_soon(end_in_slices, calls, end, stop)
+    for call in calls[start:stop]:
+        end(call)

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from raftkv import errors
-from raftkv.load.slices import end_in_slices
+from raftkv.load.scheduler import end_in_slices
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from raftkv import errors
-from raftkv.load.slices import end_in_slices
+from raftkv.load.scheduler import end_in_slices
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.runtime.protocols import Until
 from raftkv.system.timeouts import TRANSFER_TIMEOUT_SECONDS

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from raftkv import errors
-from raftkv.load.slices import end_in_slices
+from raftkv.load.scheduler import end_in_slices
 from raftkv.replica.api import ReplicaApi
 from raftkv.store.auth.permissions import ROOT
 from raftkv.transport.grpc import Context, Method, respond_after

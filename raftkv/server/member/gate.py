@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from raftkv.load.accounts import Account, Ledger
-from raftkv.load.slices import end_in_slices
+from raftkv.load.scheduler import end_in_slices
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi

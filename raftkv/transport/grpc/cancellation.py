@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any, Final, Self
 
-from raftkv.load.slices import end_in_slices
+from raftkv.load.scheduler import end_in_slices
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import parse_timeout
 

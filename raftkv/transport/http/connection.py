@@ -16,8 +16,7 @@ from typing import Final
 from raftkv.load.accounts import Account, Priority, Trust
 from raftkv.load.pacer import STREAM_SECONDS, Pacer
 from raftkv.load.policy import SMALL_BYTES
-from raftkv.load.scheduler import BATCH_WORK
-from raftkv.load.slices import end_in_slices
+from raftkv.load.scheduler import BATCH_WORK, end_in_slices
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
 from raftkv.transport.http.frames import ErrorCode, ProtocolError

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftkv.load.slices import SLICE_CALLS
+from raftkv.load.scheduler import SLICE_CALLS
 from raftkv.transport.grpc.cancellation import Deadlines, TaskCancelScope
 from tests.support import virtual
 

@@ -10,8 +10,7 @@ from raftkv import errors
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
 from raftkv.load.policy import Limits
-from raftkv.load.scheduler import BATCH_WORK, WORK_SECONDS, FairScheduler
-from raftkv.load.slices import SLICE_CALLS
+from raftkv.load.scheduler import BATCH_WORK, SLICE_CALLS, WORK_SECONDS, FairScheduler
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
