@@ -25,7 +25,7 @@ from tests.support.programs.servers import serve
 Shell = Callable[..., contextlib.AbstractContextManager[Script]]
 CTRL_C, CTRL_Z = "\x03", "\x1a"
 WORKER = """
-trap 'echo stopping; sleep 0.3 && echo cleaned >>log; exit' TERM
+trap 'echo stopping; sleep 0.3 && echo cleaned >>log; exit 0' TERM
 echo ready
 while :; do sleep 600 & wait; done
 """

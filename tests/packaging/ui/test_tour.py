@@ -150,7 +150,8 @@ class Claims:
     def snapshot(self) -> None:
         member = self.followers[0]
         sent = self.find(kind="InstallSnapshot", to=member)[0]
-        then = self.before | {event["track"]: event for event in self.events if event["time"] < sent["time"]}
+        # Messages and states reach the lab on different paths, so the installed snapshot may be reported first.
+        then = self.before | {event["track"]: event for event in self.during_faults()}
         assert then[sent["from"]]["snapshot"] > then[member]["last"]
         assert self.after[member]["commit"] > self.after[member]["snapshot"] > then[member]["last"]
 
