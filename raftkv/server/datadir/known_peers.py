@@ -154,7 +154,11 @@ class KnownPeers:
             return
         self._noted.add(member)
         # This call is cancelled when its stream ends, but the write must complete before the next one starts.
-        await asyncio.shield(asyncio.ensure_future(self._make_durable()))
+        write = asyncio.ensure_future(self._make_durable())
+        # An error without a caller is harmless: the peer was not accepted, and its next stream repeats the write.
+        write.add_done_callback(lambda done: done.cancelled() or done.exception())
+        await asyncio.wait([write])
+        write.result()
 
     async def _make_durable(self) -> None:
         async with self._writing:
