@@ -166,11 +166,22 @@ class Datacenter:
         nodes = {one: one.process.replica.node for one in self._enabled.values() if one.process is not None}
         for machine, node in nodes.items():
             absent = {*node.conf_state.voters} - {other.id for other in nodes.values() if other.term == node.term}
+            # A member of another history has the ID of a voter, and may have the same term, but cannot vote.
+            absent |= {*node.conf_state.voters} & self._strangers_of(machine)
             if node.recovering and absent and not node.leader:
                 for check in self._last_checks:
                     check()
                 raise BeyondRepair(f"{label(machine)} of the deployment is recovering, and a voter is absent")
         raise Violation("\n".join([f"I53 liveness: {problem}", *map(self._describe, self._enabled.values())]))
+
+    def _strangers_of(self, machine: Machine) -> set[int]:
+        assert machine.process is not None
+        # The authenticator reads the clock of its process.
+        self.scheduler.bind(machine.process.loop)
+        try:
+            return set(machine.process.transport.authenticator.strangers())
+        finally:
+            self.scheduler.bind(None)
 
     def call(self, machine: Machine, path: str, request: Request) -> bytes | None:
         """Call the client port of a machine. Return the encoded response, or None if the call has failed."""
