@@ -11,7 +11,6 @@ Memory:
 
 The event loop:
     tasks               divides large operations into steps with a cost
-    pacer               spreads the work of thousands of clients over many iterations
-    scheduler           lets connections that send too much take turns, and ends many calls in slices
+    scheduler           divides each iteration among groups of work, whose shares are at the end of `policy`
     fair_queue          lets groups of clients take turns
 """

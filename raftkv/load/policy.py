@@ -173,3 +173,71 @@ def limits_for(limit_bytes: int) -> Limits:
 def process_bytes(limit_bytes: int) -> int:
     """Return the measured size of a process with this memory limit, at which its budget counts as used up."""
     return BASE_BYTES + limits_for(max(limit_bytes, MIN_LIMIT_BYTES)).max_bytes
+
+
+# The event loop. Costs have the unit of `tasks`, about a microsecond. Only TLS handshakes are measured with a clock.
+
+
+class Share:
+    """The cost that one group of the scheduler may spend in an iteration.
+
+    A fixed share would fall behind in long iterations. So a share with a `growth` rises, in multiples of `cost` and up
+    to that factor, to match the work with which it keeps pace. One that `pauses` skips every second iteration.
+    """
+
+    def __init__(self, cost: int, *, growth: float = 1.0, pauses: bool = False) -> None:
+        self.cost = cost
+        self.growth = growth
+        self.pauses = pauses
+
+
+SLICE_COST: Final = 50_000
+"""Cost of all groups in one iteration: half a heartbeat interval. The rest is for applying, and for low estimates."""
+
+REQUEST_COST: Final = 10
+"""Cost of receiving a small request: one work unit of an HTTP/2 connection."""
+PUT_COST: Final = 64
+"""Cost of a put, from its proposal to its response."""
+END_COST: Final = 50
+"""Cost of waking or unwinding the task of a call."""
+STREAM_COST: Final = 500
+"""Cost of starting or ending a streaming call."""
+SENT_BYTES_PER_UNIT: Final = 420
+"""Number of bytes that cost one unit to send with TLS."""
+RESPONSES_PER_INPUT: Final = 4
+"""Growth of `LARGE_RESPONSES` for each unit of `INPUT`, because a request costs more than receiving it."""
+WORK_PER_ARRIVAL: Final = 2
+"""Cost of other work for which `HANDSHAKES` and both shares of streams grow by one unit. Their own does not count."""
+
+INPUT: Final = Share(400 * REQUEST_COST)
+"""New data of open connections. It is small, because a get can cost five times its estimate."""
+FLOODS: Final = Share(32 * REQUEST_COST, growth=16.0, pauses=True)
+"""Data beyond a connection's own budget. It keeps pace with `INPUT`, however many connections flood."""
+BURSTS: Final = Share(400 * REQUEST_COST)
+"""Several messages that wait on one stream, such as repeated renewals. In `INPUT`, they would delay all clients."""
+HANDSHAKES: Final = Share(4_000, growth=2.5)
+"""Accepts and TLS handshakes. A write needs about ten iterations, so a storm delays it by 40 to 100 ms."""
+STREAMS: Final = Share(8 * STREAM_COST, growth=2.5)
+"""Logins, and the start and end of streaming calls. They follow handshakes, and get the same time."""
+URGENT_STREAMS: Final = Share(8 * STREAM_COST, growth=2.5)
+"""The same for lease renewals. Unlike a priority, a second group cannot starve the other streams."""
+ENDINGS: Final = Share(200 * END_COST)
+"""Calls that one event ends or wakes, such as a deadline or an election."""
+NEW_READS: Final = Share(2_000)
+"""The first steps of reads, so that a small read does not wait for large ones."""
+CHECKS: Final = Share(2_000)
+"""The first steps of the checks of transactions and renewals, which no read may delay."""
+LONG_READS: Final = Share(2_000, growth=5.0)
+"""The later steps of both. It keeps pace with applied puts."""
+SHARED_RANGES: Final = Share(10_000)
+"""Responses from a shared body: 4 MiB, or 128 small ones."""
+JSON_RANGES: Final = Share(10_000)
+"""The same for the gateway's calls that have waited for one conversion."""
+LARGE_RESPONSES: Final = Share(500, growth=9.0)
+"""Portions of 512 KiB, of which each response may send at least one. It keeps pace with `INPUT`."""
+WATCH_STREAMS: Final = Share(10_000)
+"""Writes to 500 watch streams."""
+WATCH_BYTES: Final = Share(32 << 10)
+"""Their 32 MiB of data. It is a separate group, so that a full queue can be sent while other streams wait."""
+JSON_EVENTS: Final = Share(35_000)
+"""Conversion of 6 MiB of watch responses. With less, the gateway's watchers would fall behind the writers."""

@@ -1,147 +1,188 @@
-"""Divides an iteration of the event loop among connections, streams that send, and calls that end."""
+"""Divides each iteration of the event loop among the groups of work that clients cause.
+
+1. Work runs at once while its group has room. Otherwise it waits in the group's queue, and long work queues again.
+2. Each iteration renews a group's share (`policy`). Some shares grow with the other work that makes iterations long.
+3. If the busy groups want more than `SLICE_COST` together, the largest are cut to an equal size.
+
+Ticks, Raft and the applier belong to no group, and never wait here. The peer port and the metrics port each have an
+instance of their own, so members and probes never queue behind clients.
+"""
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, TypeVar
 
-from raftkv.load.pacer import MIN_SLICE_SECONDS, Pacer
+from raftkv.load import policy
 
-BATCH_WORK: Final = 32
-"""Work units of one batch, as `Connection` counts them; about a millisecond."""
-MAX_BATCH_WORK: Final = 16 * BATCH_WORK
-"""Work units up to which a batch grows while other connections are busy."""
-WORK_SECONDS: Final = 0.00001
-"""Cost of a work unit for the scheduler's pacers, each of which thus allows 400 in an iteration."""
-SEND_WORK: Final = 16
-"""Work units spent on requests that entitle a large response to send another `stream.ITERATION_BYTES` without yielding
-to the event loop."""
-MAX_SEND_CREDIT: Final = 8 * SEND_WORK
-SLICE_CALLS = 200
-"""Number of calls that end in one iteration. Unwinding their tasks takes about 10 ms."""
+RENEWAL_COST: Final = 320
+"""Cost that a group spends before its share is renewed. A callback for each request would add latency."""
 
 T = TypeVar("T")
 
+Step = Callable[[], int]
+"""Does some work and returns its cost."""
 
-@dataclass(eq=False, repr=False, slots=True)
-class FairScheduler:
-    """Shares the event loop among connections that send more than their work budget allows.
 
-    Such connections are deferred: they take turns, and share one batch of work in every second iteration.
+class Group:
+    """One kind of work: its queue, and its room in this iteration."""
 
-    If each of them had a batch in every iteration, the delay for all other connections would grow with the number of
-    flooding connections. While other connections are busy, the batch is as large as the work that they did, up to
-    `MAX_BATCH_WORK`.
-    """
+    def __init__(self, share: policy.Share, renew_soon: Callable[[], None]) -> None:
+        self.share = share
+        self.left = share.cost
+        """Cost that may still be spent in this iteration. The last step may exceed it."""
+        self.spent = 0
+        self.earned = 0
+        """Cost up to which the next share grows."""
+        self.waiting: deque[Step] = deque()
+        self._renew_soon = renew_soon
+        self._paused = False
 
-    new_work: int = 0
-    """Work done since the last batch for connections that were not deferred."""
-    pacer: Pacer = field(default_factory=lambda: Pacer(MIN_SLICE_SECONDS))
-    """Paces the new data of all connections, each of which may be within its own budget. Its slice does not grow:
-    a get can cost five times `WORK_SECONDS`, so its own jobs would keep the iterations long."""
-    _burst_pacer: Pacer = field(default_factory=lambda: Pacer(MIN_SLICE_SECONDS))
-    """Paces bursts: several messages that wait on one stream. In `pacer`, they would delay all other clients.
-    Bursts are common after a restart, because Go's client repeats a renewal whose response is late."""
-    _unpaced_work: int = 0
-    _send_credit: int = 0
-    _deferred: deque[Callable[[], int]] = field(default_factory=deque)
-    _scheduled: bool = False
+    def has_room(self) -> bool:
+        """Return whether a step would run at once."""
+        return self.left > 0 and not self.waiting
 
-    def worked(self, units: int) -> None:
-        """Count work for a connection that is not deferred."""
-        self.new_work = min(self.new_work + units, MAX_BATCH_WORK)
-        self.pace(max(units, 1))
-        self._send_credit = min(self._send_credit + units, MAX_SEND_CREDIT)
+    def spend(self, cost: int) -> None:
+        """Count work that the caller has done itself."""
+        self.left -= cost
+        self.spent += cost
+        if self.needs_renewal():
+            self._renew_soon()
 
-    def pace(self, units: int) -> None:
-        """Report work to `pacer` in batches, because waking it for each call would add latency."""
-        self._unpaced_work += units
-        if self._unpaced_work >= BATCH_WORK:
-            self.pacer.spend(self._unpaced_work * WORK_SECONDS)
-            self._unpaced_work = 0
+    def run(self, step: Step) -> None:
+        """Run a step now if there is room, and otherwise in its turn."""
+        if self.has_room():
+            self.spend(step())
+        else:
+            self.defer(step)
 
-    async def admit(self, units: int) -> None:
-        """Wait until there is room for a burst of messages, and count its work units."""
+    def defer(self, step: Step) -> None:
+        """Add a step to the end of the queue."""
+        self.waiting.append(step)
+        self._renew_soon()
+
+    async def admit(self, cost: int) -> None:
+        """Wait for the turn of work that the caller does itself, and count it."""
         admitted = asyncio.Event()
 
-        def job() -> float:
+        def step() -> int:
             admitted.set()
-            return units * WORK_SECONDS
+            return cost
 
-        self._burst_pacer.run(job)
+        self.run(step)
         await admitted.wait()
 
-    def may_send_more(self) -> bool:
-        """Return whether a large response may send another portion in this iteration, and count it if so.
+    def run_waiting(self) -> None:
+        """Run the steps in the queue until no room is left."""
+        while self.waiting and self.left > 0:
+            self.spend(self.waiting.popleft()())
 
-        A portion is `stream.ITERATION_BYTES`. Many requests make iterations long, so with only one portion per
-        iteration, large ranges and backups would nearly stop on a busy member.
-        """
-        if self._send_credit < SEND_WORK:
-            return False
-        self._send_credit -= SEND_WORK
-        return True
+    def needs_renewal(self) -> bool:
+        """Return whether the scheduler must run in the next iteration."""
+        return self.spent >= RENEWAL_COST or not self.has_room()
 
-    def schedule(self, process: Callable[[], int]) -> None:
-        """Call `process` once, in a later iteration. It does up to `BATCH_WORK` and returns how much it did."""
-        self._deferred.append(process)
+    def renew(self) -> int:
+        """Begin an iteration. Return the cost that the group is expected to spend in it."""
+        share, was_enough = self.share, self.has_room()
+        self._paused = share.pauses and bool(self.waiting) and not self._paused
+        if self._paused:
+            self.left = 0
+        else:
+            shares = max(1, math.ceil(self.earned / share.cost))
+            self.left = min(shares * share.cost, int(share.growth * share.cost))
+            self.earned = 0
+        spent, self.spent = self.spent, 0
+        return min(spent, self.left) if was_enough else self.left
+
+
+class Scheduler:
+    """The groups of a member. Their queues run in the order below."""
+
+    def __init__(self) -> None:
+        self._groups: list[Group] = []
+        self._scheduled = False
+        self.watch_bytes = self._add(policy.WATCH_BYTES)
+        self.watch_streams = self._add(policy.WATCH_STREAMS)
+        self.json_events = self._add(policy.JSON_EVENTS)
+        self.floods = self._add(policy.FLOODS)
+        self.input = self._add(policy.INPUT)
+        self.bursts = self._add(policy.BURSTS)
+        self.checks = self._add(policy.CHECKS)
+        self.new_reads = self._add(policy.NEW_READS)
+        self.long_reads = self._add(policy.LONG_READS)
+        self.shared_ranges = self._add(policy.SHARED_RANGES)
+        self.json_ranges = self._add(policy.JSON_RANGES)
+        self.large_responses = self._add(policy.LARGE_RESPONSES)
+        self.endings = self._add(policy.ENDINGS)
+        self.urgent_streams = self._add(policy.URGENT_STREAMS)
+        self.streams = self._add(policy.STREAMS)
+        self.handshakes = self._add(policy.HANDSHAKES)
+        self._arrivals = [self.urgent_streams, self.streams, self.handshakes]
+
+    def _add(self, share: policy.Share) -> Group:
+        self._groups.append(Group(share, self._renew_soon))
+        return self._groups[-1]
+
+    def received(self, cost: int) -> None:
+        """Let the shares grow that keep pace with new requests."""
+        self.floods.earned += cost
+        self.large_responses.earned += cost * policy.RESPONSES_PER_INPUT
+
+    def applied(self, puts: int) -> None:
+        """Let the shares grow that keep pace with writes."""
+        if self.long_reads.waiting:
+            self.long_reads.earned += puts * policy.PUT_COST
+        self._grow_arrivals(puts * policy.PUT_COST)
+
+    def _grow_arrivals(self, cost: int) -> None:
+        for group in self._arrivals:
+            if not group.has_room():
+                group.earned += cost // policy.WORK_PER_ARRIVAL
+
+    def end_calls(self, calls: Sequence[T], end: Callable[[T], object]) -> None:
+        """Call `end` for each call: now for at least one, and for the others as `endings` has room."""
+        self.endings.spend(self._end_some(calls, end, 0))
+
+    def _end_some(self, calls: Sequence[T], end: Callable[[T], object], start: int) -> int:
+        stop = min(start + max(1, self.endings.left // policy.END_COST), len(calls))
+        if stop < len(calls):
+            self.endings.defer(partial(self._end_some, calls, end, stop))
+        for call in calls[start:stop]:
+            end(call)
+        return (stop - start) * policy.END_COST
+
+    def _renew_soon(self) -> None:
         if not self._scheduled:
+            asyncio.get_running_loop().call_soon(self._iterate)
             self._scheduled = True
-            self._skip_iteration()
 
-    def _skip_iteration(self) -> None:
-        loop = asyncio.get_running_loop()
-        loop.call_soon(loop.call_soon, self._run_batch)
+    def _busy_groups(self) -> list[Group]:
+        return [group for group in self._groups if group.spent or group.waiting or group.left <= 0]
 
-    def _run_batch(self) -> None:
-        left, self.new_work = max(self.new_work, BATCH_WORK), 0
+    def _iterate(self) -> None:
+        busy = self._busy_groups()
+        self._grow_arrivals(sum([group.spent for group in busy if group not in self._arrivals]))
+        limit = _equal_limit([group.renew() for group in busy])
+        for group in busy:
+            group.left = min(group.left, limit)
         try:
-            while self._deferred and left > 0:
-                left -= self._deferred.popleft()()
+            for group in busy:
+                group.run_waiting()
         finally:
-            self._scheduled = bool(self._deferred)
-            if self._scheduled:
-                self._skip_iteration()
+            # Schedule last, so that the tasks which these steps have woken run before the next steps.
+            self._scheduled = False
+            if any(group.needs_renewal() for group in self._busy_groups()):
+                self._renew_soon()
 
 
-class IterationBudget:
-    """An amount of work that several streams share, renewed in each iteration of the event loop."""
-
-    def __init__(self, amount: int) -> None:
-        self._amount = amount
-        self.left = amount
-        """Work that may still be done in this iteration; negative if work was borrowed from later iterations."""
-        self._renewals: list[asyncio.Event] = []
-        """One event for each coming iteration, up to the last one that a caller of `reserve` waits for."""
-
-    def spend(self, work: int) -> None:
-        """Count work that was done."""
-        if self.left == self._amount and work:
-            asyncio.get_running_loop().call_soon(self._renew)
-        self.left -= work
-
-    async def reserve(self, work: int) -> None:
-        """Count work, and wait for the iteration in which it may be done. Earlier callers are served first."""
-        iterations = (self._amount - self.left) // self._amount
-        self.spend(work)
-        if iterations:
-            while len(self._renewals) < iterations:
-                self._renewals.append(asyncio.Event())
-            await self._renewals[iterations - 1].wait()
-
-    def _renew(self) -> None:
-        if self._renewals:
-            self._renewals.pop(0).set()
-        self.left = min(self.left + self._amount, self._amount)
-        if self.left < self._amount:
-            asyncio.get_running_loop().call_soon(self._renew)
-
-
-def end_in_slices(calls: Sequence[T], end: Callable[[T], object], start: int = 0) -> None:
-    """Call `end` for the calls from index `start`: for one slice now, and for another one in each later iteration."""
-    stop = start + SLICE_CALLS
-    if stop < len(calls):
-        asyncio.get_running_loop().call_soon(end_in_slices, calls, end, stop)
-    for call in calls[start:stop]:
-        end(call)
+def _equal_limit(costs: list[int]) -> int:
+    """Return the size to which the largest costs must be cut, so that all fit into the slice."""
+    left = policy.SLICE_COST
+    for index, cost in enumerate(sorted(costs)):
+        equal = left // (len(costs) - index)
+        if cost > equal:
+            return equal
+        left -= cost
+    return policy.SLICE_COST

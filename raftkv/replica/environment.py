@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.scheduler import Scheduler
 from raftkv.raft import Message, NodeId
 from raftkv.replica.driver.watches import WATCH_BUDGET
 from raftkv.replica.persistence.snapshot_transfer import SendSnapshot
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
-from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.store.auth.passwords import DEFAULT_COST
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.transport.peer.addresses import AddressBook
@@ -66,6 +66,8 @@ class Environment:
     iteration of the loop."""
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     """The budget of the member, which outlives the replica."""
+    scheduler: Scheduler = field(default_factory=Scheduler)
+    """The scheduler of the member, which its client port shares."""
     volume: Volume | None = None
     """The file system that holds the data; None: its free space is not watched."""
     is_connected: Callable[[NodeId], bool] = lambda peer: True
@@ -98,7 +100,7 @@ class ReplicaOptions:
     catch_up_entries: int = CATCH_UP_ENTRIES
     """Entries that stay in the log for slow followers."""
     apply_budget: int = APPLY_BUDGET
-    read_budget: int = READ_BUDGET
+    read_budget: int | None = None
     watch_budget: int = WATCH_BUDGET
     strict_reconfig_check: bool = True
     """Refuse membership changes that could cost the quorum."""

@@ -260,7 +260,7 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
     disk = DiskMonitor(
         election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
     )
-    scheduler = ReadScheduler(options.read_budget, read_job, environment.memory)
+    scheduler = ReadScheduler(options.read_budget, read_job, environment.memory, environment.scheduler)
     return _Runtime(
         node,
         environment,
@@ -292,6 +292,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         node,
         runtime.wakeup.set,
         runtime.conditions.until,
+        environment.scheduler,
         timeout_seconds=options.request_seconds,
         election_ticks=options.election_ticks,
     )
@@ -392,6 +393,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
     authenticator = Authenticator(
         state.auth,
         core.tokens,
+        scheduler=runtime.environment.scheduler,
         propose=core.consensus.propose,
         linearizable=core.consensus.linearizable,
         passwords=PasswordChecker(environment.auth_threads, environment.auth_thread_count, options.bcrypt_cost),
@@ -630,7 +632,7 @@ def _build_appliers(
         quota=persistence.quota,
         slow_requests=runtime.slow_requests,
         start_compaction=persistence.compaction.start,
-        on_puts=runtime.scheduler.wrote,
+        on_puts=runtime.scheduler.groups.applied,
         on_term=requests.leases.observe,
         fail_stop=runtime.fail_stop,
         wakeup=runtime.wakeup,

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from raftkv import errors
-from raftkv.load.scheduler import end_in_slices
+from raftkv.load.scheduler import Scheduler
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -54,6 +54,7 @@ class Authenticator:
         propose: Proposer,
         linearizable: Linearizable,
         passwords: PasswordChecker,
+        scheduler: Scheduler,
     ) -> None:
         """Create the authenticator of one replica.
 
@@ -63,12 +64,14 @@ class Authenticator:
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
             passwords: checks and hashes passwords.
+            scheduler: ends the streams of deleted users.
         """
         self._store = store
         self._tokens = tokens
         self._propose = propose
         self._linearizable = linearizable
         self._passwords = passwords
+        self._scheduler = scheduler
         self._issuing = asyncio.Semaphore(
             SIGNATURES_PER_ITERATION if isinstance(tokens, JwtTokens) else MAX_PROPOSED_LOGINS
         )
@@ -133,7 +136,7 @@ class Authenticator:
             return
         for user in list(self.streams if users is None else users):
             if not self._store.has_user(user):
-                end_in_slices(list(self.streams.pop(user, ())), lambda end: end(errors.PermissionDenied()))
+                self._scheduler.end_calls(list(self.streams.pop(user, ())), lambda end: end(errors.PermissionDenied()))
 
     # Passwords
 

@@ -3,7 +3,7 @@
 Most of the cost of an event is the write to its client's socket, whatever the size. Under sustained load, delivery
 therefore pauses between its steps. Several events then share a write, and the other work of the member keeps its time.
 
-The transport's `Pacer` cannot do this. It only spreads work over iterations, and never pauses while it has any.
+The scheduler cannot do this. It only spreads work over iterations, and never leaves the processor idle.
 """
 
 import asyncio

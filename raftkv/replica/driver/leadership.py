@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from raftkv import errors
-from raftkv.load.scheduler import end_in_slices
+from raftkv.load.scheduler import Scheduler
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.runtime.protocols import Until
 from raftkv.system.timeouts import TRANSFER_TIMEOUT_SECONDS
@@ -21,7 +21,14 @@ class Leadership:
     """Tracks the current leader."""
 
     def __init__(
-        self, node: RaftNode, wake: Callable[[], None], until: Until, *, timeout_seconds: float, election_ticks: int
+        self,
+        node: RaftNode,
+        wake: Callable[[], None],
+        until: Until,
+        scheduler: Scheduler,
+        *,
+        timeout_seconds: float,
+        election_ticks: int,
     ) -> None:
         """Start without a known leader.
 
@@ -29,6 +36,7 @@ class Leadership:
             node: the Raft node, which is read and asked to transfer leadership.
             wake: wakes the Ready loop.
             until: waits for a condition.
+            scheduler: ends and wakes calls.
             timeout_seconds: the timeout of a request.
             election_ticks: the election timeout in ticks.
         """
@@ -36,6 +44,7 @@ class Leadership:
         self._node = node
         self._wake = wake
         self._until = until
+        self._scheduler = scheduler
         self._timeout_seconds = timeout_seconds
         # etcd ends streams that require a leader after three election timeouts without one.
         self._max_leaderless_ticks = 3 * election_ticks
@@ -99,7 +108,7 @@ class Leadership:
         self._silent.discard(peer)
 
     def _wake_waiters(self) -> None:
-        end_in_slices(list(self._waiters), self._wake_waiter)
+        self._scheduler.end_calls(list(self._waiters), self._wake_waiter)
 
     def _wake_waiter(self, waiter: asyncio.Future[None]) -> None:
         if self._node.leader and not waiter.done():
@@ -125,8 +134,9 @@ class Leadership:
         ends = list(self.calls)
         self.calls.clear()
         error = self._leaderless_error()
-        end_in_slices(ends, lambda end: end(error()))
-        end_in_slices([future for future, indefinitely in self._waiters.items() if not indefinitely], self._give_up)
+        self._scheduler.end_calls(ends, lambda end: end(error()))
+        impatient = [future for future, indefinitely in self._waiters.items() if not indefinitely]
+        self._scheduler.end_calls(impatient, self._give_up)
 
     def _give_up(self, waiter: asyncio.Future[None]) -> None:
         if not self._led_by and not waiter.done():

@@ -14,6 +14,7 @@ from typing import Final
 
 from raftkv import errors
 from raftkv.load.accounts import Account
+from raftkv.load.policy import SENT_BYTES_PER_UNIT
 from raftkv.load.tasks import BYTES_PER_UNIT, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES, ChunkedMessage
@@ -40,11 +41,8 @@ MAX_SCANNED_RECORDS: Final = 4096
 """Maximum number of changes that are examined to prove that a body is current: less than a millisecond."""
 IDLE_SECONDS: Final = 2.0
 """Time without a call after which a range is forgotten. It may take twice as long."""
-ITERATION_BYTES = 4 << 20
-"""Size of the responses that are handed out in one event loop iteration: about 10 ms of sending with TLS. The first
-response of a read may exceed it."""
-CALL_BYTES: Final = 32 << 10
-"""Number of bytes that take as long to send as an empty response."""
+CALL_COST = 78
+"""Cost of sending an empty response."""
 
 
 class RangeCall:
@@ -99,7 +97,7 @@ class _Range:
         self.read_seconds = 0.0
         """Duration of the read. It is attributed to the first response only, so that a slow one is logged once."""
         self.busy = False
-        """Whether calls wait, so that the range is being read or is in `SharedRanges._ready`."""
+        """Whether calls wait, so that the range is being read or waits for its turn."""
         self.used = True
         """Whether a call has arrived since idle ranges were last forgotten."""
 
@@ -144,11 +142,9 @@ class SharedRanges:
         self._remembered: set[bytes] = set()
         self._ranges: dict[bytes, _Range] = {}
         """The shared ranges, by their encoded request."""
-        self._ready: deque[_Range] = deque()
+        self._turns = scheduler.groups.shared_ranges
         """The busy ranges that are not being read. They take turns, one response each."""
         self._kept_bytes = 0
-        self._spent_bytes = 0
-        self._scheduled = False
         self._forgot_at = self._loop.time()
         self._closed = False
         self.reads = 0
@@ -181,8 +177,7 @@ class SharedRanges:
         if not shared.busy:
             shared.busy = True
             self._uncount(shared)
-            self._ready.append(shared)
-            self._work()
+            self._turns.run(partial(self._take_turn, shared))
 
     def tick(self) -> None:
         """Drop the cancelled calls behind a slow read, and forget the ranges that nobody requests.
@@ -230,31 +225,20 @@ class SharedRanges:
         for shared in self._ranges.values():
             for call in [*shared.admitted, *shared.arrived]:
                 call.fail(errors.Stopped())
+            shared.postpone()
         self._ranges.clear()
-        self._ready.clear()
 
-    def _work(self) -> None:
-        """Let the ready ranges take turns until this iteration's budget is spent."""
-        while self._ready and self._spent_bytes < ITERATION_BYTES:
-            shared = self._ready.popleft()
-            self._spent_bytes += CALL_BYTES
-            if not shared.admitted:
-                self._begin_round(shared)
-            if shared.reading is None:
-                self._respond(shared)
-                self._requeue(shared)
-        if not self._scheduled:
-            self._scheduled = True
-            self._loop.call_soon(self._next_iteration)
-
-    def _next_iteration(self) -> None:
-        self._scheduled, self._spent_bytes = False, 0
-        if self._ready:
-            self._work()
+    def _take_turn(self, shared: _Range) -> int:
+        if not shared.admitted:
+            self._begin_round(shared)
+        if shared.reading is None:
+            self._respond(shared)
+            self._requeue(shared)
+        return CALL_COST
 
     def _requeue(self, shared: _Range) -> None:
         if shared.admitted or shared.arrived:
-            self._ready.append(shared)
+            self._turns.defer(partial(self._take_turn, shared))
             return
         shared.busy = False
         if shared.body is not None and shared.body.bytes <= min(
@@ -338,7 +322,7 @@ class SharedRanges:
         self._respond(shared)
         self._requeue(shared)
         self._memory.reserve(size)
-        self._work()
+        self._turns.run_waiting()
 
     def _take_result(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
         shared.reading = shared.account = None
@@ -361,7 +345,7 @@ class SharedRanges:
         """Return whether a new body may wait beside those of the ready ranges. `MAX_RANGES` limits the small ones."""
         if body.bytes <= CHUNK_BYTES:
             return True
-        busy_bytes = sum([other.body.bytes for other in self._ready if other.body is not None])
+        busy_bytes = sum([other.body.bytes for other in self._ranges.values() if other.busy and other.body is not None])
         return busy_bytes <= min(MAX_BUSY_BYTES, max(self._memory.free_bytes, self._memory.limits.reserve_bytes))
 
     def _respond(self, shared: _Range) -> None:
@@ -374,7 +358,7 @@ class SharedRanges:
         assert body is not None
         response = SharedMessage(shared.header, body)
         self.responses += 1
-        self._spent_bytes += body.bytes
+        self._turns.spend(body.bytes // SENT_BYTES_PER_UNIT)
         call.record(shared.read_seconds, response)
         shared.read_seconds = 0.0
         call.future.set_result(response)

@@ -1,4 +1,4 @@
-"""Runs reads and other cooperative tasks (`raftkv.load.tasks`) within a budget for each event loop iteration.
+"""Runs reads and other cooperative tasks (`raftkv.load.tasks`) within their shares of each event loop iteration.
 
 Heartbeats, lease renewals and writes are served between two iterations, however large and however many the reads are.
 """
@@ -12,7 +12,9 @@ from typing import Any, TypeVar
 
 from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import Share
 from raftkv.load.read_memory import ReadMemory, Reservation
+from raftkv.load.scheduler import Group, Scheduler
 from raftkv.load.tasks import LARGE, Job, Task, reserved_bytes
 from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.protocols import RunJob
@@ -20,13 +22,6 @@ from raftkv.store.mvcc import StoreReplacedError
 
 T = TypeVar("T")
 
-READ_BUDGET = 2_000
-"""Cost of the steps in one event loop iteration, for new reads, for continued ones and for checks of
-transactions: one or two milliseconds each."""
-PUTS_PER_BUDGET = 32
-"""Number of applied puts that earn unfinished reads one extra budget. Applying them takes at least as long as spending
-that budget."""
-MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
 """Maximum number of large responses assembled concurrently. The list of their keys does not count as in flight.
 A connection that has reached its cap gets no second place, because its reads would wait there."""
@@ -61,8 +56,6 @@ class _Read:
 class ReadScheduler:
     """Starts each read at once, and continues the unfinished ones round-robin.
 
-    New reads have a budget of their own, so a small read does not wait for large ones.
-
     Invariants:
     1. An unfinished read is in `_running`, in `_waiting`, in `_reading`, in `_queued` or in `_starved`.
     2. `_large` holds the other reads that have yielded `LARGE`, up to `MAX_LARGE_READS`. `_waiting` is empty if
@@ -71,18 +64,29 @@ class ReadScheduler:
     """
 
     def __init__(
-        self, budget: int = READ_BUDGET, run_job: RunJob = _at_once, memory: MemoryBudget | None = None
+        self,
+        budget: int | None = None,
+        run_job: RunJob = _at_once,
+        memory: MemoryBudget | None = None,
+        groups: Scheduler | None = None,
     ) -> None:
-        """Spend `budget` per event loop iteration. `run_job` runs disk reads; the default blocks the event loop."""
+        """Start without any read.
+
+        Args:
+            budget: replaces the shares of reads, for tests and the simulation.
+            run_job: runs disk reads. The default blocks the event loop.
+            memory: the member's budget.
+            groups: the member's scheduler.
+        """
         self._run_job = run_job
         self._reading: dict[_Read, None] = {}
         """The reads whose jobs have been passed to the threads."""
         self._queued: OrderedDict[_Read, Job] = OrderedDict()
         """The reads whose jobs wait for a place in `_reading`. They are dropped as soon as they are cancelled."""
-        self._budget = budget
-        self._left_for_new = budget
-        self._left_for_checks = budget
-        self._puts = 0
+        self.groups = groups or Scheduler()
+        if budget is not None:
+            for group in (self.groups.new_reads, self.groups.checks, self.groups.long_reads):
+                group.share, group.left = Share(budget, growth=group.share.growth), budget
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
         self._waiting: OrderedDict[Account | _Read, deque[_Read]] = OrderedDict()
@@ -90,7 +94,6 @@ class ReadScheduler:
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
         self.memory = ReadMemory(memory or MemoryBudget())
-        self._scheduled = False
 
     @property
     def waiting_for_memory(self) -> int:
@@ -150,20 +153,13 @@ class ReadScheduler:
                 refused.
             account: the account of the connection that gets the response.
         """
-        self._left_for_new = self._advance(_Read(begin, future, required, account), self._left_for_new)
-        self._schedule()
+        self._begin(_Read(begin, future, required, account), self.groups.new_reads)
 
     def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
-        """Like `run`, for the check of a transaction. Checks have a budget of their own, which no read can spend."""
+        """Like `run`, for the check of a transaction. Checks have a share of their own, which no read can spend."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._left_for_checks = self._advance(_Read(begin, future), self._left_for_checks)
-        self._schedule()
+        self._begin(_Read(begin, future), self.groups.checks)
         return future
-
-    def wrote(self, puts: int) -> None:
-        """Give unfinished reads a larger share of the next iteration, because writes have made this one longer."""
-        if self._running:
-            self._puts = min(self._puts + puts, MAX_EXTRA_BUDGETS * PUTS_PER_BUDGET)
 
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
@@ -180,24 +176,22 @@ class ReadScheduler:
         self._starved.clear()
         self._large.clear()
 
-    def _schedule(self) -> None:
-        if not self._scheduled:
-            self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._continue)
+    def _begin(self, read: _Read, group: Group) -> None:
+        group.spend(group.left - self._advance(read, group.left))
 
-    def _continue(self) -> None:
-        self._scheduled = False
-        self._left_for_new = self._left_for_checks = self._budget
-        left, self._puts = self._budget * (1 + self._puts // PUTS_PER_BUDGET), 0
-        while self._running and left > 0:
-            read = self._running.popleft()
-            if read.future.done():
-                read.task.close()
-                self._ended(read)
-            else:
-                left = self._advance(read, left)
-        if self._running:
-            self._schedule()
+    def _schedule(self, read: _Read) -> None:
+        self._running.append(read)
+        self.groups.long_reads.defer(self._continue)
+
+    def _continue(self) -> int:
+        if not self._running:
+            return 0
+        read, left = self._running.popleft(), self.groups.long_reads.left
+        if not read.future.done():
+            return left - self._advance(read, left)
+        read.task.close()
+        self._ended(read)
+        return 0
 
     def _advance(self, read: _Read, left: int) -> int:
         """Run at least one step, and more until the budget is spent. Return what is left of it."""
@@ -219,14 +213,14 @@ class ReadScheduler:
                     self._waiting.setdefault(read.account or read, deque()).append(read)
                     return left
                 if left <= 0:
-                    self._running.append(read)
+                    self._schedule(read)
                     return left
         except StopIteration as end:
             read.future.set_result(end.value)
         except StoreReplacedError:
             self._release(read)
             read.task = read.begin()
-            self._running.append(read)
+            self._schedule(read)
             return left
         except Exception as error:
             read.task.close()
@@ -257,8 +251,7 @@ class ReadScheduler:
         del self._starved[read]
         if error is not None and not read.future.done():
             read.future.set_exception(error)
-        self._running.append(read)
-        self._schedule()
+        self._schedule(read)
 
     def _cancel_wait(self, read: _Read, _: object) -> None:
         if read in self._starved:
@@ -280,14 +273,12 @@ class ReadScheduler:
 
     def _drop(self, read: _Read, _: object) -> None:
         if self._queued.pop(read, None) is not None:
-            self._running.append(read)
-            self._schedule()
+            self._schedule(read)
 
     def _resume(self, read: _Read) -> None:
         if read in self._reading:
             del self._reading[read]
-            self._running.append(read)
-            self._schedule()
+            self._schedule(read)
             if self._queued:
                 following, job = self._queued.popitem(last=False)
                 self._submit(following, job)
@@ -303,7 +294,7 @@ class ReadScheduler:
         for owner, queue in self._waiting.items():
             if self._has_place(queue[0].account):
                 self._large.add(queue[0])
-                self._running.append(queue.popleft())
+                self._schedule(queue.popleft())
                 if queue:
                     self._waiting.move_to_end(owner)
                 else:

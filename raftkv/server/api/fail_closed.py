@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any
 
 from raftkv import errors
-from raftkv.load.scheduler import end_in_slices
 from raftkv.replica.api import ReplicaApi
 from raftkv.store.auth.permissions import ROOT
 from raftkv.transport.grpc import Context, Method, respond_after
@@ -38,6 +37,7 @@ class FailClosed:
 
     def __init__(self, replica: ReplicaApi) -> None:
         self._consensus = replica.consensus
+        self._scheduler = replica.scheduler.groups
         self._auth = replica.state.auth
         self._streams: dict[CancelScope, None] = {}
         self.refused_calls = 0
@@ -81,7 +81,7 @@ class FailClosed:
             self.refused_calls = 0
         elif self._streams:
             self._count(len(self._streams))
-            end_in_slices(list(self._streams), lambda end: end(errors.AuthenticationOff()))
+            self._scheduler.end_calls(list(self._streams), lambda end: end(errors.AuthenticationOff()))
 
     def _count(self, calls: int) -> None:
         if not self.refused_calls:

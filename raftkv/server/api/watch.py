@@ -6,8 +6,9 @@ responses only delays itself: its queue is bounded, and further requests wait un
 
 import asyncio
 import contextlib
+import itertools
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 
 from raftkv import errors
@@ -23,7 +24,7 @@ from raftkv.server.api.drain import WATCH, ClientDrain, resumes_streams
 from raftkv.server.api.messages import decode
 from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
-from raftkv.server.api.watch_sender import Outlet, WatchSender
+from raftkv.server.api.watch_sender import Outlet
 from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import cancel_reason
 from raftkv.transport.grpc import Context, Requests, without_messages
@@ -42,7 +43,7 @@ class WatchService:
         self._drain = drain
         self._replica = replica
         self._progress = ProgressTimers(progress_seconds)
-        self._sender = WatchSender()
+        self._writes = itertools.count(1)
         self._access = WatchAccess(replica.state.auth, replica.hub)
         self._streams: dict[_Stream, None] = {}
         self._abandoned: Counter[Account] = Counter()
@@ -54,7 +55,7 @@ class WatchService:
         return without_messages(partial(self._serve, requests, context))
 
     async def _serve(self, requests: Requests, context: Context) -> None:
-        stream = _Stream(self._replica, requests, context, self._sender, self._progress, self._access)
+        stream = _Stream(self._replica, requests, context, self._writes, self._progress, self._access)
         if not self._streams:
             self._replica.memory.evictors.append(self._evict_soon)
         self._streams[stream] = None
@@ -135,18 +136,17 @@ class _Stream:
         replica: ReplicaApi,
         requests: AsyncIterator[bytes],
         context: Context,
-        sender: WatchSender,
+        writes: Iterator[int],
         progress: ProgressTimers,
         access: WatchAccess,
     ) -> None:
-        self._sender = sender
         self._replica = replica
         self._context = context
         self._user = ""
         """The user that created the latest watcher."""
         self._access = access
         self._progress = progress
-        self.outlet = Outlet(replica.hub, sender, context.responses)
+        self.outlet = Outlet(replica.hub, replica.scheduler.groups, writes, context.responses)
         self._watches = self.outlet.watches
         self.account = context.account or Account()
         self._watches.on_watcher_bytes = self.account.count_watchers
@@ -171,8 +171,7 @@ class _Stream:
         """
         outlet, responses = self.outlet, self._context.responses
         while True:
-            if not outlet.send():
-                self._sender.schedule(outlet)
+            outlet.send()
             if was_congested := responses.congested:
                 await responses.drain()
             if self._reader is not None and self._reader.done():

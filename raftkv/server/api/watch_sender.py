@@ -4,67 +4,37 @@ Responses are normally sent in the next event loop iteration, together with thos
 queue fills up. If the client's flow-control window or the socket is full, the task of the call takes over.
 """
 
-import asyncio
-from collections import deque
+from collections.abc import Iterator
 from typing import Final
 
-from raftkv.load.scheduler import IterationBudget
+from raftkv.load.scheduler import Group, Scheduler
 from raftkv.store.watch import SEND_BYTES, WatchHub, WatchStream
 from raftkv.transport.grpc.framing import FramedMessages
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.frames import FRAME_BYTES
 
-STREAMS_PER_ITERATION: Final = 500
-"""Number of streams whose responses are sent per event loop iteration, which takes a few milliseconds."""
-BYTES_PER_ITERATION: Final = 32 << 20
-"""Bytes sent to all streams per event loop iteration, which takes about 30 ms."""
-
-
-class WatchSender:
-    """Schedules the sending of all watch streams of a member."""
-
-    def __init__(self) -> None:
-        self.budget = IterationBudget(BYTES_PER_ITERATION)
-        self._ready: deque[Outlet] = deque()
-        self._scheduled: set[Outlet] = set()
-        """The streams in `_ready`."""
-        self._writes = 0
-
-    def count_write(self) -> int:
-        """Count a write to any stream, and return its number."""
-        self._writes += 1
-        return self._writes
-
-    def schedule(self, outlet: "Outlet") -> None:
-        """Send the responses of a stream in the next event loop iteration, together with those of others."""
-        if outlet in self._scheduled:
-            return
-        self._scheduled.add(outlet)
-        if not self._ready:
-            asyncio.get_running_loop().call_soon(self._send)
-        self._ready.append(outlet)
-
-    def _send(self) -> None:
-        for _ in range(min(len(self._ready), STREAMS_PER_ITERATION)):
-            if self.budget.left <= 0:
-                break
-            outlet = self._ready[0]
-            # The stream stays in the queue during `send`, so that `schedule` does not start another round.
-            if outlet.send():
-                self._scheduled.remove(self._ready.popleft())
-            else:
-                self._ready.rotate(-1)
-        if self._ready:
-            asyncio.get_running_loop().call_soon(self._send)
+WRITE_COST: Final = 20
+"""Cost of a write to a stream, without its data."""
+WRITTEN_BYTES_PER_UNIT: Final = 1 << 10
 
 
 class Outlet:
     """A stream of the hub, and the way from its queue to the client of one call."""
 
-    def __init__(self, hub: WatchHub, sender: WatchSender, responses: StreamResponses) -> None:
-        self._sender = sender
-        self._budget = sender.budget
+    def __init__(self, hub: WatchHub, scheduler: Scheduler, writes: Iterator[int], responses: StreamResponses) -> None:
+        """Open a stream.
+
+        Args:
+            hub: queues its responses.
+            scheduler: decides when they are sent.
+            writes: numbers the writes to all streams.
+            responses: sends them to the client.
+        """
+        self._writes = writes
+        self._streams = scheduler.watch_streams
+        self._bytes = scheduler.watch_bytes
+        self._scheduled = False
         self.last_write = 0
         """Number of the latest write to this stream, among those to all streams."""
         self._responses = responses
@@ -82,11 +52,21 @@ class Outlet:
         self.watches: WatchStream = hub.open(self._on_ready, send_now, deep=send_now is None)
 
     def _on_ready(self) -> None:
-        # The sender would only wake the task, but an iteration later, so a busy stream would fall behind.
+        # The scheduler would only wake the task, but an iteration later, so a busy stream would fall behind.
         if self._needed_task:
             self.call.wake()
         else:
-            self._sender.schedule(self)
+            self._schedule(self._streams)
+
+    def _schedule(self, group: Group) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            group.defer(self._take_turn)
+
+    def _take_turn(self) -> int:
+        self._scheduled = False
+        self.send()
+        return WRITE_COST
 
     def half_close(self) -> None:
         """Record that the client's last request has been handled."""
@@ -102,31 +82,31 @@ class Outlet:
         """Whether queued responses wait for the client to read earlier ones."""
         return self.watches.queue.size > 0 and self._responses.congested
 
-    def send(self) -> bool:
-        """Send queued responses. Return False if this event loop iteration's budget ran out first.
+    def send(self) -> None:
+        """Send queued responses, and continue in a later iteration if this one has no room for all.
 
         Responses that must wait for a slow client are left to the task of the call.
         """
         self._write_queue()
         if self._responses.congested or self.finished:
             self.call.wake()
-            return True
-        return not self.watches.queue.size
+        elif self.watches.queue.size:
+            self._schedule(self._bytes)
 
     def _write_queue(self) -> None:
-        """Send queued responses as far as the client and the budget allow."""
+        """Send queued responses as far as the client and the scheduler allow."""
         responses = self._responses
-        while self.watches.queue.size and not responses.congested and self._budget.left > 0:
+        while self.watches.queue.size and not responses.congested and self._bytes.left > 0:
             # Take about as much as the flow-control window allows. Any excess counts towards the in-flight limit, at
             # which the member refuses writes.
             taken = self._take(min(max(responses.available_window(), FRAME_BYTES), SEND_BYTES))
-            self._budget.spend(len(taken.data))
+            self._bytes.spend(len(taken.data) // WRITTEN_BYTES_PER_UNIT)
             responses.write(taken)
             self._needed_task = responses.congested
 
     def _take(self, max_bytes: int) -> FramedMessages:
         data = self.watches.take(max_bytes)
         self.space.wake()
-        self.last_write = self._sender.count_write()
+        self.last_write = next(self._writes)
         before, self._sent = self._sent, self.watches.queue.responses
         return FramedMessages(data, self._sent - before)

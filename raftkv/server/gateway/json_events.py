@@ -7,18 +7,18 @@ import asyncio
 from binascii import b2a_base64
 from collections import OrderedDict
 
-from raftkv.load.scheduler import IterationBudget
+from raftkv.load.scheduler import Group
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.gateway.json_messages import encode, transcode
 
 INLINE_BYTES = 6 << 20
-"""Size of the watch responses that all streams together convert in one event loop iteration; about 35 ms."""
+"""Size of a watch response above which a thread converts it."""
 CACHE_BYTES = 4 << 20
 """Maximum memory of the recent responses and their lines."""
-_EVENT_BYTES = 2 << 10
-"""Number of bytes whose conversion takes as long as that of a small event."""
-_LINE_BYTES = 1 << 10
-"""Number of bytes whose conversion takes as long as sending a short line."""
+_BYTES_PER_UNIT = 180
+"""Number of bytes that cost one unit to convert."""
+_EVENT_COST = 11
+_LINE_COST = 6
 _ENTRY_BYTES = 200
 """Memory of a cached line without the line and its response."""
 
@@ -34,20 +34,20 @@ class WatchLines:
     The key is the whole response, so a client gets only the conversion of what it was sent.
     """
 
-    def __init__(self) -> None:
-        self._budget = IterationBudget(INLINE_BYTES)
+    def __init__(self, group: Group) -> None:
+        self._group = group
         self._lines: OrderedDict[bytes, bytes] = OrderedDict()
         self._bytes = 0
 
     def try_convert(self, message: bytes) -> bytes | None:
         """Return the line of a small response, or None if it needs `convert` because this iteration has no time."""
-        if self._budget.left <= 0:
+        if not self._group.has_room():
             return None
         if (line := self._lines.get(message)) is not None:
-            self._budget.spend(_work_of_sending(message))
+            self._group.spend(_cost_of_sending(message))
             return line
         response = rpc_pb2.WatchResponse.FromString(message)
-        self._budget.spend(_work(message, response))
+        self._group.spend(_cost(message, response))
         return self._encode(message, response)
 
     async def convert(self, message: bytes) -> bytes:
@@ -58,11 +58,11 @@ class WatchLines:
         """
         if len(message) <= INLINE_BYTES:
             if (line := self._lines.get(message)) is not None:
-                await self._budget.reserve(_work_of_sending(message))
+                await self._group.admit(_cost_of_sending(message))
                 return line
             response = rpc_pb2.WatchResponse.FromString(message)
-            if (work := _work(message, response)) <= INLINE_BYTES:
-                await self._budget.reserve(work)
+            if (cost := _cost(message, response)) <= self._group.share.cost:
+                await self._group.admit(cost)
                 return self._lines.get(message) or self._encode(message, response)
         return result_line(await asyncio.to_thread(transcode, rpc_pb2.WatchResponse, message))
 
@@ -74,13 +74,13 @@ class WatchLines:
         return line
 
 
-def _work(message: bytes, response: rpc_pb2.WatchResponse) -> int:
-    return _LINE_BYTES + len(message) + len(response.events) * _EVENT_BYTES
+def _cost(message: bytes, response: rpc_pb2.WatchResponse) -> int:
+    return _LINE_COST + len(message) // _BYTES_PER_UNIT + len(response.events) * _EVENT_COST
 
 
-def _work_of_sending(message: bytes) -> int:
+def _cost_of_sending(message: bytes) -> int:
     # Sending a long line costs about a quarter as much as converting it.
-    return _LINE_BYTES + len(message) // 4
+    return _LINE_COST + len(message) // (4 * _BYTES_PER_UNIT)
 
 
 def encode_watch_response(response: rpc_pb2.WatchResponse) -> bytes:

@@ -102,8 +102,8 @@ class Gateway:
         self._load = load or ServerLoad()
         self._grpc = grpc
         self._routes = json_routes()
-        self._watch_lines = WatchLines()
-        self._shared_json = SharedJson()
+        self._watch_lines = WatchLines(self._load.scheduler.json_events)
+        self._shared_json = SharedJson(self._load.scheduler.json_ranges)
         # JSON is longer than the encoded message, because of base64, field names and decimal numbers.
         self._max_body_bytes = 4 * max_receive_bytes
 

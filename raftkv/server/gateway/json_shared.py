@@ -5,21 +5,19 @@ from weakref import WeakKeyDictionary
 
 from google.protobuf.message import Message
 
-from raftkv.load.scheduler import IterationBudget
+from raftkv.load.policy import SENT_BYTES_PER_UNIT
+from raftkv.load.scheduler import Group
 from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.server.gateway.json_messages import transcode
-
-ITERATION_BYTES = 4 << 20
-"""Size of the responses that are returned in one event loop iteration: about 10 ms of sending with TLS."""
 
 
 class SharedJson:
     """The JSON of each shared body, for as long as that body exists."""
 
-    def __init__(self) -> None:
+    def __init__(self, group: Group) -> None:
         self._converted = WeakKeyDictionary[SharedBody, asyncio.Future[SharedBody]]()
-        self._budget = IterationBudget(ITERATION_BYTES)
+        self._group = group
 
     async def convert(self, kind: type[Message], message: SharedMessage) -> SharedMessage:
         """Return the JSON object of a response. Neither its head nor its body may be empty."""
@@ -32,7 +30,7 @@ class SharedJson:
         else:
             body = await asyncio.shield(converted)
             # All calls that waited for the conversion continue in the same iteration.
-            await self._budget.reserve(min(body.bytes, CHUNK_BYTES))
+            await self._group.admit(1 + min(body.bytes, CHUNK_BYTES) // SENT_BYTES_PER_UNIT)
         return SharedMessage(transcode(kind, message.head)[:-1] + b",", body)
 
 

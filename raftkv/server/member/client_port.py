@@ -116,6 +116,7 @@ class ClientPort:
             paced_paths=frozenset({AUTHENTICATE}),
             urgent_paths=frozenset(URGENT),
         )
+        self.scheduler = self._load.scheduler
         self._versions = ClientVersionCounter(b"client-api-version")
         self._max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
         self._gate = ClientGate(

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any
 
 from raftkv.load.accounts import Account, Ledger
-from raftkv.load.scheduler import end_in_slices
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
@@ -143,7 +142,7 @@ class ClientGate:
         if current.yields and not self._has_yielded:
             self.app.end_streams(_ends_with_yielding, partial(unavailable, self.reason))
         self._has_yielded = current.yields
-        end_in_slices(list(self._waiters), _wake)
+        self._load.scheduler.end_calls(list(self._waiters), _wake)
 
     # Calls at a member that does not serve all of them
 

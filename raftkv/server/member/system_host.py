@@ -209,6 +209,7 @@ class SystemHost:
             rng=self._rng,
             clock=self._clock,
             memory=self._memory,
+            scheduler=self._client_port.scheduler,
             volume=self.volume,
             is_connected=network.transport.is_connected,
             set_addresses=network.transport.update,

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import ModuleType
 
+from raftkv.load.policy import SHARED_RANGES
 from raftkv.replica.driver import fan_out, reads
 from raftkv.replica.persistence import flush
 from raftkv.replica.reads import shared_ranges
@@ -26,7 +27,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "LONG_ROUNDS": (reads, (0,)),
     "MAX_ROUNDS": (reads, (2,)),
     "MAX_KEPT_BYTES": (shared_ranges, (2000,)),
-    "ITERATION_BYTES": (shared_ranges, (1,)),
+    "CALL_COST": (shared_ranges, (SHARED_RANGES.cost,)),
     "SMALL_GROUP": (hub, (0,)),
     "BACKLOG_BYTES": (hub, (2000,)),
     "DEEP_QUEUE_BYTES": (queue, (200,)),

@@ -533,6 +533,7 @@ class Process(SimulatedHost):
             rng=self.rng,
             clock=self.loop.time,
             memory=self.memory,
+            scheduler=self.server.ports["client"].load.scheduler,
             volume=self.volume,
             is_connected=self.transport.is_connected,
             set_addresses=self.transport.set_addresses,

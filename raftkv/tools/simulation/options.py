@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from raftkv.load.policy import LONG_READS
 from raftkv.replica.environment import APPLY_BUDGET
-from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.tools.simulation.limits import LIMITS
 from raftkv.tools.simulation.network import LinkConditions
 
@@ -105,7 +105,7 @@ class Options:
     """Free disk space that members keep; None: they do not watch it."""
     apply_budget: int = APPLY_BUDGET
     """Operations that a member applies in one event loop iteration."""
-    large_keys: int = READ_BUDGET
+    large_keys: int = LONG_READS.cost
     """Keys that a member reads in one event loop iteration."""
     check_seconds: float = 3.0
     scan_seconds: float = 2.0
@@ -169,7 +169,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "fetches_entries": (False, True),
     "segment_bytes": (4 << 10, 16 << 10, 64 << 10),
     "apply_budget": (1, 10, APPLY_BUDGET),
-    "large_keys": (1, 3, READ_BUDGET, READ_BUDGET),
+    "large_keys": (1, 3, LONG_READS.cost, LONG_READS.cost),
     "message_bytes": (1, 2000, 1 << 20),
     "early_bytes": (1500, 16 << 20, 16 << 20),
     "check_seconds": (0.7, 3.0),

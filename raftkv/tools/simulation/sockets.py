@@ -11,7 +11,6 @@ from typing import Any
 from raftkv.load.accounts import Trust
 from raftkv.load.connections import ConnectionBudget
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.pacer import MIN_SLICE_SECONDS, Pacer
 from raftkv.server.member.client_port import URGENT
 from raftkv.tools.simulation.network import Channel
 from raftkv.tools.simulation.scheduler import ProcessLoop
@@ -30,18 +29,14 @@ class Port:
         """Create a closed port, whose connections all have `trust` unless memory is short."""
         self.loop = loop
         self.budget = budget
-        # The slices must not grow, because they would follow the real CPU time.
-        streams, urgent = Pacer(MIN_SLICE_SECONDS), Pacer(MIN_SLICE_SECONDS)
-        self.load = ServerLoad(
-            budget.ledger.memory, trust, urgent_paths=frozenset(URGENT), stream_pacer=streams, urgent_pacer=urgent
-        )
+        self.load = ServerLoad(budget.ledger.memory, trust, urgent_paths=frozenset(URGENT))
         self.app: ASGIApp | None = None
         """The application; None while the port is closed."""
         self.sockets: dict[ServerSocket, None] = {}
         """The connections that are open or still have a handler, oldest first."""
 
     async def serve(self, app: ASGIApp, load: ServerLoad | None = None) -> None:
-        """Answer new connections with an application. They use `self.load`, whose pacers are deterministic."""
+        """Answer new connections with an application. They use `self.load`."""
         self.app = app
 
     async def stop(self) -> None:

@@ -14,8 +14,7 @@ from functools import partial
 from typing import Final
 
 from raftkv.load.accounts import Priority
-from raftkv.load.pacer import STREAM_SECONDS
-from raftkv.load.policy import SMALL_BYTES
+from raftkv.load.policy import SMALL_BYTES, STREAM_COST
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected, TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import ClientVersionCounter
@@ -94,7 +93,7 @@ class App:
         self._client_versions = client_versions
         self._load = load or ServerLoad()
         self._priorities = dict.fromkeys(urgent, Priority.URGENT) | dict.fromkeys(lasting, Priority.LASTING)
-        self._deadlines = Deadlines()
+        self._deadlines = Deadlines(self._load.scheduler)
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path if it came directly from an HTTP/2 connection, and its context."""
         self._unary_tasks: dict[CancelScope, None] = {}
@@ -119,13 +118,13 @@ class App:
     def end_streams(self, selects: Callable[[str, Context], bool], error: Callable[[], StatusError]) -> None:
         """End the streaming calls for whose path and context `selects` is true. A gateway's calls have no path."""
 
-        def end(cancel: TaskCancelScope) -> float:
+        def end(cancel: TaskCancelScope) -> int:
             if cancel in self._streams and selects(*self._streams[cancel]):
                 cancel(error())
-            return STREAM_SECONDS
+            return STREAM_COST
 
         for cancel, (path, _) in tuple(self._streams.items()):
-            self._load.pacer_for(path).run(partial(end, cancel))
+            self._load.group_for(path).run(partial(end, cancel))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":

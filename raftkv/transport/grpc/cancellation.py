@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any, Final, Self
 
-from raftkv.load.scheduler import end_in_slices
+from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import parse_timeout
 
@@ -90,7 +90,8 @@ class Deadlines:
     overhead, so deadlines are rounded up to multiples of `RESOLUTION_SECONDS`, and equal ones share a timer.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self._groups: dict[int, dict[CancelScope, None]] = {}
 
     def add(self, deadline: float, scope: CancelScope) -> None:
@@ -109,7 +110,7 @@ class Deadlines:
         scope.join(group)
 
     def _expire(self, slot: int) -> None:
-        end_in_slices(list(self._groups.pop(slot)), lambda scope: scope(deadline_exceeded()))
+        self._scheduler.end_calls(list(self._groups.pop(slot)), lambda scope: scope(deadline_exceeded()))
 
 
 def deadline_of(timeout: bytes) -> float:

@@ -7,7 +7,7 @@ from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
 from raftkv.load.policy import SMALL_BYTES
-from raftkv.load.scheduler import FairScheduler
+from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
@@ -20,10 +20,8 @@ from raftkv.transport.http.stream import Stream
 
 READ_AHEAD_BYTES = 1 << 20
 READ_AHEAD_MESSAGES = 1024
-MESSAGE_WORK = 2
-"""Work units that the scheduler counts for handling a message."""
-QUEUED_PER_WORK = 8
-"""Number of messages that cost one work unit to split off and queue."""
+MESSAGE_COST = 20
+"""Cost of handling a message. Splitting it off and queueing it costs one unit."""
 UNCOUNTED_BYTES = 64 << 10
 """Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
 wasted work, because most are processed in the same event-loop iteration."""
@@ -53,7 +51,7 @@ class Requests:
     _direct: Stream | None = None
     _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad(), Account()))
     """Counts the waiting messages as bytes in flight."""
-    _scheduler: FairScheduler = field(default_factory=FairScheduler)
+    _scheduler: Scheduler = field(default_factory=Scheduler)
     _admitted: int = 0
     """Number of waiting messages that the scheduler has counted."""
     _waiting: list[bytes] = field(default_factory=list)
@@ -184,8 +182,7 @@ class Requests:
             return
         self._waiting.append(message)
         self._waiting_bytes += len(message)
-        if len(self._waiting) % QUEUED_PER_WORK == 0:
-            self._scheduler.pace(1)
+        self._scheduler.input.spend(1)
         self._arrived.wake()
 
     def _held_bytes(self) -> int:
@@ -219,7 +216,7 @@ class Requests:
             # One frame may hold hundreds of messages, but counts only for the first.
             self._admitted = len(self._waiting)
             if self._admitted > 1:
-                await self._scheduler.admit(MESSAGE_WORK * self._admitted)
+                await self._scheduler.bursts.admit(MESSAGE_COST * self._admitted)
         self._admitted -= 1
         message = self._waiting.pop(0)
         self._waiting_bytes -= len(message)

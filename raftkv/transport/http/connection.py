@@ -14,9 +14,8 @@ from functools import partial
 from typing import Final
 
 from raftkv.load.accounts import Account, Priority, Trust
-from raftkv.load.pacer import STREAM_SECONDS, Pacer
-from raftkv.load.policy import SMALL_BYTES
-from raftkv.load.scheduler import BATCH_WORK, end_in_slices
+from raftkv.load.policy import FLOODS, REQUEST_COST, SMALL_BYTES, STREAM_COST
+from raftkv.load.scheduler import Group
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
@@ -38,16 +37,18 @@ data, so it could not otherwise tell a slow connection from a dead one."""
 MAX_STREAMS: Final = (1 << 32) - 1
 ITERATION_WORK: Final = 128
 """Work units that a connection may use in the event-loop iteration that receives its data. A header block costs one
-unit, and one more per 64 bytes. The remaining data is processed later by the `FairScheduler`."""
+unit, and one more per 64 bytes. The remaining data waits in the scheduler's group of floods."""
+BATCH_WORK: Final = FLOODS.cost // REQUEST_COST
+"""Work units of one turn in that group."""
 FIRST_READ_WORK: Final = 16
 """Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
 get a new budget by opening a new connection."""
-TASK_WORK: Final = 3
-"""Work units that the pacer counts for starting or cancelling the task of a request."""
+TASK_COST: Final = 3 * REQUEST_COST
+"""Cost of starting or cancelling the task of a request."""
 MAX_PACED_REQUESTS: Final = 8
-"""Maximum streaming requests of a connection that wait for the pacer. More start at once, within the work budget."""
+"""Maximum streaming requests of a connection that wait for their turn. More start at once, within the work budget."""
 MAX_PACED_BYTES: Final = 4 << 10
-"""Maximum body of a request that waits for the pacer."""
+"""Maximum body of a request that waits for its turn."""
 GRPC_GO_BDP_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS: Final = 0.05
@@ -131,8 +132,8 @@ class Connection(StreamOwner):
         """Bytes of data that were sent before the last response to a BDP ping."""
         self._bdp_sample_small = False
         """Whether a BDP ping waits for `BDP_SAMPLE_BYTES`."""
-        self._pacers: list[Pacer] = []
-        """The pacers that have a job to start `new_requests`."""
+        self._groups: list[Group] = []
+        """The groups that have a step to start `new_requests`."""
         self._header_reader = HeaderReader(connection_scope(transport, user, self.account))
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
@@ -169,16 +170,16 @@ class Connection(StreamOwner):
             self._progress_due = self._loop.time() + PROGRESS_SECONDS
             # An update cannot be empty, so return a byte in advance if no frame is complete yet.
             self._return_window(max(1, self._unacknowledged))
-        pacer = self.load.scheduler.pacer
+        group = self.load.scheduler.input
         if self._deferred:
             self._update_reading()
-        elif pacer.has_room():
-            self._process_new()
+        elif group.has_room():
+            group.spend(self._process_new())
             return
         else:
             # Reading pauses only if more data arrives, which saves most connections two system calls.
             self._deferred = True
-            pacer.run(self._process_new)
+            group.defer(self._process_new)
         self._count_input()
 
     def eof_received(self) -> None:
@@ -192,12 +193,12 @@ class Connection(StreamOwner):
         evicted = self.account.closed
         self.account.close()
         if self._streams and not evicted:
-            self.load.stream_pacer.run(self._release)
+            self.load.scheduler.streams.run(self._release)
         else:
             self._release()
 
-    def _release(self) -> float:
-        cost = STREAM_SECONDS * len(self._streams)
+    def _release(self) -> int:
+        cost = STREAM_COST * len(self._streams)
         self._lost = True
         if self._lingering_close is not None:
             self._lingering_close.closed()
@@ -217,7 +218,7 @@ class Connection(StreamOwner):
     # Received frames
 
     def _process(self, budget: int) -> int:
-        """Process received data with at most `budget` work units. Return the units used."""
+        """Process received data with at most `budget` work units. Return the cost."""
         self._corked = True
         self._budget = budget
         try:
@@ -239,13 +240,15 @@ class Connection(StreamOwner):
         used = budget - self._budget
         if self._deferred or self._budget <= 0:
             self._update_deferred()
-        return used
+        return used * REQUEST_COST
 
-    def _process_new(self) -> float:
-        """Process data with the connection's own budget. The scheduler counts the cost, so this job returns none."""
-        if not self.closed and not self.account.closed:
-            self.load.scheduler.worked(self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK))
-        return 0.0
+    def _process_new(self) -> int:
+        """Process data with the connection's own budget. Return the cost."""
+        if self.closed or self.account.closed:
+            return 0
+        cost = self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK)
+        self.load.scheduler.received(cost)
+        return max(cost, REQUEST_COST)
 
     def _count_input(self) -> None:
         account = self.account
@@ -259,7 +262,7 @@ class Connection(StreamOwner):
             self._cancel_all()
 
     def _process_batch(self) -> int:
-        """Process more received data when the scheduler allows it. Return the work units used."""
+        """Process more received data when the scheduler allows it. Return the cost."""
         if self.closed or self.account.closed:
             return 0
         assert self._transport is not None
@@ -275,7 +278,7 @@ class Connection(StreamOwner):
         """If the work budget is used up, schedule the unprocessed input for later, and stop reading until then."""
         deferred = self._budget <= 0 and not self.closed
         if deferred:
-            self.load.scheduler.schedule(self._process_batch)
+            self.load.scheduler.floods.defer(self._process_batch)
         if deferred != self._deferred:
             self._deferred = deferred
             self._update_reading()
@@ -401,7 +404,7 @@ class Connection(StreamOwner):
             stream.end_request()
 
     def _receive_reset(self, stream: Stream, code: int) -> None:
-        self.load.scheduler.pace(TASK_WORK)
+        self.load.scheduler.input.spend(TASK_COST)
         self._cancel(stream)
 
     def _receive_ping(self, flags: int, payload: bytes) -> None:
@@ -468,19 +471,19 @@ class Connection(StreamOwner):
             self.start_requests()
             return
         for stream in new:
-            pacer = self.load.pacer_for(stream.scope["path"])
-            if self.new_requests and pacer not in self._pacers:
-                self._pacers.append(pacer)
-                pacer.run(partial(self._start_paced, pacer))
+            group = self.load.group_for(stream.scope["path"])
+            if self.new_requests and group not in self._groups:
+                self._groups.append(group)
+                group.run(partial(self._start_paced, group))
 
     def _may_wait(self, stream: Stream) -> bool:
         if stream.request_ended and stream.scope["path"] not in self.load.paced_paths:
             return False
         return stream.unread_bytes <= MAX_PACED_BYTES
 
-    def _start_paced(self, pacer: Pacer) -> float:
-        self._pacers.remove(pacer)
-        cost = STREAM_SECONDS * sum(not stream.closed for stream in self.new_requests)
+    def _start_paced(self, group: Group) -> int:
+        self._groups.remove(group)
+        cost = STREAM_COST * sum(not stream.closed for stream in self.new_requests)
         if self.closed:
             self.new_requests = []
         else:
@@ -498,7 +501,7 @@ class Connection(StreamOwner):
             self._running.add(stream)
             scope = stream.scope
             if try_inline is None or not stream.request_ended or not try_inline(stream):
-                self.load.scheduler.pace(TASK_WORK)
+                self.load.scheduler.input.spend(TASK_COST)
                 extensions = {**scope["extensions"], DIRECT: stream}
                 stream.run(self._app({**scope, "extensions": extensions}, stream.receive, stream.send))
 
@@ -563,7 +566,7 @@ class Connection(StreamOwner):
         streams = list(self._streams.values())
         for stream in streams:
             self._close_stream(stream)
-        end_in_slices(streams, _cancel_task)
+        self.load.scheduler.end_calls(streams, _cancel_task)
 
     def _close_stream(self, stream: Stream) -> None:
         self._streams.pop(stream.id, None)

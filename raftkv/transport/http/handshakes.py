@@ -5,7 +5,7 @@ in thousands after a member has failed, and they must not displace each other. S
 
 1. Until the client's first record is complete, it has no TLS state, and needs little more than a file descriptor.
 2. It waits for one of `MAX_HANDSHAKES` slots. Meanwhile the listener leaves new connections in the kernel's backlog.
-3. It has a slot, and a `Pacer` runs each of its steps.
+3. It has a slot, and the scheduler runs each of its steps.
 
 A handshake loses its slot only if its client is silent. The time that a client waits for the server does not count.
 """
@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import cast
 
 from raftkv.load.accounts import Account
-from raftkv.load.pacer import Pacer
+from raftkv.load.scheduler import Group
 from raftkv.system.logs import is_logged
 from raftkv.transport.http.limits import peer_closed
 from raftkv.transport.http.tls import ListenerTls
@@ -48,18 +48,18 @@ class Handshakes:
     2. `_ready` is empty unless all slots are taken.
     """
 
-    def __init__(self, tls: ListenerTls, pacer: Pacer, address: str, timeout_seconds: Callable[[], float]) -> None:
+    def __init__(self, tls: ListenerTls, group: Group, address: str, timeout_seconds: Callable[[], float]) -> None:
         """Begin without handshakes.
 
         Args:
             tls: provides the context of each handshake.
-            pacer: runs the steps.
+            group: runs the steps.
             address: the listener's address, for the log.
             timeout_seconds: returns the time for which a client may keep the server waiting.
         """
         self._tls = tls
         self._outgoing = ssl.MemoryBIO()
-        self.pacer = pacer
+        self._group = group
         self._address = address
         self._timeout_seconds = timeout_seconds
         self._all: set[Handshake] = set()
@@ -102,7 +102,7 @@ class Handshakes:
         now = asyncio.get_running_loop().time()
         since = self._silent.setdefault(handshake, now)
         if now - since > self._timeout_seconds():
-            # `_check` never finds a client that always has another byte waiting for the pacer.
+            # `_check` never finds a client that always has another byte waiting for the scheduler.
             handshake.abort()
         elif handshake in self._slots:
             self._silent_in_slot.setdefault(handshake, since)
@@ -113,9 +113,9 @@ class Handshakes:
         self._silent_in_slot.pop(handshake, None)
 
     def schedule(self, handshake: "Handshake") -> None:
-        """Run the next step of a handshake once it has a slot, and the pacer has room."""
+        """Run the next step of a handshake once it has a slot, and the scheduler has room."""
         if handshake in self._slots:
-            self.pacer.run(handshake.step)
+            self._group.run(handshake.step)
         else:
             self.client_responded(handshake)
             self._ready[handshake] = None
@@ -148,7 +148,7 @@ class Handshakes:
             handshake = next(iter(self._ready))
             del self._ready[handshake]
             self._slots.add(handshake)
-            self.pacer.run(handshake.step)
+            self._group.run(handshake.step)
 
     def _drop_first(self, silent: "dict[Handshake, float]") -> bool:
         handshake = _first_silent_for(SILENT_SECONDS, silent)
@@ -168,7 +168,7 @@ class Handshakes:
 
 
 def _first_silent_for(seconds: float, silent: "dict[Handshake, float]") -> "Handshake | None":
-    """Return the first handshake that has been silent for so long, unless its data only waits for the pacer."""
+    """Return the first handshake that has been silent for so long, unless its data only waits for the scheduler."""
     latest = asyncio.get_running_loop().time() - seconds
     for handshake, since in silent.items():
         if since > latest:
@@ -190,7 +190,7 @@ class Handshake(asyncio.Protocol):
         self._tls: TlsTransport | None = None
         self._received = bytearray()
         self.scheduled = False
-        """Whether received data waits for a slot or for the pacer."""
+        """Whether received data waits for a slot or for the scheduler."""
         handshakes.add(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -216,8 +216,8 @@ class Handshake(asyncio.Protocol):
             self.scheduled = True
             self._handshakes.schedule(self)
 
-    def step(self) -> float:
-        """Process the received data, and return how many seconds that took."""
+    def step(self) -> int:
+        """Process the received data, and return how many microseconds that took."""
         began = time.perf_counter()
         self.scheduled = False
         if self._tls is None:
@@ -230,7 +230,7 @@ class Handshake(asyncio.Protocol):
         else:
             self._socket.resume_reading()
             self._continue(self._socket, self._protocol)
-        return time.perf_counter() - began
+        return int((time.perf_counter() - began) * 1e6)
 
     def _continue(self, socket: asyncio.Transport, protocol: asyncio.Protocol) -> None:
         data, self._received = bytes(self._received), bytearray()

@@ -72,7 +72,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._budget = 0
         """Work units left in this event-loop iteration."""
         self._deferred = False
-        """Whether a budget is used up, so that received data waits for the `FairScheduler`."""
+        """Whether a budget is used up, so that received data waits for the scheduler."""
         self._block = bytearray()
         self._block_stream = 0
         """Stream whose header block is incomplete; 0: none."""

@@ -7,8 +7,7 @@ from typing import Final
 
 from raftkv.load.accounts import Account, Ledger, Trust
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.pacer import Pacer
-from raftkv.load.scheduler import FairScheduler
+from raftkv.load.scheduler import Group, Scheduler
 from raftkv.protocol.shared import SharedBody
 from raftkv.system import sockets
 from raftkv.transport.http.asgi import ACCOUNT, Scope
@@ -42,19 +41,13 @@ class ServerLoad:
     has_credentials: Callable[[Scope], bool] | None = None
     """Returns whether a request has such credentials; None: every request does."""
     paced_paths: frozenset[str] = frozenset()
-    """Unary methods that arrive in storms, and whose calls therefore wait for `stream_pacer` like new streams."""
+    """Unary methods that arrive in storms, and whose calls therefore wait for the scheduler like new streams."""
     urgent_paths: frozenset[str] = frozenset()
-    """Methods whose streams use `urgent_pacer`, such as lease renewals."""
+    """Methods whose streams have a share of their own, such as lease renewals."""
     connections: int = 0
     streams: int = 0
     refused_calls: int = 0
-    scheduler: FairScheduler = field(default_factory=FairScheduler)
-    connection_pacer: Pacer = field(default_factory=Pacer)
-    """Paces accepts and TLS handshakes."""
-    stream_pacer: Pacer = field(default_factory=Pacer)
-    """Paces the start and the end of streaming calls."""
-    urgent_pacer: Pacer = field(default_factory=Pacer)
-    """Paces those of `urgent_paths`. Unlike a priority, a second pacer cannot starve the other streams."""
+    scheduler: Scheduler = field(default_factory=Scheduler)
     _senders: dict[SharedBody, int] = field(default_factory=dict)
 
     def account_of(self, scope: Scope) -> Account:
@@ -62,9 +55,9 @@ class ServerLoad:
         account: Account | None = scope.get(ACCOUNT)
         return account or Account(Ledger(self.memory))
 
-    def pacer_for(self, path: str) -> Pacer:
-        """Return the pacer that starts and ends the streams of a method."""
-        return self.urgent_pacer if path in self.urgent_paths else self.stream_pacer
+    def group_for(self, path: str) -> Group:
+        """Return the group that starts and ends the streams of a method."""
+        return self.scheduler.urgent_streams if path in self.urgent_paths else self.scheduler.streams
 
     def reserve_shared(self, body: SharedBody) -> None:
         """Count a shared body as in flight, until each call of this has been followed by `release_shared`."""

@@ -24,8 +24,8 @@ logger = logging.getLogger(__name__)
 
 FIRST_BYTES_SECONDS = 10.0
 """Maximum wait for each part of a client's TLS handshake, and then for its first bytes."""
-ACCEPT_SECONDS = 0.001
-"""Cost of an accept for the pacer. It includes the connection's first read, which follows in a later iteration."""
+ACCEPT_COST = 1000
+"""Cost of an accept. It includes the connection's first read, which follows in a later iteration."""
 RETRY_SECONDS = 1.0
 """Pause after a failed accept, usually for lack of file descriptors."""
 HAND_OVER_PER_SECOND = 400
@@ -93,8 +93,8 @@ class HttpServer:
         self._retry: asyncio.TimerHandle | None = None
         self._handshakes: Handshakes | None = None
         if self._tls is not None:
-            pacer = self.load.connection_pacer
-            self._handshakes = Handshakes(self._tls, pacer, self.address, lambda: FIRST_BYTES_SECONDS)
+            group = self.load.scheduler.handshakes
+            self._handshakes = Handshakes(self._tls, group, self.address, lambda: FIRST_BYTES_SECONDS)
         self._connecting: set[asyncio.Task[None]] = set()
         """Tasks that create the transports of accepted sockets."""
         self._connections: set[ServerConnection] = set()
@@ -177,16 +177,16 @@ class HttpServer:
         self._retry = loop.call_later(seconds, self._listen)
 
     def _accept(self) -> None:
-        """Accept connections while the pacer has room. If more are waiting, the next iteration calls this again."""
-        load, handshakes = self.load, self._handshakes
+        """Accept connections while the scheduler has room. If more are waiting, the next iteration calls this again."""
+        group, handshakes = self.load.scheduler.handshakes, self._handshakes
         # The first connection needs no room, because a flood at another listener may use it up in every iteration.
-        if load.connection_pacer.has_jobs():
+        if group.waiting:
             return
         while (handshakes is None or handshakes.has_room()) and self.budget.may_accept(self.address):
             if not self._accept_one():
                 return
-            load.connection_pacer.spend(ACCEPT_SECONDS)
-            if not load.connection_pacer.has_room():
+            group.spend(ACCEPT_COST)
+            if not group.has_room():
                 return
         self._pause(_FULL_SECONDS)
 

@@ -215,7 +215,9 @@ class Stream(SendQueue):
             elif more and self._sent_without_waiting >= ITERATION_BYTES:
                 # Yield regularly, or a client that reads as fast as we write would monopolize the event loop.
                 self._sent_without_waiting = 0
-                if not self._connection.load.scheduler.may_send_more():
+                group = self._connection.load.scheduler.large_responses
+                group.spend(group.share.cost)
+                if not group.has_room():
                     await asyncio.sleep(0)
         elif kind == "http.response.start":
             status = event["status"]

@@ -11,6 +11,7 @@ from typing import NoReturn
 
 import pytest
 
+from raftkv.load.scheduler import Scheduler
 from raftkv.pb import rpc_pb2
 from raftkv.raft import (
     ConfState,
@@ -65,7 +66,7 @@ class Follower:
         self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
         self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS, self.wakeup.set)
         self.leadership = Leadership(
-            self.node, self.wakeup.set, poll_until, timeout_seconds=TIMEOUT_SECONDS, election_ticks=10
+            self.node, self.wakeup.set, poll_until, Scheduler(), timeout_seconds=TIMEOUT_SECONDS, election_ticks=10
         )
 
     def start_round(self) -> list[bytes]:

@@ -17,6 +17,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.load.policy import LONG_READS
 from raftkv.load.tasks import Task
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -26,7 +27,6 @@ from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.leases.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService
 from raftkv.server.gateway import Gateway, json_events
@@ -96,7 +96,7 @@ class Member:
             environment=make_environment(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
             options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
         )
-        self.server_load = ServerLoad()
+        self.server_load = ServerLoad(scheduler=self.replica.api.scheduler.groups)
         service = WatchService(self.replica.api, progress_seconds=1e6)
         self.app = App({WATCH: Method.bidi(service.watch)}, load=self.server_load)
         self.readers: list[Reader] = []
@@ -444,7 +444,7 @@ async def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets
 
     def endless() -> Task[None]:
         for _ in steps:
-            yield READ_BUDGET
+            yield LONG_READS.cost
 
     async with running(tmp_path, Load(0, 0, 0)) as member:
         read = member.replica.api.scheduler.run(endless)

@@ -38,7 +38,7 @@ from tests.support.replica.idle import leading_replica
 pytestmark = [pytest.mark.plain_python("counts the lines that are executed"), pytest.mark.loop("virtual")]
 
 KEYS = 5000
-MAX_LINES = 4500
+MAX_LINES = 4650
 """Maximum work of one iteration, with budgets that are at most an eightieth of a member's."""
 LEASE = 7
 PREFIX = {"key": b"k/", "range_end": b"k0"}

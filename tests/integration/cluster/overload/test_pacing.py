@@ -16,17 +16,19 @@ from raftkv.transport.http.server import HAND_OVER_PER_SECOND
 from tests.support.programs.processes import STABLE_LEADER, cluster, free_ports
 
 
-async def test_renewals_do_not_share_a_pacer_with_watches_and_logins(tmp_path: Path) -> None:
-    """tests/unit/transport/http/test_pacer.py shows what these settings of the client port do."""
+async def test_renewals_do_not_share_a_group_with_watches_and_logins(tmp_path: Path) -> None:
+    """tests/unit/transport/http/test_pacing.py shows what these settings of the client port do."""
     member = MemberServer(parse(["--data-dir", str(tmp_path / "data"), *Address(Ports(*free_ports(2))).flags()], {}))
     await member.start()
     try:
         (server,) = member._listeners["client"]._servers
+        (peers,) = member._listeners["peer"]._servers
     finally:
         await member.stop()
     load = server.load
-    assert load.pacer_for(KEEP_ALIVE) is load.urgent_pacer
-    assert load.pacer_for(WATCH) is load.pacer_for(AUTHENTICATE) is load.stream_pacer
+    assert peers.load.scheduler is not load.scheduler
+    assert load.group_for(KEEP_ALIVE) is load.scheduler.urgent_streams
+    assert load.group_for(WATCH) is load.group_for(AUTHENTICATE) is load.scheduler.streams
     assert AUTHENTICATE in load.paced_paths
 
 

@@ -9,6 +9,7 @@ import bcrypt
 import pytest
 
 from raftkv import errors
+from raftkv.load.scheduler import Scheduler
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.replica.auth import authentication as module
@@ -37,6 +38,7 @@ class TwoUsers:
         self.authenticator = Authenticator(
             cast(AuthStore, self.store),
             tokens,
+            scheduler=Scheduler(),
             propose=self.propose,
             linearizable=self.linearizable,
             passwords=PasswordChecker(lambda work, done: self.work.append((work, done)), threads, COST),

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from raftkv import errors
 from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import SENT_BYTES_PER_UNIT, SHARED_RANGES
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedMessage
@@ -153,7 +154,7 @@ async def test_responses_are_spread_over_iterations_and_ranges_take_turns() -> N
     late, done = world.call(other), 0
     for _ in range(5):
         before, done = done, sum(call.done() for call in calls)
-        assert (done - before - 1) * size <= shared_ranges.ITERATION_BYTES
+        assert (done - before - 1) * size <= SHARED_RANGES.cost * SENT_BYTES_PER_UNIT
         await asyncio.sleep(0)
     assert late.done()
     await asyncio.gather(*calls)
@@ -204,7 +205,7 @@ async def test_calls_end_when_the_member_stops() -> None:
 
 async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
-    monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
+    monkeypatch.setattr(shared_ranges, "CALL_COST", SHARED_RANGES.cost)
     world = SlowStore(keys=2, value=bytes(100_000))
     requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
     calls = [world.call(request) for request in requests * 300]
@@ -216,7 +217,7 @@ async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.Monke
 
 async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 0)
-    monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
+    monkeypatch.setattr(shared_ranges, "CALL_COST", SHARED_RANGES.cost)
     world = SlowStore(value=bytes(10_000))
     others = [world.call(pb.RangeRequest(key=b"absent%d" % (number % 10))) for number in range(1000)]
     world.call().cancel()
@@ -270,7 +271,7 @@ async def test_kept_bodies_give_way_to_any_other_use() -> None:
 
 async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
-    monkeypatch.setattr(shared_ranges, "ITERATION_BYTES", 1)
+    monkeypatch.setattr(shared_ranges, "CALL_COST", SHARED_RANGES.cost)
     world = SlowStore(keys=2, value=bytes(100_000))
     world.memory.limits.page_bytes = 300_000
     requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]

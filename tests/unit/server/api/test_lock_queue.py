@@ -11,7 +11,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import Limits
+from raftkv.load.policy import LONG_READS, Limits
 from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from raftkv.protocol.status import StatusError
@@ -21,7 +21,7 @@ from raftkv.replica.auth.proposal_check import ProposalCheck
 from raftkv.replica.driver import proposals as p
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.responder import Responder
-from raftkv.replica.runtime.read_scheduler import READ_BUDGET, ReadScheduler
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.api import lock_queue
@@ -255,7 +255,7 @@ async def test_a_leader_key_without_a_key_is_refused() -> None:
 async def test_a_long_queue_is_read_over_several_iterations() -> None:
     """The name of a lock may also be the prefix of many other keys."""
     member = Member()
-    for number in range(3 * READ_BUDGET):
+    for number in range(3 * LONG_READS.cost):
         apply_put(member.store, rpc_pb2.PutRequest(key=b"n/%05d" % (number * 7919 % 99991)))
     counted = 0
 
@@ -278,7 +278,7 @@ async def test_a_key_created_again_during_the_search_comes_later() -> None:
     member = Member()
     _, second = await two_participants(member)
     member.commit()
-    for number in range(3 * READ_BUDGET):
+    for number in range(3 * LONG_READS.cost):
         apply_put(member.store, rpc_pb2.PutRequest(key=b"n/%05d" % number))
     # The second participant has begun to search, and has found the key of the first.
     for _ in range(3):

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftkv.load.scheduler import Scheduler
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.gateway.json_events import CACHE_BYTES, WatchLines, encode_watch_response
 from raftkv.server.gateway.json_messages import encode
@@ -39,7 +40,7 @@ def test_both_conversions_agree(response: rpc_pb2.WatchResponse) -> None:
 async def test_the_remembered_lines_are_bounded() -> None:
     tracemalloc.start()
     try:
-        lines = WatchLines()
+        lines = WatchLines(Scheduler().json_events)
         event = kv_pb2.Event(kv=kv_pb2.KeyValue(value=bytes(100_000)))
         for number in range(100):
             await lines.convert(rpc_pb2.WatchResponse(watch_id=number, events=[event]).SerializeToString())

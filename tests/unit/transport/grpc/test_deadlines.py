@@ -4,21 +4,22 @@ import asyncio
 
 import pytest
 
-from raftkv.load.scheduler import SLICE_CALLS
+from raftkv.load.policy import END_COST, ENDINGS
+from raftkv.load.scheduler import Scheduler
 from raftkv.transport.grpc.cancellation import Deadlines, TaskCancelScope
 from tests.support import virtual
 
 
 @pytest.mark.loop("virtual")
 async def test_many_calls_with_one_deadline_end_over_several_iterations() -> None:
-    deadlines = Deadlines()
+    deadlines = Deadlines(Scheduler())
 
     async def call() -> None:
         with TaskCancelScope() as scope:
             deadlines.add(1.0, scope)
             await asyncio.Event().wait()
 
-    calls = [asyncio.create_task(call()) for _ in range(6 * SLICE_CALLS)]
+    calls = [asyncio.create_task(call()) for _ in range(6 * ENDINGS.cost // END_COST)]
     _, pending = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
     errors = await asyncio.gather(*calls, return_exceptions=True)
     assert pending

@@ -5,16 +5,15 @@ import contextlib
 import itertools
 import logging
 import socket
-import time
 
 import pytest
 
-from raftkv.load.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS
-from raftkv.load.scheduler import BATCH_WORK, MAX_BATCH_WORK, WORK_SECONDS
+from raftkv.load.policy import FLOODS, HANDSHAKES, INPUT, REQUEST_COST
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
+from raftkv.transport.http.connection import BATCH_WORK
 from raftkv.transport.http.http2 import FRAMES_PER_WORK
-from raftkv.transport.http.server import ACCEPT_SECONDS
+from raftkv.transport.http.server import ACCEPT_COST
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 
@@ -51,14 +50,14 @@ async def test_a_flood_does_not_delay_other_connections() -> None:
     other = Client(app, load=load)
     for flood in floods:
         flood.send(PING * (FRAMES + 8 * LATER_FRAMES))
-    while not load.scheduler.pacer.has_room():
+    while not load.scheduler.input.has_room():
         await run_iterations(1)
     for number in range(20):
         other.send(PING, other.headers(2 * number + 1, GET))
         assert answered(other) == 1, "in the iteration that receives it"
         await run_iterations(2)
         assert len(app.requests) == number + 1
-    assert load.scheduler._scheduled
+    assert load.scheduler.floods.waiting
 
 
 async def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> None:
@@ -79,9 +78,7 @@ async def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> Non
         await run_iterations(1)
 
 
-async def test_connections_within_their_budgets_share_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Every iteration seems to take a second, as on a very slow processor.
-    monkeypatch.setattr(time, "thread_time", itertools.count().__next__)
+async def test_connections_within_their_budgets_share_a_limit() -> None:
     app, load = App(), ServerLoad()
     clients = [Client(app, load=load) for _ in range(100)]
     for first in (1, 41):
@@ -89,16 +86,16 @@ async def test_connections_within_their_budgets_share_a_limit(monkeypatch: pytes
             client.send(*[client.headers(stream, GET) for stream in range(first, first + 40, 2)])
     while (before := len(app.requests)) < 100 * 40:
         await run_iterations(1)
-        assert (len(app.requests) - before) * (1 + connection.TASK_WORK) <= 2 * MIN_SLICE_SECONDS / WORK_SECONDS
+        assert (len(app.requests) - before) * (REQUEST_COST + connection.TASK_COST) <= 2 * INPUT.cost
 
 
 async def test_earlier_work_does_not_add_up_to_a_huge_batch() -> None:
     load = ServerLoad()
     flood = Client(App(), load=load)
     flood.send(PING * 100_000)
-    load.scheduler.worked(1_000_000)
+    load.scheduler.received(1_000_000)
     await run_iterations(2)
-    assert answered(flood) == FRAMES + MAX_BATCH_WORK * FRAMES_PER_WORK
+    assert answered(flood) == FRAMES + FLOODS.growth * BATCH_WORK * FRAMES_PER_WORK
 
 
 async def test_a_large_settings_frame_counts_by_its_size() -> None:
@@ -147,8 +144,8 @@ async def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> No
         assert server.load.connections == 0
 
 
-async def test_a_listener_that_uses_up_the_pacer_does_not_starve_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.transport.http.server.ACCEPT_SECONDS", MAX_SLICE_SECONDS)
+async def test_a_listener_that_uses_up_the_share_does_not_starve_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.transport.http.server.ACCEPT_COST", HANDSHAKES.cost)
     load = ServerLoad()
     servers = [HttpServer(App(), listen("127.0.0.1", 0), load=load) for _ in range(2)]
     async with contextlib.AsyncExitStack() as stack:
@@ -170,7 +167,7 @@ async def test_few_connections_are_accepted_per_iteration() -> None:
         async with asyncio.timeout(WAIT_SECONDS):
             while before < len(dials):
                 await run_iterations(1)
-                assert server.load.connections <= before + MAX_SLICE_SECONDS / ACCEPT_SECONDS
+                assert server.load.connections <= before + HANDSHAKES.cost / ACCEPT_COST
                 before = server.load.connections
 
 

@@ -1,4 +1,4 @@
-"""Which TLS handshakes are dropped while their steps wait for the pacer, in virtual time and without sockets."""
+"""Which TLS handshakes are dropped while their steps wait for the scheduler, in virtual time and without sockets."""
 
 import asyncio
 import contextlib
@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.load.accounts import Account
-from raftkv.load.pacer import Job
+from raftkv.load.scheduler import Step
 from raftkv.transport.http import Tls
 from raftkv.transport.http.handshakes import MAX_WAITING_BYTES, Handshake, Handshakes
 from raftkv.transport.http.tls import ListenerTls
@@ -23,14 +23,14 @@ TIMEOUT_SECONDS = 10.0
 
 
 class Dial(asyncio.Protocol):
-    """A client whose handshake waits for `step`, as it would in a busy pacer."""
+    """A client whose handshake waits for `step`, as it would in a busy group."""
 
     def __init__(self, directory: Path) -> None:
         authority = Authority(directory)
         certificate, key = authority.issue("server")
-        self.jobs: deque[Job] = deque()
-        pacer = Mock(run=self.jobs.append)
-        handshakes = Handshakes(ListenerTls(Tls(certificate=certificate, key=key)), pacer, "", lambda: TIMEOUT_SECONDS)
+        self.jobs: deque[Step] = deque()
+        group = Mock(run=self.jobs.append)
+        handshakes = Handshakes(ListenerTls(Tls(certificate=certificate, key=key)), group, "", lambda: TIMEOUT_SECONDS)
         self.socket, self.handshake, self.connected = Transport(), Handshake(handshakes, self, Account()), False
         self.socket.set_protocol(self.handshake)
         self.handshake.connection_made(self.socket)

@@ -8,7 +8,6 @@ import pytest
 from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
-from raftkv.load.scheduler import BATCH_WORK
 from raftkv.server.config import Config
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, unread_responses
@@ -186,7 +185,7 @@ async def test_floods_of_small_frames_are_deferred(small: bytes) -> None:
     client = Client(App())
     await run_iterations()
     client.received()
-    client.send(small * int((connection.ITERATION_WORK + 6 * BATCH_WORK) * FRAMES_PER_WORK), ping())
+    client.send(small * int((connection.ITERATION_WORK + 6 * connection.BATCH_WORK) * FRAMES_PER_WORK), ping())
     for _ in range(3):
         assert not client.transport.reading
         assert not [frame for frame in client.received() if frame.kind == frames.PING]

@@ -1,16 +1,10 @@
 """Streams that many connections open or lose at once are spread over iterations, and other requests overtake them."""
 
-import asyncio
-from collections import Counter
-from itertools import count
-
 import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.pacer import MAX_SLICE_SECONDS, MIN_SLICE_SECONDS, STREAM_SECONDS, Pacer
-from raftkv.load.policy import Limits
-from raftkv.load.scheduler import BATCH_WORK, SLICE_CALLS, WORK_SECONDS, FairScheduler
+from raftkv.load.policy import END_COST, ENDINGS, STREAM_COST, STREAMS, Limits
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
@@ -20,7 +14,8 @@ from tests.unit.transport.http.memory import GET, POST, App, Client, run_iterati
 
 pytestmark = pytest.mark.deadline(90)
 
-PER_ITERATION = MAX_SLICE_SECONDS / STREAM_SECONDS + 1
+PER_ITERATION = STREAMS.growth * STREAMS.cost / STREAM_COST
+SLICE_CALLS = ENDINGS.cost // END_COST
 CLIENTS = 100
 
 
@@ -83,6 +78,8 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
 
 async def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
     handled = await send_bursts(ServerLoad())
+    await run_iterations(1)
+    assert len(handled) <= 2 * 200, "the share of an idle group, and its first renewal"
     while (before := len(handled)) < 50 * CLIENTS:
         await run_iterations(1)
         # A slice allows 200 messages, and can overrun by one burst of 50.
@@ -92,7 +89,7 @@ async def test_many_messages_on_many_streams_are_spread_over_iterations() -> Non
 async def test_splitting_bursts_counts_as_work_for_new_data() -> None:
     load = ServerLoad()
     handled = await send_bursts(load)
-    assert load.scheduler.pacer.has_jobs()
+    assert load.scheduler.input.waiting
     while len(handled) < 50 * CLIENTS:
         await run_iterations(1)
 
@@ -108,33 +105,6 @@ async def test_new_data_overtakes_bursts_of_messages() -> None:
     assert 0 < len(handled) < 50 * CLIENTS
     while len(handled) < 50 * CLIENTS:
         await run_iterations(1)
-
-
-async def test_new_data_and_bursts_each_get_one_slice_while_both_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Every iteration seems to take seconds, which must not make the slices grow.
-    monkeypatch.setattr("time.thread_time", count(0.0).__next__)
-    scheduler, done = FairScheduler(), Counter[str]()
-    slice_work = MIN_SLICE_SECONDS / WORK_SECONDS
-
-    def new_data() -> float:
-        scheduler.worked(BATCH_WORK)
-        done["new data"] += BATCH_WORK
-        return 0.0
-
-    async def burst() -> None:
-        await scheduler.admit(BATCH_WORK)
-        done["bursts"] += BATCH_WORK
-
-    async with asyncio.TaskGroup() as tasks:
-        for _ in range(300):
-            scheduler.pacer.run(new_data)
-            tasks.create_task(burst())
-        await run_iterations(3)
-        for _ in range(10):
-            done.clear()
-            await run_iterations(1)
-            assert slice_work <= done["new data"] <= slice_work + BATCH_WORK
-            assert slice_work <= done["bursts"] <= slice_work + BATCH_WORK
 
 
 async def test_complete_requests_overtake_waiting_streams() -> None:
@@ -173,7 +143,7 @@ async def test_an_urgent_or_large_request_overtakes_waiting_streams_and_keeps_it
         client.send(frames.frame(frames.DATA, 0, 3, bytes(MAX_PACED_BYTES + 1)))
     await run_iterations(1)
     assert [scope["path"] for scope in app.requests] == ["/first", f"/{second}"]
-    while load.stream_pacer.has_jobs():
+    while load.scheduler.streams.waiting:
         await run_iterations(1)
     assert len(app.requests) == 2
 
@@ -186,7 +156,7 @@ async def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> N
     client.send(client.headers(1, call("/s/Plain"), end=False), client.headers(3, call("/s/Urgent"), end=False))
     await run_iterations()
     for _ in range(20):
-        load.stream_pacer.run(lambda: MAX_SLICE_SECONDS)
+        load.scheduler.streams.run(lambda: STREAMS.cost)
     app.end_streams(lambda *_: True, errors.LeaderChanged)
     await run_iterations()
     assert client.resets() == [(3, 0)]
@@ -206,7 +176,7 @@ async def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
     assert load.memory.used_bytes == 1 << 20
 
 
-async def test_complete_requests_wait_for_the_pacer_if_their_path_is_paced() -> None:
+async def test_complete_requests_wait_for_their_turn_if_their_path_is_paced() -> None:
     app, load = App(), ServerLoad(paced_paths=frozenset({"/"}))
     for _ in range(CLIENTS):
         client = Client(app, load=load)
@@ -215,38 +185,3 @@ async def test_complete_requests_wait_for_the_pacer_if_their_path_is_paced() -> 
     assert len(app.requests) < CLIENTS
     while len(app.requests) < CLIENTS:
         await run_iterations(1)
-
-
-@pytest.mark.parametrize(("other_seconds", "slice_seconds"), [(0.0, MIN_SLICE_SECONDS), (0.1, MAX_SLICE_SECONDS)])
-async def test_only_other_work_keeps_the_slices_large(
-    other_seconds: float, slice_seconds: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After a long iteration, the jobs of all pacers of a port must not keep the following ones long."""
-    cpu_seconds, job_seconds = 0.0, 2**-12
-    monkeypatch.setattr("time.thread_time", lambda: cpu_seconds)
-
-    def job() -> float:
-        nonlocal cpu_seconds
-        cpu_seconds += job_seconds
-        return job_seconds
-
-    load = ServerLoad()
-    pacers = load.connection_pacer, load.stream_pacer, load.urgent_pacer
-    for pacer in pacers * 2000:
-        pacer.run(job)
-    cpu_seconds += 1.0
-    for _ in range(30):
-        cpu_seconds += other_seconds
-        before = cpu_seconds
-        await run_iterations(1)
-    assert (cpu_seconds - before) / len(pacers) == pytest.approx(slice_seconds, abs=job_seconds)
-
-
-async def test_a_failing_job_does_not_strand_the_others() -> None:
-    pacer, done, errors = Pacer(), asyncio.Event(), []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context["exception"]))
-    pacer.spend(1.0)
-    pacer.run(lambda: 1 / 0)
-    pacer.run(lambda: done.set() or 0.0)
-    await done.wait()
-    assert len(errors) == 1
