@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks.servers import timed_member
 from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import Engine, EngineError, running, settle
 from raftkv.replica.persistence.flush import FLUSH_SECONDS
 from tests.support.load.errors import CheckFailed
 from tests.support.pairs.world import FLAGS, LeaderClients, Pair
+from tests.support.programs import timed_member
 
 QUIET_SECONDS = 0.25
 """Time without work that ends a measurement. etcd defers commits and watchers by 100 ms."""

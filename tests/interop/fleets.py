@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.supervision.program import RAFTKV
 from raftkv.system.build_info import COMPILED
-from raftkv.testing import MemberGroup
+from raftkv.testing import MemberGroup, Program
 from tests.support.load import fleet, go_client
 from tests.support.load.fleet import Fleet, Result, Workload
 from tests.support.load.machine import describe
@@ -27,12 +28,12 @@ class _ForkedGroup(MemberGroup):
 
 
 def serving(
-    workload: Workload, directory: Path, *flags: str, measured: bool = False
+    workload: Workload, directory: Path, *flags: str, measured: bool = False, program: Program = RAFTKV
 ) -> contextlib.AbstractContextManager[Fleet]:
     """Run a cluster and its clients, or skip the test. `measured` members are new interpreters, not forks."""
     if reason := go_client.missing(fleet.SOURCES):
         pytest.skip(reason)
-    return fleet.running(workload, directory, flags=flags, group_class=MemberGroup if measured else _ForkedGroup)
+    return fleet.running(workload, directory, program, flags, group_class=MemberGroup if measured else _ForkedGroup)
 
 
 def passed(running: Fleet, step: str) -> Result:

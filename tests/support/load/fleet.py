@@ -159,7 +159,7 @@ class Fleet:
         self.group = group
         self.agents = agents
         self._writer = writer
-        self._storm = storm
+        self.storm = storm
         self._killed: MemberProcess | None = None
 
     def run(self, step: str) -> Result:
@@ -178,8 +178,8 @@ class Fleet:
             "reconnect": (1, self._kill_leader),
             "restart": (1, self._kill_all),
             "rolling": (1, self._restart_in_turn),
-            "connections": (1, lambda: self._storm.call("connections", storm_clients)),
-            "logins": (1, lambda: self._storm.call("logins", storm_clients)),
+            "connections": (1, lambda: self.storm.call("connections", storm_clients)),
+            "logins": (1, lambda: self.storm.call("logins", storm_clients)),
         }
         return self.measure(step, *rates_and_work[step])
 
@@ -189,7 +189,7 @@ class Fleet:
         Raises:
             CheckFailed: a request kept failing, or a member has exited.
         """
-        clients = self.agents, self._writer, self._storm
+        clients = self.agents, self._writer, self.storm
         term = self._writer.call("status")["term"]
         for one in clients:
             one.call("begin")
