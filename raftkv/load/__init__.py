@@ -1,13 +1,13 @@
 """What a member does under too much load: which call waits, fails or is evicted.
 
 Memory:
-    policy              the fractions of the budget and the reserve, each with its derivation
-    memory              the one budget, and the order in which a shortage is met
-    accounts            the part of the budget that one connection holds
-    waiting             how a call waits for memory
-    waiting_calls       which calls may wait
-    read_memory         how a read waits for the memory of its response
-    connections         which connections are closed when descriptors or memory run out
+    policy              the priorities, and every limit with its derivation
+    grants              the rules by which a call gets memory; start here
+    memory              the one count, and the loans from the reserve
+    accounts            what one connection holds
+    waiting             the queue in which calls take turns
+    evictor             which clients lose their connections or watch streams
+    connections         which connections are accepted when descriptors or memory run out
 
 The event loop:
     tasks               divides large operations into steps with a cost

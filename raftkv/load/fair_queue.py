@@ -18,7 +18,7 @@ class FairQueue(Generic[T]):
     ...     queue.add(item, (item[0],))
     >>> queue.first()
     'a1'
-    >>> queue.end_turn()
+    >>> queue.end_turn("a1")
     >>> queue.first()
     'b1'
 
@@ -27,7 +27,8 @@ class FairQueue(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._root: _Group = OrderedDict()
+        self.groups: _Group = OrderedDict()
+        """The outermost groups. Do not change them."""
         self._paths: dict[T, tuple[Hashable, ...]] = {}
 
     def __len__(self) -> int:
@@ -39,14 +40,14 @@ class FairQueue(Generic[T]):
     def add(self, item: T, path: tuple[Hashable, ...]) -> None:
         """Append an item to a group. `path` names the groups from the outermost one; all paths have the same length."""
         self._paths[item] = path
-        group = self._root
+        group = self.groups
         for name in path:
             group = group.setdefault(name, OrderedDict())
         group[item] = None
 
     def first(self) -> T:
         """Return the oldest item of the group whose turn it is. The queue must not be empty."""
-        group = self._root
+        group = self.groups
         while True:
             key, below = next(iter(group.items()))
             if below is None:
@@ -54,10 +55,10 @@ class FairQueue(Generic[T]):
                 return item
             group = below
 
-    def end_turn(self) -> None:
-        """Move each group that contains the first item behind its siblings. The queue must not be empty."""
-        group = self._root
-        for name in self._paths[self.first()]:
+    def end_turn(self, item: T) -> None:
+        """Move each group that contains an item behind its siblings."""
+        group = self.groups
+        for name in self._paths[item]:
             group.move_to_end(name)
             group = group[name]
 
@@ -66,7 +67,7 @@ class FairQueue(Generic[T]):
         path = self._paths.pop(item, None)
         if path is None:
             return
-        groups = [self._root]
+        groups = [self.groups]
         for name in path:
             groups.append(groups[-1][name])
         for group, key in zip(reversed(groups), (item, *reversed(path)), strict=True):

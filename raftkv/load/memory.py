@@ -1,36 +1,79 @@
-"""The one account of a member's memory (docs/decisions/0042).
+"""The one count of a member's memory, and the reserve from which essential calls borrow.
 
-Everything that can grow is counted with `reserve` and `release`, and no part of `max_bytes` is set aside for one use.
-Counting never fails. Users differ in the question that they ask first:
+Everything that can grow is counted, and no part of the budget is set aside for one use. Counting never fails. Calls ask
+first (`grants`). Raft, applying and the index do not ask: what the member keeps for them is a `Holding`. Buffers cannot
+ask, so only the `evictor` bounds them. Caches are dropped before any call waits.
 
-- Large calls, streams and watchers ask `has_room(size)`. They can use all of `max_bytes`.
-- Small calls, a page of a list, and the connections that carry them must work on a full member. They ask
-  `has_room(size, essential=True)`, and can also use `reserve_bytes`.
-- Raft, applying and lease renewals do not ask. What the member keeps for them is a `Holding`, including the queues
-  of its peers. `window_bytes` bounds what is on its way.
-
-A shortage is met in this order:
-
-1. Reclaimers free what no client misses, such as caches.
-2. The caller waits (`waiting`), and refuses its call if that takes too long.
-3. If waiting does not help, or even the reserve is used up, evictors take memory back from clients that do not read,
-   and from those that fill the reserve with watchers, connections and open requests.
-
-The budget belongs to the thread of the event loop. It has no clock, so it is deterministic in a simulation.
+The budget belongs to the thread of the event loop.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
-from raftkv.load.policy import Limits
+from raftkv.load.policy import IDLE_BYTES, Limits, Priority
+from raftkv.load.waiting import WaitQueue
 from raftkv.system.resources import UNLIMITED
 
 MEASURED_BYTES: Final = 1 << 20
 """Growth after which the process is measured again."""
 
-Relief = Callable[[int], None]
-"""A function that tries to release a number of bytes. It runs inside `has_room`, so it must be cheap if it has nothing
-to release, and must schedule any work that could disturb the caller, such as closing a connection."""
+
+class Holder:
+    """A connection or a watch stream, as the evictor sees it."""
+
+    def __init__(self) -> None:
+        self.stalled_since = 0.0
+        """Loop time at which a shortage found its buffers in use; 0 after the client has read something."""
+
+    def buffered(self) -> int:
+        """Return the bytes that wait because the client reads too little or sends too much."""
+        raise NotImplementedError
+
+    def lasting(self) -> int:
+        """Return the bytes that stay for as long as the client likes."""
+        raise NotImplementedError
+
+    def holds_back(self) -> bool:
+        """Return whether it is up to the client to empty the buffers."""
+        return self.buffered() >= IDLE_BYTES
+
+    def is_idle(self) -> bool:
+        """Return whether an eviction would end no call."""
+        return False
+
+
+@dataclass(eq=False, repr=False)
+class Loan:
+    """The memory of a grant that comes from the reserve."""
+
+    holder: Holder
+    priority: Priority
+    lasts: bool
+    bytes: int = 0
+
+
+class Loans:
+    """What is lent of the reserve. It does not count against the budget."""
+
+    def __init__(self) -> None:
+        self.current: dict[Loan, None] = {}
+        self.total_bytes = 0
+        self.part_bytes: dict[Priority, int] = {}
+        self.holder_bytes: dict[tuple[Holder, Priority], int] = {}
+
+    def resize(self, loan: Loan, size: int) -> bool:
+        """Change a current loan to `size` bytes; 0 ends it. Return whether it is still current."""
+        if loan not in self.current:
+            return False
+        change, loan.bytes, key = size - loan.bytes, size, (loan.holder, loan.priority)
+        self.total_bytes += change
+        self.part_bytes[loan.priority] = self.part_bytes.get(loan.priority, 0) + change
+        if held := self.holder_bytes.pop(key, 0) + change:
+            self.holder_bytes[key] = held
+        if not size:
+            del self.current[loan]
+        return size > 0
 
 
 class MemoryBudget:
@@ -47,8 +90,6 @@ class MemoryBudget:
         """Size of all holdings."""
         self.index_bytes = 0
         """The part of `own_bytes` for keys, versions and leases, which no waiting frees."""
-        self.watcher_bytes = 0
-        """The part of `client_bytes` for watchers."""
         self.generation = 0
         """Number of calls of `release_holdings`."""
         self.shortages = 0
@@ -58,69 +99,111 @@ class MemoryBudget:
         """Lowest `used_bytes` seen since the last successful measurement."""
         self.used_bytes = 0
         """Only `reserve` and `release` change it."""
-        self.reclaimers: list[Relief] = []
-        """Called in order while memory is short. An owner that ends before the budget removes its entry."""
-        self.evictors: list[Relief] = []
-        """Called in order by `evict`."""
+        self.buffered_bytes = 0
+        """Size of the buffers of all connections."""
+        self.unauthenticated_bytes = 0
+        self.unauthenticated_fixed_bytes = 0
+        """The sums of `Account.total_bytes` and `Account.fixed_bytes` over the unauthenticated connections."""
+        self._unmeasured_bytes = 0
+        self.refused_calls = 0
+        self.loans = Loans()
+        self.overdraft: object = None
+        """The one overdue response that exceeds the limits, until it is sent."""
+        self.growing: set[object] = set()
+        """The responses that hold memory, and wait for more."""
+        self.queues: dict[Priority, WaitQueue] = {}
         self._waiters: dict[Callable[[], None], None] = {}
+        self.reclaimers: list[Callable[[int], None]] = []
+        """Functions that drop caches, given the missing bytes. They run inside `has_room`, so they must be cheap."""
+        self.holders: dict[Holder, tuple[str, Callable[[], None]]] = {}
+        """What can be evicted, each with its client's address, and a function that schedules its end."""
+        self.on_shortage: Callable[[int], None] = _ignore
+        self.on_overflow: Callable[[Holder | None], None] = _ignore
+        """The entry points of the `Evictor`."""
 
     @property
     def free_bytes(self) -> int:
-        """Unused part of `max_bytes`; negative while the reserve is in use."""
-        return self.limits.max_bytes - self.used_bytes
+        """Unused part of the budget; negative after memory has grown without asking."""
+        return self.limits.max_bytes - self.used_bytes + self.loans.total_bytes
 
     @property
     def client_bytes(self) -> int:
         """The part of `used_bytes` that no `Holding` accounts for."""
         return self.used_bytes - self._counted(self.own_bytes)
 
-    def lasting_excess(self, size: int) -> int:
-        """Return the bytes of the reserve that the holdings and `size` more bytes take; negative if they leave room."""
-        return self._counted(self.own_bytes) + size - self.limits.max_bytes
-
-    def admits_page(self, size: int, held_bytes: int = 0) -> bool:
-        """Return whether a response is a page, and may be added to the most that calls of any priority can hold.
-
-        `held_bytes` are taken as free.
-        """
-        return size <= self.limits.page_bytes and self.free_bytes + held_bytes >= -self.limits.overdue_page_depth
-
-    def admits_response(self, size: int, scheduled: bool) -> bool:
-        """Return whether a response may be sent. It exists already, so waiting would save nothing.
-
-        It may have any size while clients hold little else. A page is never refused if it was `scheduled`: its read has
-        then waited for the memory.
-        """
-        limits = self.limits
-        if size <= limits.page_bytes and (scheduled or self.free_bytes >= -limits.ready_page_depth):
-            return True
-        return size - limits.ready_response_depth <= self.free_bytes or self.client_bytes <= limits.quiet_bytes
+    @property
+    def max_response_bytes(self) -> int:
+        """Size above which waiting cannot help."""
+        return self.limits.max_response_bytes(self.index_bytes)
 
     def has_room(self, size: int = 1, *, essential: bool = False) -> bool:
-        """Return whether `size` more bytes fit, after trying to free them if necessary."""
-        is_free = size <= self.free_bytes or self._relieve(self.reclaimers, self.limits.max_bytes - size)
+        """Return whether `size` more bytes fit into the budget. The measurement never stops `essential` work."""
+        is_free = size <= self.free_bytes or self._reclaim(size)
         # Measure for essential work too, because that returns freed memory to the kernel.
-        fits = (is_free or essential) and self._process_has_room(size)
-        if is_free and fits:
-            return True
-        self.shortages += 1
-        return essential and self.evict(size - self.limits.reserve_bytes)
+        if not ((is_free or essential) and self._process_has_room(size) and is_free):
+            self.shortages += 1
+            if self.used_bytes > self.limits.ceiling_bytes and essential:
+                self.on_shortage(0)
+            return is_free and essential
+        if self.loans.total_bytes and self.used_bytes + size + self.limits.others_bytes <= self.limits.max_bytes:
+            # The shortage is over, so the streams that began during it now count against the budget.
+            for loan in list(self.loans.current):
+                self.loans.resize(loan, 0)
+        return True
+
+    def borrow(self, loan: Loan, size: int, *, in_turn: bool) -> bool:
+        """Begin a loan of `size` bytes, or raise it to that size. Return False if its part of the reserve is used up.
+
+        With `in_turn`, also fail if an earlier call waits for that part, or if the connection has its share of it.
+        """
+        loans, priority, queue = self.loans, loan.priority, self.queue(loan.priority)
+        has_share = loans.holder_bytes.get((loan.holder, priority), 0) >= self.limits.share_bytes(priority)
+        if in_turn and (has_share or queue.blocked):
+            return False
+        if loans.part_bytes.get(priority, 0) + size - loan.bytes > self.limits.part_bytes(priority):
+            queue.blocked = len(queue) > 0
+            return False
+        loans.current[loan] = None
+        return loans.resize(loan, size)
+
+    def queue(self, priority: Priority) -> WaitQueue:
+        """Return the queue of a priority."""
+        if priority not in self.queues:
+            self.queues[priority] = WaitQueue(self.limits.waiting_bytes, self.wake_on_release)
+        return self.queues[priority]
 
     def crowds_out(self, held_bytes: int, size: int) -> bool:
-        """Return whether a connection with `held_bytes` of watchers or responses must leave `size` more to others."""
-        is_large = held_bytes > 0 and self.limits.dominates(held_bytes + size, self.index_bytes)
-        return is_large and not self._relieve(self.reclaimers, self.limits.max_bytes - self.limits.others_bytes - size)
+        """Return whether a connection that has `held_bytes` must leave `size` more to others."""
+        limits = self.limits
+        return limits.dominates(held_bytes, self.index_bytes) and not self._reclaim(limits.others_bytes + size)
 
-    def evict(self, free_bytes: int) -> bool:
-        """Take memory back from clients until `free_bytes` are free. Return whether they are already."""
-        if 0 < free_bytes <= self.free_bytes and not self._process_has_room(free_bytes):
-            # The count is too low by an unknown amount, so proceed in steps.
-            free_bytes = self.free_bytes + self.limits.reserve_bytes
-        return self._relieve(self.evictors, self.limits.max_bytes - free_bytes)
+    def unauthenticated_cap(self) -> int:
+        """Return the bytes that all unauthenticated connections together may hold now.
 
-    def process_exceeds_reserve(self) -> bool:
-        """Measure whether the process has used up even the reserve, whatever the count says."""
-        return self._fits is not None and not self._fits(-self.limits.reserve_bytes)
+        The connections themselves have room of their own. After a restart, every Go client connects and may then stay
+        idle. It would answer each eviction with a new connection.
+        """
+        limits = self.limits
+        allowed = limits.all_unauthenticated_bytes + self.unauthenticated_fixed_bytes
+        available = self.unauthenticated_bytes + self.free_bytes
+        return max(limits.min_unauthenticated_bytes, min(allowed, available, limits.max_unauthenticated_bytes))
+
+    def overflows(self, buffered_bytes: int, growth: int) -> bool:
+        """Return whether buffers that have grown by `growth` to `buffered_bytes` take memory beyond the ceiling."""
+        if buffered_bytes <= self.limits.buffers_bytes:
+            return False
+        if self.used_bytes > self.limits.ceiling_bytes:
+            return True
+        # A partly sent message keeps all of its memory, so the count can be too low.
+        self._unmeasured_bytes += growth
+        if self._unmeasured_bytes >= MEASURED_BYTES and (self._fits is None or self._fits(-self.limits.reserve_bytes)):
+            self._unmeasured_bytes = 0
+        return self._unmeasured_bytes >= MEASURED_BYTES
+
+    def check_events(self, queued_bytes: int, growth: int) -> None:
+        """Evict if the queues of watch streams overflow. Only one revision's worth of them may exceed the budget."""
+        if (queued_bytes > self.limits.max_event_bytes and not self.has_room()) or self.overflows(queued_bytes, growth):
+            self.on_overflow(None)
 
     def _process_has_room(self, size: int) -> bool:
         self._lowest_bytes = min(self._lowest_bytes, self.used_bytes)
@@ -128,16 +211,23 @@ class MemoryBudget:
             return True
         if not self._fits(size):
             # The count does not show how much is missing, so reclaim everything.
-            self._relieve(self.reclaimers, 0)
+            self._reclaim(self.limits.max_bytes)
             return False
         self._lowest_bytes = self.used_bytes
         return True
 
-    def _relieve(self, reliefs: list[Relief], target_bytes: int) -> bool:
-        for relief in reliefs:
-            if self.used_bytes > target_bytes:
-                relief(self.used_bytes - target_bytes)
-        return self.used_bytes <= target_bytes
+    def _reclaim(self, size: int) -> bool:
+        for reclaim in self.reclaimers:
+            if size > self.free_bytes:
+                reclaim(size - self.free_bytes)
+        return size <= self.free_bytes
+
+    def count(self, change: int) -> None:
+        """Reserve `change` bytes, or release them if it is negative."""
+        if change < 0:
+            self.release(-change)
+        else:
+            self.reserve(change)
 
     def reserve(self, size: int) -> None:
         """Count `size` more bytes, whether or not they fit."""
@@ -156,7 +246,7 @@ class MemoryBudget:
         self._waiters[wake] = None
 
     def add_own(self, change: int) -> None:
-        """Count a change in the size of a `Holding`. If it grows beyond the reserve, clients give way."""
+        """Count a change in the size of a `Holding`. If it grows beyond the ceiling, clients give way."""
         more = self._counted(self.own_bytes + change) - self._counted(self.own_bytes)
         self.own_bytes += change
         if more < 0:
@@ -207,3 +297,7 @@ class Holding:
         return max(
             budget.limits.min_holding_bytes, 0 if self.was_short() else (budget.free_bytes + self.size_bytes) // 2
         )
+
+
+def _ignore(_: object) -> None:
+    pass

@@ -1,4 +1,4 @@
-"""The limits that follow from a member's budget and reserve, each with its derivation (docs/decisions/0042).
+"""The limits of a member, each with its derivation (docs/explanations/overload.md).
 
 Other modules compare their counts with these limits. `make lint` refuses a fraction of the budget anywhere else.
 
@@ -6,6 +6,7 @@ Other modules compare their counts with these limits. `make lint` refuses a frac
                    64 MiB        6/8          1/8           1/8 of the rest
 """
 
+from enum import Enum
 from typing import Final
 
 from raftkv.system.resources import UNLIMITED
@@ -19,6 +20,18 @@ DEFAULT_BYTES: Final = 2 << 30
 
 SMALL_BYTES: Final = 64 << 10
 """Size up to which a request may use the budget's reserve."""
+CALL_BYTES: Final = 4 << 10
+"""Estimated memory of a unary call that waits, without its messages."""
+STREAM_BYTES: Final = 16 << 10
+"""Estimated memory of a call or an HTTP request that has a task, without its messages."""
+UNRESERVED_BYTES: Final = 16 << 10
+"""Size up to which a response needs no grant. It counts as a buffer if its client does not read it."""
+IDLE_BYTES: Final = 4 << 10
+"""Size below which the calls or buffers of a connection are not worth an eviction."""
+MAX_WAITING_BYTES: Final = 16 << 20
+"""Memory of the new calls in one queue of a large member: 1,024 small ones."""
+STREAMED_SHARE: Final = 32
+"""Divisor of the free memory, above which a response becomes JSON piece by piece. Otherwise it takes four copies."""
 
 ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
 """Memory of the calls and buffers of all unauthenticated connections in a large budget."""
@@ -42,14 +55,44 @@ SHRUNK_EIGHTHS: Final = 4
 WAIT_SECONDS = 10.0
 """Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
 EVICT_SECONDS: Final = 1.0
-"""Time without progress after which a waiting call evicts clients that do not read."""
+"""Interval at which a waiting call starts the evictor."""
+STALLED_SECONDS: Final = 3.0
+"""Time for which a client must read nothing during a shortage, before it is evicted."""
+
+URGENT: Final = (
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Lease/LeaseRevoke",
+    "/grpc.health.v1.Health/Check",
+)
+"""Small calls that overtake others. Without them, clients lose their leases and load balancers their targets."""
+ESSENTIAL: Final = (*URGENT, "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Compact")
+"""Calls with `Priority.URGENT`. They include those that free memory."""
+LASTING: Final = (
+    "/v3lockpb.Lock/Lock",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+    "/grpc.health.v1.Health/Watch",
+)
+"""Small calls that may never end. Among the other small calls, they would keep out the Unlock that they wait for."""
+
+
+class Priority(Enum):
+    """The part of the reserve from which a grant may borrow. A flood of one priority leaves the other parts alone."""
+
+    URGENT = "urgent"
+    """The `ESSENTIAL` calls and HTTP probes, if their requests are small."""
+    SMALL = "small"
+    """Other calls with one small request, such as a put or a range."""
+    LASTING = "lasting"
+    """The `LASTING` calls, such as those that wait for a lock."""
+    PAGE = "page"
+    """Responses of up to `Limits.page_bytes`, and the requests that an open stream has read ahead."""
+    BULK = "bulk"
+    """No part: larger requests and responses, watch streams, watchers and a second snapshot."""
 
 
 class Limits:
     """The limits of one member, in bytes.
-
-    Anything may use the budget. A *depth* says how far into the reserve the member's memory may reach before one kind
-    of work must wait or give way. So work with a greater depth continues during a flood of work with a smaller one.
 
     >>> limits = limits_for(256 << 20)
     >>> limits.max_bytes >> 20, limits.reserve_bytes >> 20, limits.page_bytes >> 20
@@ -62,6 +105,8 @@ class Limits:
         """The budget: the memory for any use."""
         self.reserve_bytes = reserve
         """Additional memory for essential work."""
+        self.ceiling_bytes = budget + reserve
+        """Memory at which buffers overflow, and a response that no read has reserved is refused."""
         self.limited = limited
         """Whether the whole member must fit. Otherwise only clients are bounded, and no `Holding` counts."""
 
@@ -70,42 +115,34 @@ class Limits:
         """Size at which the index is full. A member that receives a snapshot holds two."""
         self.window_bytes = reserve // 4 if limited else UNLIMITED
         """Bytes that one stage of replication passes on before it waits. Four windows fill Raft's eighth."""
+        self.log_bytes = 4 * self.window_bytes
+        """Entries that may wait to be committed or applied, and messages that may wait for one peer."""
+        self.submitted_bytes = self.window_bytes // 4
+        """Proposals that a member submits at a time. Those of all members should fit into the leader's log."""
         self.min_holding_bytes = reserve
         """Size below which a `Holding` need not shrink: the same four windows."""
 
-        # Depths of calls. Large calls, most streams and new watchers have none.
-        self.lasting_call_depth = reserve // 8
-        """For small calls that may never end, such as those that wait for a lock."""
-        self.busy_call_depth = reserve * 24 // 32
-        """For small calls of a connection that has many in progress."""
-        self.small_call_depth = reserve * 26 // 32
-        """For small calls of other connections, which thus pass such a flood."""
-        self.next_small_call_depth = reserve * 27 // 32
-        """For a small call at the head of its queue. Otherwise new calls would take all memory that is released."""
-        self.spare_bytes = reserve // 32
-        """Further memory for such calls, at any depth. Without it, a flood of urgent calls would keep them out."""
-        self.urgent_call_depth = reserve * 30 // 32
-        """For urgent calls. One at the head of its queue may use the whole reserve."""
-        self.upload_depth = reserve // 2
-        """For a large request that keeps arriving before its call reads it."""
-        self.waiting_bytes = reserve // 2
-        """Memory of all calls that wait for more."""
-
-        # Responses
+        # The parts of the reserve
+        self.urgent_bytes = reserve // 4
+        """The part of the reserve for urgent calls."""
+        self.small_bytes = reserve * 3 // 16
+        """The part for other small calls."""
+        self.lasting_bytes = reserve // 16
+        """The part for calls that wait for locks and elections."""
         self.page_bytes = reserve // 2
-        """The part of the reserve that pages may use together, and so the size up to which a response is a page."""
+        """The part for pages, and so the size up to which a response is a page."""
+
+        # Memory that exists before anybody can ask for it
+        self.waiting_bytes = min(reserve // 4, MAX_WAITING_BYTES)
+        """Memory of the new calls in one queue, with the data that they have sent."""
         self.new_clients_bytes = reserve // 8
         """Memory of the connections that are promoted to clients while the budget is used up."""
-        self.page_start_depth = self.new_clients_bytes + self.lasting_call_depth
-        """Depth at which any page still begins, because connections and lock waiters can keep this much for good."""
-        self.overdue_page_depth = reserve + 2 * self.spare_bytes
-        """The same for a page that has waited for `EVICT_SECONDS`: more than calls of any priority can hold."""
-        self.ready_page_depth = self.next_small_call_depth + self.spare_bytes
-        """Depth at which a page is still sent although no read has reserved it: the most that small calls hold."""
-        self.ready_response_depth = self.busy_call_depth
-        """For any other response that exists already. It leaves room for quiet connections and urgent calls."""
+        self.excess_bytes = reserve // 2
+        """Amount by which uploads may exceed the budget, as may streams and watchers after the index has grown."""
+        self.buffers_bytes = reserve // 2
+        """Memory of all buffers above which they are to blame for reaching the ceiling."""
         self.quiet_bytes = budget // 8
-        """Memory of all clients up to which such a response may have any size."""
+        """Memory of all clients up to which a response that no read has reserved may have any size."""
 
         # Watches
         self.max_event_bytes = max(budget // 4, reserve) if limited else UNLIMITED
@@ -115,10 +152,8 @@ class Limits:
         """Memory for the queues of watch streams on a full member."""
 
         # One client
-        self.client_bytes = max(budget // 2, reserve)
-        """Memory of the calls and buffers of one connection."""
         self.others_bytes = budget // 8
-        """Free memory that the watchers or responses of a connection that `dominates` must leave."""
+        """Free memory that a connection must leave once it holds half of what the index leaves."""
 
         # Unauthenticated connections
         self.min_unauthenticated_bytes = reserve // 4
@@ -136,24 +171,24 @@ class Limits:
         self.one_early_bytes = self.all_early_bytes // 2
         """Memory of one connection."""
 
-        # Eviction, when calls wait or the reserve is used up
-        self.watcher_depth = reserve // 4
-        """Depth to which a growing index may push watchers before their streams end."""
-        self.lasting_depth = reserve // 2
-        """The same with connections, streams and unfinished requests. The other half is for short calls."""
-        self.input_depth = reserve // 4
-        """Depth from which a client's unread input counts against it, like output that it does not read."""
-        self.buffers_bytes = reserve // 2
-        """Memory of all buffers above which they are evicted once the reserve is used up."""
-        self.watch_queues_bytes = reserve // 4
-        """Memory of the queues of watch streams above which stalled streams are ended."""
+        assert self.urgent_bytes + self.small_bytes + self.lasting_bytes + self.page_bytes <= reserve
 
-        assert self.page_start_depth + self.page_bytes <= self.busy_call_depth, "pages must leave room for small calls"
-        assert self.lasting_depth <= self.busy_call_depth <= self.small_call_depth <= self.next_small_call_depth
-        assert self.ready_page_depth <= self.urgent_call_depth <= reserve, "small calls must leave room for urgent ones"
+    def part_bytes(self, priority: Priority) -> int:
+        """Return the size of a priority's part of the reserve."""
+        parts = {
+            Priority.URGENT: self.urgent_bytes,
+            Priority.SMALL: self.small_bytes,
+            Priority.LASTING: self.lasting_bytes,
+            Priority.PAGE: self.page_bytes,
+        }
+        return parts.get(priority, 0)
+
+    def share_bytes(self, priority: Priority) -> int:
+        """Return the loans after which a connection gets no more from a part, and which all streams may keep."""
+        return self.part_bytes(priority) // 2
 
     def dominates(self, size: int, index_bytes: int) -> bool:
-        """Return whether a connection's watchers or responses (`size` bytes) exceed half of what the index leaves."""
+        """Return whether `size` bytes of one connection exceed half of what the index leaves."""
         return 2 * size > self.max_bytes - index_bytes > 0
 
     def max_response_bytes(self, index_bytes: int) -> int:

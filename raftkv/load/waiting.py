@@ -1,60 +1,126 @@
-"""How a task waits for memory of the budget (docs/decisions/0042)."""
+"""The queue in which calls wait for memory. A member has one for each priority."""
 
 import asyncio
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 
-from raftkv.load.memory import MemoryBudget
+from raftkv.load.fair_queue import FairQueue
 from raftkv.load.policy import EVICT_SECONDS, WAIT_SECONDS
-from raftkv.protocol.overload import Overloaded
+
+_GATHER_SECONDS = 0.005
+"""Delay from a release until the next round of attempts. A busy member releases memory all the time."""
+_ATTEMPT_SECONDS = 0.000_05
+"""Further delay for each waiting call, so that thousands of them do not occupy the event loop."""
 
 
-async def wait_for_room(memory: MemoryBudget, attempt: Callable[[], bool], size: int, pause_seconds: float = 0) -> None:
-    """Repeat a failed attempt to get memory after releases, until it succeeds. The caller sets the timeout.
+@dataclass(eq=False, repr=False, slots=True)
+class Wait:
+    """One call's place in a queue."""
 
-    Args:
-        memory: the budget.
-        attempt: returns whether there is room. No other task runs between its success and the return.
-        size: the bytes that clients are evicted for, every `EVICT_SECONDS`.
-        pause_seconds: pause before an attempt, because a busy member releases memory all the time.
-    """
-    released, clock = asyncio.Event(), asyncio.get_running_loop().time
-    evict_at = clock() + EVICT_SECONDS
-    while True:
-        released.clear()
-        memory.wake_on_release(released.set)
-        if clock() >= evict_at:
-            evict_at = clock() + EVICT_SECONDS
-            memory.evict(size)
-        else:
-            await asyncio.sleep(pause_seconds)
+    lane: Hashable
+    """Identifies the connection, and what the call needs memory for. The calls of a lane are served in order."""
+    attempt: Callable[[], bool]
+    """Tries to get the memory."""
+    evict: Callable[[], None]
+    """Called after every `EVICT_SECONDS`."""
+    then: Callable[[bool], None] = lambda _: None
+    """Called at the end of the wait, with whether an attempt has succeeded. It may only schedule work."""
+    uncounted_bytes: int = 0
+    """Memory that the call holds without a grant. Only such calls fill the queue, and can be dropped from it."""
+    patient: bool = False
+    """Whether it keeps waiting when it is overdue."""
+    overdue: bool = False
+    deadline: float = 0.0
+    """Loop time (seconds) from which it is overdue; by default, `WAIT_SECONDS` after it has first joined a queue."""
+
+
+class WaitQueue:
+    """Lanes take turns. A lane whose first call does not fit is skipped, unless that call blocks the queue."""
+
+    def __init__(self, max_bytes: int, wake_on_release: Callable[[Callable[[], None]], None]) -> None:
+        """`max_bytes` limits the sum of `Wait.uncounted_bytes`."""
+        self._max_bytes = max_bytes
+        self._wake_on_release = wake_on_release
+        self._loop = asyncio.get_running_loop()
+        self._waits = FairQueue[Wait]()
+        self._timers: dict[Wait, asyncio.TimerHandle] = {}
+        self._lane_bytes = Counter[Hashable]()
+        self.size_bytes = 0
+        self._scheduled = False
+        self.blocked = False
+        """Set by an attempt that finds its part of the reserve used up. No call may overtake that one."""
+
+    def __len__(self) -> int:
+        return len(self._waits)
+
+    def add(self, wait: Wait) -> None:
+        """Append a call. A full queue drops the newest call of its longest lane, which may be this one."""
+        wait.deadline = wait.deadline or self._loop.time() + WAIT_SECONDS
+        self._waits.add(wait, (wait.lane,))
+        self._count(wait.lane, wait.uncounted_bytes)
+        self._start_timer(wait)
+        while self.size_bytes > self._max_bytes:
+            longest = max((wait.lane, *self._lane_bytes), key=self._lane_bytes.__getitem__)
+            self._end(next(reversed(self._waits.groups[longest])), False)
+        self._schedule()
+
+    def remove(self, wait: Wait) -> None:
+        """Withdraw a call, if it still waits."""
+        if wait in self._waits:
+            self._waits.discard(wait)
+            self._timers.pop(wait).cancel()
+            self._count(wait.lane, -wait.uncounted_bytes)
+            self._schedule()
+
+    async def until_served(self, wait: Wait) -> bool:
+        """Let a task wait, in place of `Wait.then`. Return whether an attempt has succeeded."""
+        served: asyncio.Future[bool] = self._loop.create_future()
+        wait.then = lambda success: None if served.done() else served.set_result(success)
+        self.add(wait)
         try:
-            async with asyncio.timeout_at(evict_at):
-                await released.wait()
-        except TimeoutError:
-            # A timer can fire slightly early.
-            evict_at = clock()
-        if attempt():
+            return await served
+        finally:
+            self.remove(wait)
+
+    def _count(self, lane: Hashable, change: int) -> None:
+        self.size_bytes += change
+        self._lane_bytes[lane] += change
+        if not self._lane_bytes[lane]:
+            del self._lane_bytes[lane]
+
+    def _end(self, wait: Wait, success: bool) -> None:
+        self.remove(wait)
+        wait.then(success)
+
+    def _start_timer(self, wait: Wait) -> None:
+        due = self._loop.time() + EVICT_SECONDS
+        expires = not wait.overdue and due >= wait.deadline
+        self._timers[wait] = self._loop.call_at(wait.deadline if expires else due, self._still_waiting, wait, expires)
+
+    def _still_waiting(self, wait: Wait, expires: bool) -> None:
+        if expires and not wait.patient:
+            self._end(wait, False)
             return
+        wait.overdue |= expires
+        self._start_timer(wait)
+        wait.evict()
+        # The process may have shrunk without any release.
+        self._schedule()
 
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_later(_GATHER_SECONDS + _ATTEMPT_SECONDS * len(self), self._take_turns)
 
-class MemoryQueue:
-    """Admitted calls of one kind whose handlers need more memory, oldest first. A release wakes only the first."""
-
-    def __init__(self, memory: MemoryBudget, refusal: str) -> None:
-        """`refusal` is the argument of `Overloaded`."""
-        self._memory = memory
-        self._refusal = refusal
-        self._turn = asyncio.Lock()
-
-    async def wait(self, has_room: Callable[[], bool]) -> None:
-        """Return once `has_room` holds. The caller must reserve its memory before it awaits anything else.
-
-        Raises:
-            Overloaded: that takes more than `WAIT_SECONDS`.
-        """
-        try:
-            async with asyncio.timeout(WAIT_SECONDS), self._turn:
-                if not has_room():
-                    await wait_for_room(self._memory, has_room, self._memory.limits.reserve_bytes)
-        except TimeoutError:
-            raise Overloaded(self._refusal) from None
+    def _take_turns(self) -> None:
+        self._scheduled = self.blocked = False
+        lanes = deque(self._waits.groups.values())
+        while lanes and not self.blocked:
+            lane = lanes.popleft()
+            if lane and (wait := next(iter(lane))).attempt():
+                self._waits.end_turn(wait)
+                self._end(wait, True)
+                lanes.append(lane)
+        if self._waits:
+            self._wake_on_release(self._schedule)

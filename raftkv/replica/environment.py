@@ -20,8 +20,6 @@ from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.client import PeerClient
 
-LOG_WINDOWS = 4
-"""Windows of the memory budget that may wait in the log to be committed, or applied."""
 CATCH_UP_ENTRIES = 5_000
 """Default number of entries that stay in memory for slow followers. A lower setting asks for early snapshots, as in
 etcd, so followers are then not served from the log on disk."""

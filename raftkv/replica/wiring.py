@@ -42,7 +42,7 @@ from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.driver.status import MemberStatus
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
-from raftkv.replica.environment import LOG_WINDOWS, Environment, ReplicaOptions
+from raftkv.replica.environment import Environment, ReplicaOptions
 from raftkv.replica.integrity.consistency import ConsistencyChecker
 from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import Scrubber
@@ -317,7 +317,7 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         runtime.fail_stop,
         runtime.wakeup,
         max_delay_ticks=options.request_ticks,
-        max_unapplied_bytes=LOG_WINDOWS * environment.memory.limits.window_bytes,
+        max_unapplied_bytes=environment.memory.limits.log_bytes,
         memory=environment.memory,
     )
     return _Inputs(leadership, proposals, reads, conf_changes, inbox)

@@ -15,7 +15,7 @@ from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, HardState, RaftConfig, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.replica.environment import CATCH_UP_ENTRIES, LOG_WINDOWS, Environment, ReplicaOptions
+from raftkv.replica.environment import CATCH_UP_ENTRIES, Environment, ReplicaOptions
 from raftkv.replica.members.replacement import ReplacementRefused, has_healthy_majority
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership, added_voter
@@ -78,7 +78,7 @@ def assemble(
     if raft_config is None:
         raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
         # Raft drops proposals beyond this size, so keep it above that at which a small member delays them.
-        uncommitted_bytes = 2 * LOG_WINDOWS * environment.memory.limits.window_bytes
+        uncommitted_bytes = 2 * environment.memory.limits.log_bytes
         raft_config = replace(
             raft_config,
             fetches_entries=options.catch_up_entries >= CATCH_UP_ENTRIES,

@@ -148,7 +148,7 @@ class PasswordChecker:
             elif self._is_valid(job.user, job.digest):
                 job.result.set_result(True)
             else:
-                self._waiting.end_turn()
+                self._waiting.end_turn(job)
                 self._waiting = self._by_connection if self._waiting is self._by_user else self._by_user
                 self._start(job)
             self._dequeue(job)

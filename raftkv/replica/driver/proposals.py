@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
@@ -29,11 +30,8 @@ COPIES: Final = 2
 """Number of times that a waiting proposal is in memory, besides its request: encoded and decoded."""
 SMALL_BYTES = 16 << 10
 """Size up to which a proposal is never refused for lack of memory."""
-WINDOW_PARTS: Final = 4
-"""A member submits only one of this many parts of a window at a time, and one more batch. The proposals of all members
-should fit into the leader's log together."""
 MAX_SUBMITTED_BYTES = 8 << 20
-"""Upper limit on that part, because the leader may have less memory than this member."""
+"""Upper limit on `Limits.submitted_bytes`, because the leader may have less memory than this member."""
 PROBE_SECONDS: Final = 1.0
 """Interval at which one proposal is submitted beyond that limit. If the earlier ones were lost, its result shows it."""
 URGENT_OPERATION: Final = "lease_checkpoints"
@@ -177,7 +175,7 @@ class Proposals:
     def throttled(self) -> bool:
         """Whether only probes and urgent proposals are submitted until earlier proposals have ended."""
         in_flight = self._submitted_bytes - self._settled_bytes
-        return in_flight > min(self._memory.limits.window_bytes // WINDOW_PARTS, MAX_SUBMITTED_BYTES)
+        return in_flight > min(self._memory.limits.submitted_bytes, MAX_SUBMITTED_BYTES)
 
     def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
         """Submit the queued proposals to the leader of `term`, in batches.
@@ -247,6 +245,10 @@ class Proposals:
         future = self.take_applied(proposal_id)
         if future is not None:
             future.set_result(response)
+
+    def grant_of(self, proposal_id: int) -> ResponseGrant | None:
+        """Return the grant for the response to a proposal whose call waits."""
+        return self._waiting[proposal_id].proposal.grant
 
     def take_applied(self, proposal_id: int) -> asyncio.Future[list[bytes]] | None:
         """Record that a proposal has been applied. Return the future for its response, if a call still waits for it."""

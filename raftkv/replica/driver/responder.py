@@ -74,8 +74,10 @@ class Responder(ResultListener):
         """Answer a call. A body that must be read from the store goes to the scheduler, so no later entry waits."""
         if isinstance(body, bytes):
             self._proposals.resolve(proposal_id, [header, body])
-        elif (future := self._proposals.take_applied(proposal_id)) is not None:
-            self._scheduler.start(partial(self._read_response, header, body), future, required=True)
+            return
+        grant = self._proposals.grant_of(proposal_id)
+        if (future := self._proposals.take_applied(proposal_id)) is not None:
+            self._scheduler.start(partial(self._read_response, header, body), future, required=True, grant=grant)
 
     def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Task[None]]) -> Task[list[bytes]]:
         """Return the chunks of the response to a write that has been applied."""

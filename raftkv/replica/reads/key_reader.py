@@ -7,7 +7,8 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
+from raftkv.load.policy import UNRESERVED_BYTES
 from raftkv.load.tasks import Task, reserve
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
@@ -22,7 +23,7 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
 from raftkv.store.mvcc import TxnExecutor, estimate
-from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, UNRESERVED_BYTES, VERSION_BYTES
+from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
 
@@ -69,7 +70,7 @@ class KeyReader:
         """Serves the ranges that are requested repeatedly."""
 
     def read(
-        self, request: Read, caller: Caller | None, serializable: bool, account: Account | None = None
+        self, request: Read, caller: Caller | None, serializable: bool, grant: ResponseGrant | None = None
     ) -> Deferred | asyncio.Future[Response]:
         """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
 
@@ -80,7 +81,7 @@ class KeyReader:
             request: the range or transaction.
             caller: the authenticated user, if any.
             serializable: whether the read may be stale.
-            account: the account of the caller's connection, whose large responses are capped together.
+            grant: receives the memory of the response.
 
         Raises:
             Stopped: the read is not `serializable`, and this member has failed or is closed.
@@ -89,10 +90,10 @@ class KeyReader:
         ready = self._consensus.current if serializable else self._consensus.linearizable()
         if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
-            return Deferred(ready, partial(self._at_once, request, caller, requested, account))
+            return Deferred(ready, partial(self._at_once, request, caller, requested, grant))
         if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
-            return Deferred(ready, partial(self._list, request, caller, requested, account))
-        return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready, account=account)
+            return Deferred(ready, partial(self._list, request, caller, requested, grant))
+        return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready, grant=grant)
 
     def may_be_too_large(self, bounded_bytes: int, intervals: int) -> bool:
         """Return whether a write needs `check_response`, without looking at any key.
@@ -119,16 +120,16 @@ class KeyReader:
             yield reserve(size)
 
     def _list(
-        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, account: Account | None
+        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, grant: ResponseGrant | None
     ) -> asyncio.Future[Response]:
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         encoded = request.SerializeToString()
         if self.shared.is_repeated(encoded):
             record = partial(self._record_shared, request, requested)
-            call = RangeCall(future, partial(self._authorize, request, caller), record, account)
+            call = RangeCall(future, partial(self._authorize, request, caller), record, grant)
             self.shared.serve(encoded, request, call)
         else:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, account=account)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, grant=grant)
         return future
 
     def _record_shared(self, request: Read, requested: float, took: float, response: SharedMessage | None) -> None:
@@ -139,14 +140,14 @@ class KeyReader:
             self._authorizer.check_range(caller or NOBODY, request)
 
     def _at_once(
-        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, account: Account | None
+        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, grant: ResponseGrant | None
     ) -> Response | asyncio.Future[Response]:
         response = self._cached(request, caller, requested)
         if response is not None:
             return response
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Response] = loop.create_future()
-        loop.call_soon(self._after_miss, future, request, caller, requested, account)
+        loop.call_soon(self._after_miss, future, request, caller, requested, grant)
         return future
 
     def _after_miss(
@@ -155,7 +156,7 @@ class KeyReader:
         request: rpc_pb2.RangeRequest,
         caller: Caller | None,
         requested: float,
-        account: Account | None,
+        grant: ResponseGrant | None,
     ) -> None:
         """Retry a get that missed the cache, and use a thread only if it misses again.
 
@@ -169,7 +170,7 @@ class KeyReader:
             future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
             return
         if response is None:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, account=account)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, grant=grant)
         else:
             future.set_result(response)
 

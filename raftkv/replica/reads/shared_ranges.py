@@ -14,11 +14,11 @@ from typing import Final
 
 from raftkv import errors
 from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
 from raftkv.load.policy import SENT_BYTES_PER_UNIT
 from raftkv.load.tasks import BYTES_PER_UNIT, Task
 from raftkv.pb import rpc_pb2
-from raftkv.protocol.chunked import CHUNK_BYTES, ChunkedMessage
-from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
@@ -30,9 +30,6 @@ MAX_RANGES = 256
 """Maximum number of ranges that are shared at a time."""
 MAX_KEPT_BYTES = 32 << 20
 """Maximum size of the bodies that are kept for later calls. A larger one is shared only while calls wait for it."""
-MAX_BUSY_BYTES = 256 << 20
-"""Size of the bodies with waiting calls above which the calls for another large body are refused. A body does not count
-as in flight between its responses."""
 MAX_REMEMBERED: Final = 1024
 """Maximum number of requests that are remembered in order to notice a repetition."""
 MAX_REQUEST_BYTES: Final = 1024
@@ -48,14 +45,14 @@ CALL_COST = 78
 class RangeCall:
     """One client's call for a shared range."""
 
-    __slots__ = ("account", "authorize", "future", "record")
+    __slots__ = ("account", "authorize", "future", "grant", "record")
 
     def __init__(
         self,
         future: "asyncio.Future[Response]",
         authorize: Callable[[], None],
         record: Callable[[float, SharedMessage | None], None],
-        account: Account | None = None,
+        grant: ResponseGrant | None = None,
     ) -> None:
         """Describe a call.
 
@@ -63,9 +60,10 @@ class RangeCall:
             future: receives the response or the error. Cancelling it withdraws the call.
             authorize: raises a `StatusError` unless the caller may read the range now.
             record: called with the seconds spent reading for this call, and its response, or None after an error.
-            account: the account of the caller's connection, if any.
+            grant: shares the memory of the body.
         """
-        self.account = account
+        self.grant = grant
+        self.account = None if grant is None else grant.account
         self.future = future
         self.authorize = authorize
         self.record = record
@@ -89,6 +87,8 @@ class _Range:
         """The calls of the current round that have no response yet."""
         self.header = b""
         self.body: SharedBody | None = None
+        self.grant: ResponseGrant | None = None
+        """The memory of the body, from the beginning of its read."""
         self.generation = self.position = 0
         """The `Keyspace.generation` and `Keyspace.position` at which the current round began."""
         self.reading: asyncio.Future[SharedBody] | None = None
@@ -105,7 +105,13 @@ class _Range:
         """End the current round, and move its unanswered calls to the next one."""
         self.arrived = [call for call in [*self.admitted, *self.arrived] if not call.future.done()]
         self.admitted.clear()
-        self.body = None
+        self.drop_body()
+
+    def drop_body(self) -> None:
+        """Forget the body. Its memory is released once its last response is sent."""
+        if self.grant is not None:
+            self.grant.release()
+        self.body = self.grant = None
 
 
 class SharedRanges:
@@ -132,7 +138,7 @@ class SharedRanges:
             header: encodes the current response header.
             clock: returns monotonic time in seconds.
         """
-        self._memory = scheduler.memory.budget
+        self._memory = scheduler.memory
         self._memory.reclaimers.append(self._drop_kept)
         self._clock = clock
         self._loop = asyncio.get_running_loop()
@@ -201,20 +207,19 @@ class SharedRanges:
         for encoded, shared in list(self._ranges.items()):
             if not shared.used and not shared.busy:
                 self._uncount(shared)
-                del self._ranges[encoded]
+                self._ranges.pop(encoded).drop_body()
             shared.used = False
 
     def _uncount(self, shared: _Range) -> None:
         if shared.body is not None:
             self._kept_bytes -= shared.body.bytes
-            self._memory.release(shared.body.bytes)
 
     def _drop_kept(self, _: int) -> None:
         if self._kept_bytes:
             for shared in self._ranges.values():
                 if not shared.busy:
                     self._uncount(shared)
-                    shared.body = None
+                    shared.drop_body()
 
     def close(self) -> None:
         """End every waiting call with `Stopped`, and share nothing from now on."""
@@ -237,17 +242,18 @@ class SharedRanges:
         return CALL_COST
 
     def _requeue(self, shared: _Range) -> None:
+        if not shared.admitted and shared.grant is not None and shared.grant.exceeds_budget:
+            shared.drop_body()
         if shared.admitted or shared.arrived:
             self._turns.defer(partial(self._take_turn, shared))
             return
         shared.busy = False
         if shared.body is not None and shared.body.bytes <= min(
-            MAX_KEPT_BYTES - self._kept_bytes, self._memory.free_bytes // 2
+            MAX_KEPT_BYTES - self._kept_bytes, self._memory.free_bytes
         ):
-            self._memory.reserve(shared.body.bytes)
             self._kept_bytes += shared.body.bytes
         else:
-            shared.body = None
+            shared.drop_body()
 
     def _begin_round(self, shared: _Range) -> None:
         calls, shared.arrived = shared.arrived, []
@@ -262,7 +268,7 @@ class SharedRanges:
             return
         store = self._store
         if shared.body is not None and not self._is_current(shared):
-            shared.body = None
+            shared.drop_body()
         shared.header, shared.generation, shared.position = self._header(), store.generation, store.position
         # `Store.read_range` counts one call itself.
         store.counts.ranges += len(shared.admitted) - (1 if shared.body is None else 0)
@@ -271,8 +277,9 @@ class SharedRanges:
             # Denied calls count too, or they could restart the read at every tick.
             first = calls[0].account
             shared.account = first if all(call.account is first for call in calls) else None
+            shared.grant = ResponseGrant(shared.account or Account(self._memory))
             # The scheduler runs the first step now, which opens the view at this position.
-            shared.reading = self._scheduler.run(partial(self._read, shared), account=shared.account)
+            shared.reading = self._scheduler.run(partial(self._read, shared), grant=shared.grant)
             if shared.reading.done():
                 self._take_result(shared, shared.reading)
             else:
@@ -315,13 +322,7 @@ class SharedRanges:
         self._take_result(shared, reading)
         if self._closed:
             return
-        # Count the body until the transport does, or other reads would take its memory. So the first response does not
-        # wait for a turn. The release must run just before that response, or the body would count twice.
-        size = 0 if shared.body is None else shared.body.bytes
-        self._loop.call_soon(self._memory.release, size)
-        self._respond(shared)
         self._requeue(shared)
-        self._memory.reserve(size)
         self._turns.run_waiting()
 
     def _take_result(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
@@ -330,23 +331,13 @@ class SharedRanges:
         if reading.cancelled() or shared.generation != self._store.generation:
             # After a snapshot, the scheduler has read the new store, which matches neither header nor permissions.
             shared.postpone()
-        elif error is None and self._has_room(reading.result()):
-            shared.body = reading.result()
-        elif error is None and reading.result().bytes <= self._memory.limits.page_bytes:
-            # A page is never refused. It cannot be kept either, so the other calls need another read.
-            shared.body = reading.result()
-            self._respond(shared)
-            shared.postpone()
-        else:
+        elif error is not None:
+            shared.drop_body()
             while shared.admitted:
-                shared.admitted.popleft().fail(error or Overloaded("bytes of responses wait to be sent"))
-
-    def _has_room(self, body: SharedBody) -> bool:
-        """Return whether a new body may wait beside those of the ready ranges. `MAX_RANGES` limits the small ones."""
-        if body.bytes <= CHUNK_BYTES:
-            return True
-        busy_bytes = sum([other.body.bytes for other in self._ranges.values() if other.busy and other.body is not None])
-        return busy_bytes <= min(MAX_BUSY_BYTES, max(self._memory.free_bytes, self._memory.limits.reserve_bytes))
+                shared.admitted.popleft().fail(error)
+        elif shared.grant is not None:
+            shared.body = reading.result()
+            shared.grant.share(shared.body.bytes)
 
     def _respond(self, shared: _Range) -> None:
         """Answer the next call of the round that still waits, if there is one."""
@@ -356,6 +347,8 @@ class SharedRanges:
             return
         call, body = shared.admitted.popleft(), shared.body
         assert body is not None
+        if call.grant is not None and shared.grant is not None:
+            call.grant.join(shared.grant)
         response = SharedMessage(shared.header, body)
         self.responses += 1
         self._turns.spend(body.bytes // SENT_BYTES_PER_UNIT)

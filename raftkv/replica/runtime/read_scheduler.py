@@ -11,9 +11,10 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from raftkv.load.accounts import Account
+from raftkv.load.fair_queue import FairQueue
+from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Share
-from raftkv.load.read_memory import ReadMemory, Reservation
 from raftkv.load.scheduler import Group, Scheduler
 from raftkv.load.tasks import LARGE, Job, Task, reserved_bytes
 from raftkv.protocol.status import StatusError
@@ -36,21 +37,20 @@ def _at_once(job: Job, then: Callable[[], None]) -> None:
 
 
 class _Read:
-    __slots__ = ("account", "begin", "future", "required", "reservation", "task")
+    __slots__ = ("begin", "future", "grant", "required", "task")
 
     def __init__(
         self,
         begin: Callable[[], Task[Any]],
         future: "asyncio.Future[Any]",
+        grant: ResponseGrant,
         required: bool = False,
-        account: Account | None = None,
     ) -> None:
-        self.account = account
+        self.grant = grant
         self.begin = begin
         self.required = required
         self.future = future
         self.task = begin()
-        self.reservation: Reservation | None = None
 
 
 class ReadScheduler:
@@ -89,11 +89,11 @@ class ReadScheduler:
                 group.share, group.left = Share(budget, growth=group.share.growth), budget
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
-        self._waiting: OrderedDict[Account | _Read, deque[_Read]] = OrderedDict()
+        self._waiting = FairQueue[_Read]()
         """The reads that wait for a place in `_large`. Connections take turns; a read without one queues alone."""
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
-        self.memory = ReadMemory(memory or MemoryBudget())
+        self.memory = memory or MemoryBudget()
 
     @property
     def waiting_for_memory(self) -> int:
@@ -105,34 +105,34 @@ class ReadScheduler:
         begin: Callable[[], Task[T]],
         *,
         after: "asyncio.Future[None] | None" = None,
-        account: Account | None = None,
+        grant: ResponseGrant | None = None,
     ) -> "asyncio.Future[T]":
         """Run the task that `begin` returns, as soon as `after` is done. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
-        snapshot replaces the store during the read. `account` belongs to the connection that gets the response.
+        snapshot replaces the store during the read. `grant` receives the memory that the task reserves.
         """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         if after is None:
-            self.start(begin, future, account=account)
+            self.start(begin, future, grant=grant)
         elif after.done():
-            self._start_after(begin, future, account, after)
+            self._start_after(begin, future, grant, after)
         else:
-            after.add_done_callback(partial(self._start_after, begin, future, account))
+            after.add_done_callback(partial(self._start_after, begin, future, grant))
         return future
 
     def _start_after(
         self,
         begin: Callable[[], Task[Any]],
         future: "asyncio.Future[Any]",
-        account: Account | None,
+        grant: ResponseGrant | None,
         after: "asyncio.Future[None]",
     ) -> None:
         error = after.exception()
         if future.done():
             return
         if error is None:
-            self.start(begin, future, account=account)
+            self.start(begin, future, grant=grant)
         else:
             future.set_exception(error)
 
@@ -142,7 +142,7 @@ class ReadScheduler:
         future: "asyncio.Future[Any]",
         *,
         required: bool = False,
-        account: Account | None = None,
+        grant: ResponseGrant | None = None,
     ) -> None:
         """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one.
 
@@ -151,26 +151,27 @@ class ReadScheduler:
             future: gets its result or error.
             required: whether it belongs to a write that has taken effect. It may then wait for memory, but is never
                 refused.
-            account: the account of the connection that gets the response.
+            grant: receives the memory that the task reserves; None: that is counted only until the task ends.
         """
-        self._begin(_Read(begin, future, required, account), self.groups.new_reads)
+        self._begin(_Read(begin, future, self._use(grant), required), self.groups.new_reads)
 
     def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
         """Like `run`, for the check of a transaction. Checks have a share of their own, which no read can spend."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._begin(_Read(begin, future), self.groups.checks)
+        self._begin(_Read(begin, future, self._use(None)), self.groups.checks)
         return future
 
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
-        waiting = chain.from_iterable(self._waiting.values())
+        waiting = chain.from_iterable(self._waiting.groups.values())
         for read in (*self._running, *waiting, *self._reading, *self._queued, *self._starved):
             read.task.close()
-            self._release(read)
+            read.grant.stop_waiting()
+            read.grant.release()
             if not read.future.done():
                 read.future.set_exception(error())
         self._running.clear()
-        self._waiting.clear()
+        self._waiting = FairQueue()
         self._reading.clear()
         self._queued.clear()
         self._starved.clear()
@@ -206,11 +207,11 @@ class ReadScheduler:
                 elif cost != LARGE:
                     if not self._reserve(read, reserved_bytes(cost)):
                         return left
-                elif read in self._large or self._has_place(read.account):
+                elif read in self._large or self._has_place(read):
                     self._large.add(read)
-                elif read.reservation is None:
+                elif not read.grant.bytes:
                     # A read that holds memory continues, because the large ones may be waiting for that memory.
-                    self._waiting.setdefault(read.account or read, deque()).append(read)
+                    self._waiting.add(read, (read.grant.account,))
                     return left
                 if left <= 0:
                     self._schedule(read)
@@ -218,7 +219,7 @@ class ReadScheduler:
         except StopIteration as end:
             read.future.set_result(end.value)
         except StoreReplacedError:
-            self._release(read)
+            read.grant.resize(0)
             read.task = read.begin()
             self._schedule(read)
             return left
@@ -229,19 +230,22 @@ class ReadScheduler:
         self._ended(read)
         return left
 
-    def _has_place(self, account: Account | None) -> bool:
-        if len(self._large) >= MAX_LARGE_READS:
-            return False
-        if account is None or all(other.account is not account for other in self._large):
-            return True
-        budget = self.memory.budget
-        return not budget.crowds_out(account.response_bytes, budget.limits.page_bytes)
+    def _has_place(self, read: _Read) -> bool:
+        account = read.grant.account
+        is_first = all(other.grant.account is not account for other in self._large)
+        may_take = is_first or not account.crowds_out(self.memory.limits.page_bytes)
+        return may_take and len(self._large) < MAX_LARGE_READS
+
+    def _use(self, grant: ResponseGrant | None) -> ResponseGrant:
+        """Return the grant that a read releases when it ends: that of its call, or else one of its own."""
+        if grant is None:
+            return ResponseGrant(Account(self.memory))
+        grant.retain()
+        return grant
 
     def _reserve(self, read: _Read, size: int) -> bool:
-        """Return whether a read may allocate `size` bytes now. Errors are those of `ReadMemory.reserve`."""
-        if read.reservation is None:
-            read.reservation = Reservation(partial(self._wait_ended, read), read.account, required=read.required)
-        if self.memory.reserve(read.reservation, size):
+        """Return whether a read may allocate `size` bytes now. Errors are those of `ResponseGrant.reserve`."""
+        if read.grant.reserve(size, partial(self._wait_ended, read), required=read.required):
             return True
         self._starved[read] = None
         read.future.add_done_callback(partial(self._cancel_wait, read))
@@ -255,13 +259,8 @@ class ReadScheduler:
 
     def _cancel_wait(self, read: _Read, _: object) -> None:
         if read in self._starved:
-            self._release(read)
+            read.grant.stop_waiting()
             self._wait_ended(read, None)
-
-    def _release(self, read: _Read) -> None:
-        if read.reservation is not None:
-            self.memory.release(read.reservation)
-            read.reservation = None
 
     def _submit(self, read: _Read, job: Job) -> None:
         if len(self._reading) < MAX_JOBS:
@@ -284,19 +283,16 @@ class ReadScheduler:
                 self._submit(following, job)
 
     def _ended(self, read: _Read) -> None:
-        if read.reservation is not None:
-            self._release(read)
+        read.grant.release()
         if read in self._large:
             self._large.remove(read)
             self._fill_place()
 
     def _fill_place(self) -> None:
-        for owner, queue in self._waiting.items():
-            if self._has_place(queue[0].account):
-                self._large.add(queue[0])
-                self._schedule(queue.popleft())
-                if queue:
-                    self._waiting.move_to_end(owner)
-                else:
-                    del self._waiting[owner]
+        for queue in self._waiting.groups.values():
+            if self._has_place(read := next(iter(queue))):
+                self._waiting.end_turn(read)
+                self._waiting.discard(read)
+                self._large.add(read)
+                self._schedule(read)
                 return

@@ -12,8 +12,8 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raftkv import errors
+from raftkv.load.accounts import Account
 from raftkv.load.tasks import finish
-from raftkv.load.waiting import MemoryQueue
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.state.entries import Proposal
@@ -40,13 +40,12 @@ class KVService:
         self._max_request_bytes = limits.max_request_bytes
         self._max_txn_ops = limits.max_txn_ops
         self._scheduler = replica.scheduler
-        self._large_writes = MemoryQueue(replica.memory, "bytes of proposals are waiting")
 
     def range(self, request: bytes, context: Context) -> Deferred | Awaitable[Response]:
         """Return the keys in a range."""
         wanted = decode(rpc_pb2.RangeRequest, request)
         validate.check_range(wanted)
-        return self._reader.read(wanted, context.caller, wanted.serializable, context.account)
+        return self._reader.read(wanted, context.caller, wanted.serializable, context.grant)
 
     def range_stream(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
         """Return the keys in a range in several responses, all at the same revision."""
@@ -60,7 +59,7 @@ class KVService:
             return self._when_room(self.put, request, context)
         proposal = self._consensus.prepare("put", request, context.caller)
         validate.check_put(proposal.request)
-        context.writes = True
+        context.writes, proposal.grant = True, context.grant
         return self._submit(proposal, len(request), validate.PUT_OVERHEAD_BYTES + len(request))
 
     def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
@@ -70,7 +69,7 @@ class KVService:
         proposal = self._consensus.prepare("delete_range", request, context.caller)
         wanted: rpc_pb2.DeleteRangeRequest = proposal.request
         validate.check_delete_range(wanted)
-        context.writes = True
+        context.writes, proposal.grant = True, context.grant
         if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large(0, 1):
             as_txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_delete_range=wanted)])
             return self._submit_after(self._reader.check_response(as_txn, context.caller), proposal, len(request), 0)
@@ -82,7 +81,7 @@ class KVService:
             return self._when_room(self.txn, request, context)
         proposal = self._consensus.prepare("txn", request, context.caller)
         if proposal.compare_and_put is not None:
-            context.writes = True
+            context.writes, proposal.grant = True, context.grant
             return self._submit(proposal, len(request), proposal.compare_and_put.check(self._max_txn_ops))
         wanted: rpc_pb2.TxnRequest = proposal.request
         if len(request) <= SMALL_TXN_BYTES:
@@ -94,7 +93,8 @@ class KVService:
 
     async def _when_room(self, handle: Callable[[bytes, Context], Awaitable[T]], request: bytes, context: Context) -> T:
         """Wait for memory before a request is prepared, which triples its size."""
-        await self._large_writes.wait(partial(self._consensus.has_room, len(request)))
+        account, size = context.account or Account(self._replica.memory), len(request)
+        await account.wait_until(partial(self._consensus.has_room, size), 3 * size, "bytes of proposals are waiting")
         return await handle(request, context)
 
     async def _run_txn_later(
@@ -106,8 +106,8 @@ class KVService:
         self, proposal: Proposal, request_bytes: int, summary: validate.TxnSummary, context: Context
     ) -> Awaitable[Response]:
         if summary.read_only:
-            return self._reader.read(proposal.request, context.caller, summary.serializable, context.account)
-        context.writes = True
+            return self._reader.read(proposal.request, context.caller, summary.serializable, context.grant)
+        context.writes, proposal.grant = True, context.grant
         intervals = summary.returned_intervals
         bounded_bytes = summary.returned_keys * self._max_request_bytes + intervals * request_bytes
         if bounded_bytes and self._reader.may_be_too_large(bounded_bytes, intervals):

@@ -10,8 +10,8 @@ from functools import partial
 
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.backup.snapshot.etcd_writer import etcd_database
+from raftkv.load.accounts import Account
 from raftkv.load.memory import Holding
-from raftkv.load.waiting import MemoryQueue
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
@@ -47,7 +47,6 @@ class MaintenanceService:
     def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
         self._snapshots = 0
-        self._waiting = MemoryQueue(replica.memory, "snapshots are being sent for this member's memory limit")
 
     async def alarm(self, request: bytes, context: Context) -> list[bytes]:
         """List, raise or disarm alarms."""
@@ -148,8 +147,11 @@ class MaintenanceService:
         """
         memory, auth = self._replica.memory, self._replica.state.auth
         # One backup always works.
-        if self._snapshots and not memory.has_room(SNAPSHOT_BYTES):
-            await self._waiting.wait(lambda: not self._snapshots or memory.has_room(SNAPSHOT_BYTES))
+        await (context.account or Account(memory)).wait_until(
+            lambda: not self._snapshots or memory.has_room(SNAPSHOT_BYTES),
+            SNAPSHOT_BYTES,
+            "snapshots are being sent for this member's memory limit",
+        )
         self._snapshots += 1
         buffers = Holding(memory)
         buffers.resize(SNAPSHOT_BYTES)

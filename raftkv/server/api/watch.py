@@ -6,15 +6,12 @@ responses only delays itself: its queue is bounded, and further requests wait un
 
 import asyncio
 import contextlib
-import itertools
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from functools import partial
 
 from raftkv import errors
 from raftkv.load.accounts import Account
-from raftkv.load.policy import WAIT_SECONDS
-from raftkv.load.waiting import wait_for_room
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
@@ -29,8 +26,7 @@ from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import cancel_reason
 from raftkv.transport.grpc import Context, Requests, without_messages
 
-MEMORY_WAIT_SECONDS = 1.0
-"""Shortest time between two attempts of a new watcher to get memory. Thousands may wait, and releases are frequent."""
+_TOO_MANY_WATCHERS = "watchers exist for this member's memory limit"
 MAX_ABANDONED_STREAMS = 1000
 """Maximum number of a connection's half-closed streams that stay open without a watcher."""
 
@@ -43,22 +39,17 @@ class WatchService:
         self._drain = drain
         self._replica = replica
         self._progress = ProgressTimers(progress_seconds)
-        self._writes = itertools.count(1)
         self._access = WatchAccess(replica.state.auth, replica.hub)
-        self._streams: dict[_Stream, None] = {}
         self._abandoned: Counter[Account] = Counter()
         """Number of streams in `_keep_open`, for each connection that has any."""
-        self._evicting = False
 
     def watch(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Create and cancel watchers as requested, and send their events."""
         return without_messages(partial(self._serve, requests, context))
 
     async def _serve(self, requests: Requests, context: Context) -> None:
-        stream = _Stream(self._replica, requests, context, self._writes, self._progress, self._access)
-        if not self._streams:
-            self._replica.memory.evictors.append(self._evict_soon)
-        self._streams[stream] = None
+        stream = _Stream(self._replica, requests, context, self._progress, self._access)
+        self._replica.memory.holders[stream.outlet] = context.peer, stream.evict
         try:
             await stream.serve()
             if stream.uncanceled:
@@ -68,9 +59,7 @@ class WatchService:
                 stream.prepare_resumption()
             raise
         finally:
-            del self._streams[stream]
-            if not self._streams:
-                self._replica.memory.evictors.remove(self._evict_soon)
+            self._replica.memory.holders.pop(stream.outlet, None)
             stream.close()
 
     async def _keep_open(self, account: Account) -> None:
@@ -92,41 +81,6 @@ class WatchService:
             if not self._abandoned[account]:
                 del self._abandoned[account]
 
-    def _evict_soon(self, size: int) -> None:
-        memory = self._replica.memory
-        if not self._evicting and (self._queues_are_large() or self._take_the_reserve(memory.watcher_bytes)):
-            self._evicting = True
-            asyncio.get_running_loop().call_soon(self._evict, memory.used_bytes - size)
-
-    def _queues_are_large(self) -> bool:
-        return self._replica.hub.memory.queued_bytes > self._replica.memory.limits.watch_queues_bytes
-
-    def _take_the_reserve(self, watcher_bytes: int) -> bool:
-        """Watchers are admitted only into free memory, but the index may have grown since."""
-        memory = self._replica.memory
-        return memory.lasting_excess(watcher_bytes) > memory.limits.watcher_depth
-
-    def _evict(self, target_bytes: int) -> None:
-        """End the streams that have read nothing for longest, and then the largest. Their clients resume them."""
-        self._evicting, memory = False, self._replica.memory
-        stalled = [stream for stream in self._streams if stream.outlet.stalled]
-        for stream in sorted(stalled, key=lambda stream: stream.outlet.last_write):
-            # Free more than was asked for, or the next event would take it before the call that waits.
-            is_short = memory.used_bytes > target_bytes or self._replica.hub.memory.queues_full
-            if is_short and self._queues_are_large():
-                stream.end(Overloaded("events wait for clients that do not read them"))
-        # Leave out the watchers of locks, because ending a stream does not free them.
-        watcher_bytes = sum(stream.outlet.watches.watcher_bytes for stream in self._streams)
-        if self._take_the_reserve(watcher_bytes):
-            for stream in sorted(self._streams, key=lambda stream: -stream.outlet.watches.watcher_bytes):
-                if memory.used_bytes > target_bytes and self._take_the_reserve(watcher_bytes):
-                    watcher_bytes -= stream.outlet.watches.watcher_bytes
-                    stream.end(_too_many_watchers())
-
-
-def _too_many_watchers() -> Overloaded:
-    return Overloaded("watchers exist for this member's memory limit")
-
 
 class _Stream:
     """Connects the requests and responses of one call with a stream of the hub."""
@@ -136,7 +90,6 @@ class _Stream:
         replica: ReplicaApi,
         requests: AsyncIterator[bytes],
         context: Context,
-        writes: Iterator[int],
         progress: ProgressTimers,
         access: WatchAccess,
     ) -> None:
@@ -146,9 +99,9 @@ class _Stream:
         """The user that created the latest watcher."""
         self._access = access
         self._progress = progress
-        self.outlet = Outlet(replica.hub, replica.scheduler.groups, writes, context.responses)
+        self.outlet = Outlet(replica.hub, replica.scheduler.groups, context.responses)
         self._watches = self.outlet.watches
-        self.account = context.account or Account()
+        self.account = context.account or Account(replica.memory)
         self._watches.on_watcher_bytes = self.account.count_watchers
         self.uncanceled = 0
         """Number of watchers that the client has requested, and has not canceled itself."""
@@ -182,11 +135,11 @@ class _Stream:
             if not was_congested:
                 await outlet.call.wait()
 
-    def end(self, error: Overloaded) -> None:
-        """Drop the queued responses now, and end the call with an error."""
+    def evict(self) -> None:
+        """End the call. Its task then drops the watchers and the queued responses."""
         if self._context.cancel_scope is not None:
-            self._context.cancel_scope(error)
-            self.close()
+            unread = "events wait for clients that do not read them"
+            self._context.cancel_scope(Overloaded(unread if self.outlet.buffered() else _TOO_MANY_WATCHERS))
 
     def prepare_resumption(self) -> None:
         """Send a progress notification if the store has ever been compacted.
@@ -254,13 +207,12 @@ class _Stream:
             return False
         if self._waited_in_vain or hub.memory.crowds_out(self.account.watcher_bytes):
             return False
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_SECONDS):
-                await wait_for_room(memory, memory.has_room, 1, MEMORY_WAIT_SECONDS)
+        with contextlib.suppress(Overloaded):
+            await self.account.wait_until(memory.has_room, 1, _TOO_MANY_WATCHERS)
         may_end = not self._watches.watchers or resumes_streams(self._context)
         if may_end and not hub.admit_watcher():
             self._record(request, Code.UNAVAILABLE)
-            raise _too_many_watchers()
+            raise Overloaded(_TOO_MANY_WATCHERS)
         self._waited_in_vain = hub.memory.watchers_full
         return True
 

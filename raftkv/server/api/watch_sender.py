@@ -4,9 +4,9 @@ Responses are normally sent in the next event loop iteration, together with thos
 queue fills up. If the client's flow-control window or the socket is full, the task of the call takes over.
 """
 
-from collections.abc import Iterator
 from typing import Final
 
+from raftkv.load.memory import Holder
 from raftkv.load.scheduler import Group, Scheduler
 from raftkv.store.watch import SEND_BYTES, WatchHub, WatchStream
 from raftkv.transport.grpc.framing import FramedMessages
@@ -19,24 +19,14 @@ WRITE_COST: Final = 20
 WRITTEN_BYTES_PER_UNIT: Final = 1 << 10
 
 
-class Outlet:
+class Outlet(Holder):
     """A stream of the hub, and the way from its queue to the client of one call."""
 
-    def __init__(self, hub: WatchHub, scheduler: Scheduler, writes: Iterator[int], responses: StreamResponses) -> None:
-        """Open a stream.
-
-        Args:
-            hub: queues its responses.
-            scheduler: decides when they are sent.
-            writes: numbers the writes to all streams.
-            responses: sends them to the client.
-        """
-        self._writes = writes
+    def __init__(self, hub: WatchHub, scheduler: Scheduler, responses: StreamResponses) -> None:
+        super().__init__()
         self._streams = scheduler.watch_streams
         self._bytes = scheduler.watch_bytes
         self._scheduled = False
-        self.last_write = 0
-        """Number of the latest write to this stream, among those to all streams."""
         self._responses = responses
         self._sent = 0
         """Number of responses taken from the queue."""
@@ -77,10 +67,11 @@ class Outlet:
         """Whether all responses are sent, there is no watcher, and none can be created any more."""
         return self._half_closed and not self.watches.watchers and not self.watches.queue.size
 
-    @property
-    def stalled(self) -> bool:
-        """Whether queued responses wait for the client to read earlier ones."""
-        return self.watches.queue.size > 0 and self._responses.congested
+    def buffered(self) -> int:
+        return self.watches.queue.size if self._responses.congested else 0
+
+    def lasting(self) -> int:
+        return self.watches.watcher_bytes
 
     def send(self) -> None:
         """Send queued responses, and continue in a later iteration if this one has no room for all.
@@ -107,6 +98,6 @@ class Outlet:
     def _take(self, max_bytes: int) -> FramedMessages:
         data = self.watches.take(max_bytes)
         self.space.wake()
-        self.last_write = next(self._writes)
+        self.stalled_since = 0.0
         before, self._sent = self._sent, self.watches.queue.responses
         return FramedMessages(data, self._sent - before)

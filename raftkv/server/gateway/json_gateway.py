@@ -5,7 +5,7 @@ The call goes to the gRPC application of the same process.
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -13,10 +13,11 @@ from urllib.parse import unquote
 
 from google.protobuf.message import Message
 
-from raftkv.load.accounts import Account, Priority
+from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.policy import STREAMED_SHARE
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
-from raftkv.protocol.shared import SharedBody, SharedMessage
+from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway import websocket
 from raftkv.server.gateway.json_events import WatchLines, result_line
@@ -26,7 +27,7 @@ from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps, parsing_bytes
 from raftkv.server.gateway.rope import Rope
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
-from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
+from raftkv.transport.grpc.inflight import body_deadline, discard_body, in_time
 from raftkv.transport.grpc.responses import READ_SECONDS
 from raftkv.transport.grpc.sink import ASGI_WINDOW_BYTES, SINK, AsgiSink
 from raftkv.transport.http.asgi import (
@@ -66,11 +67,8 @@ _GRPC_REQUEST = [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
 _METADATA = b"grpc-metadata-"
 _LARGE_BYTES = 4 << 10
 _MAX_FRAME_BYTES = (1 << 32) - 1
-STREAMED_SHARE = 32
-"""A response above this fraction of the free memory is converted while it is sent, and has no
-content-length. Converting it at once takes about four times its size."""
 _STREAMED_BYTES = 1 << 20
-"""Size of the JSON that is converted at a time for such a response. A smaller response is never streamed."""
+"""Size of the JSON that is converted at a time for a response without content-length. A smaller one always has it."""
 _COUNTED_LINE_BYTES = 64 << 10
 """Size of a streamed message above which it counts as in flight until its line is sent."""
 _WRITE_BYTES = 16 << 10
@@ -117,13 +115,11 @@ class Gateway:
                 self, scope, receive, send, account=account, streams=streams, max_body_bytes=self._max_body_bytes
             )
         elif route is not None and scope["method"] == "POST":
-            # The call's priority is not known here. It is applied before and after the gateway.
-            reservation = ByteReservation(self._load, account, Priority.URGENT)
-            requests = _Requests(route, receive, self._max_body_bytes, reservation)
+            requests = _Requests(route, receive, self._max_body_bytes, Grant(account))
             try:
                 await self._call(route, requests, scope, send)
             finally:
-                requests.reserved.resize(0)
+                requests.grant.release()
         else:
             await discard_body(receive)
             if route is None:
@@ -134,9 +130,9 @@ class Gateway:
     async def _call(self, route: Route, requests: "_Requests", scope: Scope, send: Send) -> None:
         try:
             headers = [*_GRPC_REQUEST, *_metadata(scope["headers"]), (b"grpcgateway-accept", b"*/*")]
-            requests.reserved.set_lasting(True)
+            requests.grant.set_lasting(True)
             await requests.begin()
-            requests.reserved.set_lasting(route.request_streams)
+            requests.grant.set_lasting(route.request_streams)
         except _Disconnected:
             return
         except InvalidJson as error:
@@ -146,13 +142,16 @@ class Gateway:
             await _send_error(send, error.code, error.message)
             return
         try_send = _try_send_of(scope) if route.response is rpc_pb2.WatchResponse else None
-        account = requests.reserved.account
-        responses = _Responses(route, send, try_send, self._watch_lines, self._shared_json, self._load, account)
+        grant = ResponseGrant(requests.grant.account)
+        responses = _Responses(route, send, try_send, self._watch_lines, self._shared_json, grant)
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
         if try_send is not None:
             call["extensions"][SINK] = AsgiSink(responses.handle, responses.try_send_watch)
-        await self._grpc(call, requests.receive, responses.handle)
+        try:
+            await self._grpc(call, requests.receive, responses.handle)
+        finally:
+            grant.release()
 
 
 class _Disconnected(Exception):
@@ -162,12 +161,12 @@ class _Disconnected(Exception):
 class _Requests:
     """The requests of a call, decoded from the body of an HTTP request as they arrive."""
 
-    def __init__(self, route: Route, receive: Receive, max_bytes: int, reserved: ByteReservation) -> None:
+    def __init__(self, route: Route, receive: Receive, max_bytes: int, grant: Grant) -> None:
         self._kind = route.request
         self._streams = route.request_streams
         self._receive = receive
         self._max_bytes = max_bytes
-        self.reserved = reserved
+        self.grant = grant
         self._values = JsonSplitter(max_bytes)
         self._ready: list[Message] = []
         self._begun = False
@@ -192,8 +191,8 @@ class _Requests:
                 if len(body) > self._max_bytes:
                     text = f"the request's body is larger than {self._max_bytes} bytes"
                     raise StatusError(Code.RESOURCE_EXHAUSTED, text)
-                await self.reserved.acquire(len(body), len(body))
-            await self.reserved.acquire(parsing_bytes(body), len(body))
+                await self.grant.receive(len(body), len(body))
+            await self.grant.receive(parsing_bytes(body), len(body))
             self._ready.append(await _convert(len(body), lambda: decode(self._kind, bytes(body))))
         self._begun = True
 
@@ -210,7 +209,7 @@ class _Requests:
                 return {"type": "http.disconnect"}
         ready, self._ready, self._finished = self._ready, [], self._body_ended
         body = b"".join(frame(message.SerializeToString(), _MAX_FRAME_BYTES) for message in ready)
-        self.reserved.resize(self._values.waiting_bytes)
+        self.grant.resize(self._values.waiting_bytes)
         return {"type": "http.request", "body": body, "more_body": not self._finished}
 
     async def _read(self) -> bytes:
@@ -223,7 +222,7 @@ class _Requests:
     async def _read_stream(self) -> None:
         data = await self._read()
         unread_bytes = self._values.waiting_bytes + len(data)
-        await self.reserved.acquire(self._values.parsing_bytes(data), unread_bytes)
+        await self.grant.receive(self._values.parsing_bytes(data), unread_bytes)
         try:
             await _convert(unread_bytes, lambda: self._decode(data))
         except InvalidJson:
@@ -247,11 +246,10 @@ class _Responses:
         try_send: Callable[..., bool] | None,
         watch_lines: WatchLines,
         shared_json: SharedJson,
-        load: ServerLoad,
-        account: Account,
+        grant: ResponseGrant,
     ) -> None:
-        self._load = load
-        self._account = account
+        self._grant = grant
+        """The memory of the JSON of the only response. The gRPC call keeps that of the message until it is sent."""
         self._route = route
         self._watch_lines = watch_lines
         self._shared_json = shared_json
@@ -285,8 +283,7 @@ class _Responses:
         elif code is not Code.OK:
             await _send_error(self._send, code, text)
         elif self._shared is not None:
-            with self._holding(self._shared.body):
-                await self._respond_shared(self._shared)
+            await self._respond_shared(self._shared)
         elif sum(map(len, self._chunks)) < _LARGE_BYTES:
             body = transcode(self._route.response, b"".join(self._chunks)[PREFIX_BYTES:])
             await self._respond(len(body), [body])
@@ -294,7 +291,7 @@ class _Responses:
             await self._respond_unshared(Rope(self._chunks)[PREFIX_BYTES:])
 
     def _is_streamed(self, size: int) -> bool:
-        return size > max(_STREAMED_BYTES, self._load.memory.free_bytes // STREAMED_SHARE)
+        return size > max(_STREAMED_BYTES, self._grant.account.memory.free_bytes // STREAMED_SHARE)
 
     async def _respond_shared(self, shared: SharedMessage) -> None:
         if self._is_streamed(len(shared)):
@@ -302,23 +299,23 @@ class _Responses:
             return
         message = await self._shared_json.convert(self._route.response, shared)
         first, *others = message.body.chunks
-        with self._holding(message.body):
-            await self._respond(len(message), chain([message.head + first], others))
+        self._shared_json.count(message.body, self._grant)
+        await self._respond(len(message), chain([message.head + first], others))
 
     async def _respond_unshared(self, encoded: Rope) -> None:
         size = len(encoded)
         if self._is_streamed(size):
-            with self._counting(size):
-                await self._stream(encoded)
+            await self._stream(encoded)
             return
-        with self._counting(3 * size):
-            body = await _convert(size, partial(transcode, self._route.response, encoded))
-            await self._respond(len(body), (body[at : at + CHUNK_BYTES] for at in range(0, len(body), CHUNK_BYTES)))
+        self._grant.resize(2 * size)
+        body = await _convert(size, partial(transcode, self._route.response, encoded))
+        await self._respond(len(body), (body[at : at + CHUNK_BYTES] for at in range(0, len(body), CHUNK_BYTES)))
 
     async def _stream(self, encoded: Rope) -> None:
         """Send the only response, and convert it as fast as the client reads."""
         chunks = json_chunks(self._route.response, encoded)
-        with suppress(OSError), self._counting(2 * _STREAMED_BYTES):
+        self._grant.resize(2 * _STREAMED_BYTES)
+        with suppress(OSError):
             await self._send({"type": "http.response.start", "status": 200, "headers": [_JSON, _GRPC_RESPONSE]})
             while part := await asyncio.to_thread(_next_part, chunks):
                 for at in range(0, len(part), CHUNK_BYTES):
@@ -358,28 +355,12 @@ class _Responses:
         Raises:
             Overloaded: memory stays short. A stream may wait for its client forever, so it must not use the reserve.
         """
-        reservation = ByteReservation(self._load, self._account, Priority.BULK)
+        grant = Grant(self._grant.account)
         try:
-            await reservation.acquire(3 * len(message), len(message))
+            await grant.acquire(3 * len(message), len(message))
             await self._send_line(200, await self._line(message), more=True)
         finally:
-            reservation.resize(0)
-
-    @contextmanager
-    def _counting(self, size: int) -> Iterator[None]:
-        self._load.memory.reserve(size)
-        try:
-            yield
-        finally:
-            self._load.memory.release(size)
-
-    @contextmanager
-    def _holding(self, body: SharedBody) -> Iterator[None]:
-        self._load.reserve_shared(body)
-        try:
-            yield
-        finally:
-            self._load.release_shared(body)
+            grant.release()
 
     def try_send_watch(self, body: bytes) -> bool:
         """Send a body of whole watch responses now, or return False if it must go through `handle`."""

@@ -283,7 +283,7 @@ class Metrics:
 
     def _limits(self) -> Iterator[str]:
         load, hub = self._load, self._components.api.hub
-        refused_calls = load.refused_calls + hub.rejected + self._components.api.scheduler.memory.refused
+        refused_calls = load.memory.refused_calls + hub.rejected
         yield gauge("raftkv_client_connections", "Client connections.", load.connections)
         yield gauge("raftkv_client_streams", "Open streams of clients.", load.streams)
         watch_bytes = hub.memory.watcher_bytes + hub.memory.queued_bytes
@@ -301,7 +301,8 @@ class Metrics:
         limit = api.quota.max_index_bytes if api.quota.max_index_bytes < UNLIMITED else 0
         yield gauge("raftkv_index_limit_bytes", "Size of the index at which puts are refused; 0: no limit.", limit)
         yield counter("raftkv_refused_calls_total", "Calls and watchers refused by limits.", refused_calls)
-        yield counter("raftkv_refused_connections_total", "Connections closed by limits.", self._connections.evictions)
+        evictions = self._connections.evictor.evictions
+        yield counter("raftkv_refused_connections_total", "Connections and watch streams closed by limits.", evictions)
 
     def _peers(self) -> Iterator[str]:
         transport, own = self._transport, f"{self._components.node.id:x}"

@@ -8,6 +8,7 @@ from functools import partial
 from raftkv import errors
 from raftkv.load.accounts import Trust
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import ESSENTIAL, LASTING, URGENT
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
@@ -47,21 +48,6 @@ from raftkv.transport.peer import PeerTransport
 
 logger = logging.getLogger(__name__)
 
-URGENT = (
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Lease/LeaseRevoke",
-    "/grpc.health.v1.Health/Check",
-)
-"""Small calls that overtake others. Without them, clients lose their leases and load balancers their targets."""
-ESSENTIAL = (*URGENT, "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Compact")
-"""Calls that may use all of the budget's reserve."""
-LASTING = (
-    "/v3lockpb.Lock/Lock",
-    "/v3electionpb.Election/Campaign",
-    "/v3electionpb.Election/Observe",
-    "/grpc.health.v1.Health/Watch",
-)
-"""Small calls that may never end. If they filled the reserve, even the Unlock that they wait for would be refused."""
 PROBES = ("/health", "/livez", "/readyz")
 VARIABLES = "/debug/vars"
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
-from raftkv.load.accounts import Account, Ledger
+from raftkv.load.accounts import Account
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
@@ -206,8 +206,8 @@ class ClientGate:
 
     def _check_memory(self, context: Context) -> None:
         """Raise Overloaded unless the call, which is counted already, can stay for as long as its client likes."""
-        if not (context.account or Account(Ledger(self._load.memory))).may_wait_for_member():
-            self._load.refused_calls += 1
+        if not (context.account or Account(self._load.memory)).may_wait_for_member():
+            self._load.memory.refused_calls += 1
             raise Overloaded(f"calls are waiting, because {self.reason}")
 
     async def _wait(self, path: str, context: Context) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.load.policy import UNRESERVED_BYTES
 from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, LARGE, Task, reserve
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
@@ -19,8 +20,6 @@ LARGE_KEYS: Final = 2_000
 """Number of small keys above which a response is large."""
 MAX_RESPONSE_BYTES = (1 << 31) - 1
 """Size of the largest message that gRPC and protobuf allow."""
-UNRESERVED_BYTES: Final = 16 << 10
-"""Memory that a request may use for its response without a reservation."""
 VERSION_BYTES: Final = 64
 """Memory of a version in a response, besides its encoded bytes."""
 KEY_ONLY_BYTES: Final = 56

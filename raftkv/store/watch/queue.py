@@ -20,15 +20,12 @@ class WatchMemory:
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
         self.max_event_bytes = budget.limits.max_event_bytes
+        self.watcher_bytes = 0
+        """Memory of all watchers, including those of locks."""
         self.queued_bytes = 0
         self._queues: dict[int, int] = {}
         """Number of queues that hold each large buffer, keyed by `id()`. The queues keep the buffer alive, so its ID is
         unique."""
-
-    @property
-    def watcher_bytes(self) -> int:
-        """Memory of all watchers, including those of locks."""
-        return self._budget.watcher_bytes
 
     @property
     def watchers_full(self) -> bool:
@@ -55,12 +52,12 @@ class WatchMemory:
 
     def add_watcher(self, size_bytes: int) -> None:
         """Count a new watcher."""
-        self._budget.watcher_bytes += size_bytes
+        self.watcher_bytes += size_bytes
         self._budget.reserve(size_bytes)
 
     def remove_watcher(self, size_bytes: int) -> None:
         """Stop counting a watcher."""
-        self._budget.watcher_bytes -= size_bytes
+        self.watcher_bytes -= size_bytes
         self._budget.release(size_bytes)
 
     def add_queued(self, size_bytes: int) -> None:
@@ -78,9 +75,8 @@ class WatchMemory:
         queues = self._queues.get(id(buffer), 0)
         if not queues:
             self.add_queued(len(buffer))
-            # An empty queue accepts any response, so others may have to give way. Only a few may use the reserve.
-            if not self._budget.has_room(essential=self.queued_bytes <= self.max_event_bytes):
-                self._budget.evict(1)
+            # An empty queue accepts any response, so others may have to give way.
+            self._budget.check_events(self.queued_bytes, len(buffer))
         self._queues[id(buffer)] = queues + 1
 
     def release(self, buffer: bytes) -> None:

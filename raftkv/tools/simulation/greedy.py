@@ -26,8 +26,10 @@ ESSENTIAL = {
     "/etcdserverpb.KV/DeleteRange": rpc_pb2.DeleteRangeRequest(key=b"probe").SerializeToString(),
 }
 """The calls of the quiet client."""
-CALLS = 200
-"""Concurrent calls of a greedy client. At 16 KiB each, they need more than a simulated member's reserve."""
+CONNECTIONS = 3
+"""Connections of a greedy client. One alone can borrow only half of a part of the reserve."""
+CALLS = 70
+"""Concurrent calls on each. At 16 KiB, all of them need more than a simulated member's reserve."""
 
 
 class GreedyTrial(StallTrial):
@@ -60,7 +62,7 @@ class GreedyTrial(StallTrial):
         caller = self._cluster.caller(-1)
         kinds = rng.sample([self._flood, self._unread_responses, self._idle_streams], rng.choice((1, 1, 2)))
         with contextlib.ExitStack() as greedy:
-            for kind in kinds:
+            for kind in CONNECTIONS * kinds:
                 greedy.callback(kind(rng, number).close)
             await asyncio.sleep(0.1 * rng.random())
             for path in rng.sample(list(ESSENTIAL), len(ESSENTIAL)):

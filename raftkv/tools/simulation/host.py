@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import Limits
+from raftkv.load.policy import ESSENTIAL, LASTING, Limits
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
@@ -13,7 +13,6 @@ from raftkv.replica.runtime.protocols import Volume
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.drain import ClientDrain
 from raftkv.server.config import Config
-from raftkv.server.member.client_port import ESSENTIAL, LASTING
 from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.host import Listening
 from raftkv.server.member.resource_scope import ResourceScope
@@ -37,7 +36,14 @@ def _limits(small_reserve_bytes: int | None) -> Limits:
         return Limits()
     limits = Limits(BUDGET_BYTES, RESERVE_BYTES, limited=True)
     small = Limits(BUDGET_BYTES, small_reserve_bytes, limited=True)
-    for name in ("window_bytes", "page_bytes", "min_holding_bytes", "min_watch_queues_bytes", "watch_queues_bytes"):
+    for name in (
+        "window_bytes",
+        "page_bytes",
+        "min_holding_bytes",
+        "min_watch_queues_bytes",
+        "log_bytes",
+        "submitted_bytes",
+    ):
         setattr(limits, name, getattr(small, name))
     return limits
 

@@ -13,8 +13,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import Final
 
-from raftkv.load.accounts import Priority
-from raftkv.load.policy import SMALL_BYTES, STREAM_COST
+from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.policy import CALL_BYTES, SMALL_BYTES, STREAM_BYTES, STREAM_COST, Priority
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected, TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import ClientVersionCounter
@@ -22,12 +22,7 @@ from raftkv.transport.grpc.framing import (
     Deframer,
     single_message,
 )
-from raftkv.transport.grpc.inflight import (
-    CALL_BYTES,
-    STREAM_BYTES,
-    ByteReservation,
-    with_body_deadline,
-)
+from raftkv.transport.grpc.inflight import with_body_deadline
 from raftkv.transport.grpc.method import Context, Kind, Method
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.responses import (
@@ -39,11 +34,11 @@ from raftkv.transport.grpc.sink import SINK, AsgiSink, Sink
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.unary_call import UnaryCall
 from raftkv.transport.http.asgi import (
-    ACCOUNT,
     BODY_COMPLETE,
     CERTIFICATE_USER,
     COUNTED_STREAM,
     DIRECT,
+    GRANT,
     IDENTITY,
     TEXT,
     ASGIApp,
@@ -83,8 +78,8 @@ class App:
             max_send_bytes: the maximum size of a response message, without its prefix.
             client_versions: counts calls by the version that their client reports.
             load: the port's counters.
-            urgent: the paths whose calls may use all of the budget's reserve.
-            lasting: the paths whose calls may use little of it, because they can stay for as long as a client likes.
+            urgent: the paths whose calls have `Priority.URGENT`.
+            lasting: the paths whose calls have `Priority.LASTING`.
         """
         self._methods = dict(methods)
         self._services = {path.split("/")[1] for path in methods}
@@ -103,7 +98,7 @@ class App:
         """Return the calls whose handlers run in a task. Any other call waits for a future that its handler owns."""
         calls: list[tuple[CancelScope, Context]] = [(scope, context) for scope, (_, context) in self._streams.items()]
         unary = [call for call in self._unary_tasks if isinstance(call, UnaryCall)]
-        calls += [(call, call.context) for call in unary if call.context is not None]
+        calls += [(call, call.context) for call in unary]
         return calls
 
     def stop_streams(self) -> None:
@@ -162,18 +157,18 @@ class App:
             self._not_grpc(scope, headers.get(b"content-type", b"")) is not None
             or headers.get(b"grpc-encoding", b"identity") != b"identity"
             or (message := single_message(request.body, self._max_receive_bytes)) is None
-            or not request.account.has_room(
-                CALL_BYTES + len(message), Priority.SMALL if len(message) <= SMALL_BYTES else Priority.BULK
-            )
         ):
             return False
         try:
-            context = _context(scope, headers)
+            context = _context(scope, headers, ResponseGrant(request.account))
         except StatusError:
             return False
+        grant = Grant(request.account, self._priorities.get(scope["path"], Priority.SMALL))
+        if not grant.try_resize(CALL_BYTES + len(message)):
+            return False
         self._count_start(method, headers)
-        call = UnaryCall(method, request, self._max_send_bytes, self._load, request.account, self._unary_tasks)
-        call.start(message, context, self._deadlines)
+        call = UnaryCall(method, request, self._max_send_bytes, grant, context, self._unary_tasks)
+        call.start(message, self._deadlines)
         return True
 
     def _count_start(self, method: Method, headers: dict[bytes, bytes]) -> None:
@@ -208,11 +203,10 @@ class App:
         """
         is_http = scope["type"] == "http"
         is_stream = not (is_http and _body_complete(scope))
-        reservation = self._reservation(scope, Priority.SMALL)
-        reservation.set_lasting(is_stream)
+        grant = self._grant(scope, Priority.SMALL, is_stream)
         self._load.streams += is_stream
         try:
-            await reservation.acquire(STREAM_BYTES)
+            await grant.acquire(STREAM_BYTES)
         except StatusError:
             if is_http:
                 # Send no body, because it could wait for the client's flow-control window.
@@ -220,14 +214,13 @@ class App:
             else:
                 await send({"type": "websocket.close", "code": _GOING_AWAY})
         else:
-            await http({**scope, COUNTED_STREAM: is_stream}, receive, send)
+            await http({**scope, COUNTED_STREAM: is_stream, GRANT: grant}, receive, send)
         finally:
             self._load.streams -= is_stream
-            reservation.resize(0)
+            grant.release()
 
-    def _reservation(self, scope: Scope, priority: Priority) -> ByteReservation:
-        load = self._load
-        return ByteReservation(load, load.account_of(scope), self._priorities.get(scope["path"], priority))
+    def _grant(self, scope: Scope, priority: Priority, lasts: bool) -> Grant:
+        return Grant(self._load.account_of(scope), self._priorities.get(scope["path"], priority), lasts=lasts)
 
     async def _call(self, scope: Scope, receive: Receive, send: Send, headers: dict[bytes, bytes]) -> None:
         path, load = scope["path"], self._load
@@ -242,14 +235,11 @@ class App:
         counts = is_stream and not scope.get(COUNTED_STREAM)
         load.streams += counts
         sink: Sink = direct or scope["extensions"].get(SINK) or AsgiSink(send)
-        responses = StreamResponses(send, self._max_send_bytes, method.calls, load, load.account_of(scope), sink)
         # Calls with a single request, such as RangeStream, are small even if they are served as streams.
-        overhead = self._reservation(
-            scope, Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK
-        )
-        messages = self._reservation(scope, Priority.SMALL)
-        overhead.set_lasting(is_stream)
-        messages.set_lasting(is_stream)
+        priority = Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK
+        grant = self._grant(scope, priority, is_stream)
+        response_grant = ResponseGrant(grant.account)
+        responses = StreamResponses(send, self._max_send_bytes, method.calls, response_grant, sink)
         code: Code | None = Code.CANCELED
         try:
             with TaskCancelScope() as cancel_scope:
@@ -257,21 +247,29 @@ class App:
                 if encoding and encoding not in (b"identity", b"gzip"):
                     text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
                     raise StatusError(Code.UNIMPLEMENTED, text)
-                context = _context(scope, headers) if is_unary else _context(scope, headers, cancel_scope, responses)
+                if is_unary:
+                    context = _context(scope, headers, response_grant)
+                else:
+                    context = _context(scope, headers, response_grant, cancel_scope, responses)
                 if context.deadline is not None:
                     self._deadlines.add(context.deadline, cancel_scope)
-                if method.limited:
-                    await overhead.acquire(STREAM_BYTES)
+                if GRANT in scope:
+                    # Calls that kept one grant while they waited for another could wait for each other.
+                    scope[GRANT].release()
+                    await grant.acquire(2 * STREAM_BYTES)
+                elif method.limited:
+                    await grant.acquire(STREAM_BYTES, 0 if direct is None else min(direct.unread_bytes, SMALL_BYTES))
                 if is_unary:
-                    message = await self._read_request(receive, direct, encoding, messages)
+                    message = await self._read_request(receive, direct, encoding, grant)
                 else:
+                    messages = Grant(grant.account, Priority.PAGE, lasts=is_stream)
                     await self._stream(method, receive, direct, encoding, context, responses, messages)
             if is_unary:
                 # From here on, `UnaryCall` counts the status.
                 code = None
-                overhead.set_lasting(False)
-                call = UnaryCall(method, direct, self._max_send_bytes, load, messages.account, self._unary_tasks)
-                await call.serve(message, context, self._deadlines, send)
+                grant.set_lasting(False)
+                call = UnaryCall(method, direct, self._max_send_bytes, grant, context, self._unary_tasks)
+                await call.serve(message, self._deadlines, send)
             else:
                 code = Code.OK
                 await send_status(send, None, started=True)
@@ -281,7 +279,8 @@ class App:
             code = await send_error(send, error, method.handler, started=responses.started)
         finally:
             load.streams -= counts
-            overhead.resize(0)
+            grant.release()
+            response_grant.release()
             if code is not None:
                 method.calls.handled[code] += 1
 
@@ -295,27 +294,22 @@ class App:
             text = f"unknown service {service}"
         return StatusError(Code.UNIMPLEMENTED, text)
 
-    async def _read_request(
-        self, receive: Receive, direct: Stream | None, encoding: bytes, reservation: ByteReservation
-    ) -> bytes:
+    async def _read_request(self, receive: Receive, direct: Stream | None, encoding: bytes, grant: Grant) -> bytes:
         """Read the request of a unary call, which may be compressed and arrive in several chunks."""
         if direct is not None and not direct.request_ended:
             receive = with_body_deadline(receive)
         deframer = Deframer(encoding, self._max_receive_bytes)
         messages: list[bytes] = []
         more = True
-        try:
-            while more:
-                event = await receive()
-                if event["type"] == "http.disconnect":
-                    raise Disconnected
-                more = event.get("more_body", False)
-                _add_only_message(messages, deframer.feed(event.pop("body", b"")))
-                # Reserve the whole message at once, so that incomplete ones cannot wait for each other.
-                size = deframer.expected_bytes + sum(map(len, messages))
-                await reservation.acquire(size, size)
-        finally:
-            reservation.resize(0)
+        while more:
+            event = await receive()
+            if event["type"] == "http.disconnect":
+                raise Disconnected
+            more = event.get("more_body", False)
+            _add_only_message(messages, deframer.feed(event.pop("body", b"")))
+            # Reserve the whole message at once, so that incomplete ones cannot wait for each other.
+            size = deframer.expected_bytes + sum(map(len, messages))
+            await grant.receive(STREAM_BYTES + size, size)
         deframer.finish()
         if not messages:
             raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has none")
@@ -329,7 +323,7 @@ class App:
         encoding: bytes,
         context: Context,
         responses: StreamResponses,
-        reservation: ByteReservation,
+        grant: Grant,
     ) -> None:
         """Run the handler and send its responses."""
         cancel_scope = context.cancel_scope
@@ -337,7 +331,7 @@ class App:
         if self._stopping:
             raise _stopping()
         deframer = Deframer(encoding, method.max_receive_bytes or self._max_receive_bytes)
-        requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation, self._load.scheduler)
+        requests = Requests(receive, deframer, cancel_scope, method.calls, direct, grant, self._load.scheduler)
         requests.start()
         self._streams[cancel_scope] = ("" if direct is None else direct.scope["path"], context)
         try:
@@ -361,6 +355,7 @@ def is_grpc(content_type: bytes) -> bool:
 def _context(
     scope: Scope,
     headers: dict[bytes, bytes],
+    grant: ResponseGrant,
     cancel_scope: TaskCancelScope | None = None,
     responses: StreamResponses | None = None,
 ) -> Context:
@@ -371,9 +366,8 @@ def _context(
     """
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
-    user, account = scope.get(CERTIFICATE_USER, ""), scope.get(ACCOUNT)
-    peer, identity = scope.get("client"), scope.get(IDENTITY, "")
-    return Context(scope["headers"], peer, deadline, user, cancel_scope, responses, account, identity)
+    user, peer, identity = scope.get(CERTIFICATE_USER, ""), scope.get("client"), scope.get(IDENTITY, "")
+    return Context(scope["headers"], peer, deadline, user, cancel_scope, responses, grant, identity)
 
 
 def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:

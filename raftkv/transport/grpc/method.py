@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
-from raftkv.load.accounts import Account
-from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.load.grants import ResponseGrant
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc.cancellation import TaskCancelScope
@@ -21,10 +20,8 @@ from raftkv.transport.grpc.framing import (
     frame_response,
     frame_shared,
 )
-from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.stream_responses import StreamResponses
-from raftkv.transport.http.limits import ServerLoad
 
 
 class Kind(Enum):
@@ -47,7 +44,7 @@ class Context:
         certificate_user: str = "",
         cancel_scope: TaskCancelScope | None = None,
         responses: StreamResponses | None = None,
-        account: Account | None = None,
+        grant: ResponseGrant | None = None,
         identity: str = "",
     ) -> None:
         """Describe a call that has just arrived.
@@ -59,11 +56,13 @@ class Context:
             certificate_user: the user named by the client's certificate, or an empty string.
             cancel_scope: ends a streaming call from outside its handler.
             responses: the sending side of a streaming call.
-            account: that of the call's connection, if the server keeps one.
+            grant: the memory of the response, if the server counts it.
             identity: what the connection has proved (`raftkv.transport.http.asgi.IDENTITY`).
         """
-        self.account = account
+        self.account = None if grant is None else grant.account
         """The memory of the call's connection, if the server counts it."""
+        self.grant = grant
+        """The memory of the response. The handler passes it to its read, and the server releases it."""
         self._headers = headers
         self._peer = peer
         self._metadata: Mapping[str, str | bytes] | None = None
@@ -165,23 +164,21 @@ class Method:
             raise RuntimeError(f"no interceptor for {name}, a {self.kind.value} method")
         return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
 
-    def encode_response(self, response: Response, max_bytes: int, load: ServerLoad | None) -> FramedResponse:
-        """Frame the response of a unary call, and count it in the metrics.
+    def encode_response(self, response: Response, max_bytes: int, context: Context) -> FramedResponse:
+        """Frame the response of a unary call, and count it in its grant and in the metrics.
 
         Raises:
-            StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes`, or UNAVAILABLE if it exceeds the limit
-                of `load` on bytes in flight.
+            StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes`, or UNAVAILABLE as in
+                `ResponseGrant.cover`.
         """
         body: FramedResponse
         if isinstance(response, SharedMessage) and response.body.bytes > COPIED_BYTES:
             body = frame_shared(response, max_bytes)
-            if load is not None and not load.holds(response.body):
-                check_response_fits(load, len(body), scheduled=True)
         else:
             body = frame_response(response, max_bytes)
-            if load is not None and len(body) > COPIED_BYTES:
-                check_response_fits(load, len(body), scheduled=isinstance(response, (ChunkedMessage, SharedMessage)))
         size = len(body)
+        if context.grant is not None:
+            context.grant.cover(size, required=context.writes)
         calls = self.calls
         calls.sent += 1
         calls.sent_bytes += size - PREFIX_BYTES

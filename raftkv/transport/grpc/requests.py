@@ -6,16 +6,15 @@ from dataclasses import dataclass, field
 from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
-from raftkv.load.policy import SMALL_BYTES
+from raftkv.load.grants import Grant
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
-from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, in_time
+from raftkv.transport.grpc.inflight import body_deadline, in_time
 from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.asgi import Receive
-from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
 
 READ_AHEAD_BYTES = 1 << 20
@@ -49,7 +48,7 @@ class Requests:
     """Called when the client disconnects."""
     _calls: MethodCounters
     _direct: Stream | None = None
-    _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad(), Account()))
+    _grant: Grant = field(default_factory=lambda: Grant(Account()))
     """Counts the waiting messages as bytes in flight."""
     _scheduler: Scheduler = field(default_factory=Scheduler)
     _admitted: int = 0
@@ -70,8 +69,6 @@ class Requests:
 
     def start(self) -> None:
         """Begin to receive messages. Call `close` in the end."""
-        # A refusal would end the whole stream, with all its watchers or renewals.
-        self._reservation.small_bytes = READ_AHEAD_BYTES + SMALL_BYTES
         direct = self._direct
         if direct is not None and not self._deframer.inflates and direct.unread_bytes <= UNCOUNTED_BYTES:
             direct.on_body(self._take_small)
@@ -85,7 +82,7 @@ class Requests:
             self._reader = None
         if self._direct is not None:
             self._direct.end_on_body()
-        self._reservation.resize(0)
+        self._grant.release()
 
     def _take_small(self, data: bytes, last: bool) -> None:
         """Process a chunk of the body without a task, or leave it and all later ones to `read`."""
@@ -120,11 +117,11 @@ class Requests:
         else:
             self._cancel(Disconnected())
         finally:
-            self._reservation.resize(0)
+            self._grant.release()
 
     async def _take_chunk(self, data: bytes) -> None:
         """Count a chunk as a buffer while it is split. A burst of small messages must not count as a large request."""
-        account = self._reservation.account
+        account = self._grant.account
         account.count_buffered(len(data))
         try:
             await self._split(data)
@@ -141,10 +138,10 @@ class Requests:
                 self._message_deadline = 0.0
                 self._take(message)
                 if self._waiting_bytes > UNCOUNTED_BYTES or self._is_ahead():
-                    await self._reservation.acquire(self._held_bytes(), self._held_bytes())
+                    await self._grant.receive(self._held_bytes(), self._held_bytes())
                 while self._is_ahead():
                     await self._taken.wait()
-        await self._reservation.acquire(self._held_bytes(), self._held_bytes())
+        await self._grant.receive(self._held_bytes(), self._held_bytes())
 
     def _is_ahead(self) -> bool:
         return self._waiting_bytes >= READ_AHEAD_BYTES or len(self._waiting) >= READ_AHEAD_MESSAGES
@@ -165,7 +162,7 @@ class Requests:
             for message in self._deframer.feed(data):
                 self._take(message)
             if self._waiting:
-                self._update_reservation()
+                self._update_grant()
             if last:
                 self._end()
         except Exception as error:
@@ -188,8 +185,8 @@ class Requests:
     def _held_bytes(self) -> int:
         return self._waiting_bytes + self._deframer.waiting_bytes
 
-    def _update_reservation(self) -> None:
-        self._reservation.resize(self._held_bytes())
+    def _update_grant(self) -> None:
+        self._grant.resize(self._held_bytes())
 
     def _end(self) -> None:
         self._deframer.finish()
@@ -220,8 +217,8 @@ class Requests:
         self._admitted -= 1
         message = self._waiting.pop(0)
         self._waiting_bytes -= len(message)
-        if self._reservation.bytes:
-            self._update_reservation()
+        if self._grant.bytes:
+            self._update_grant()
         self._taken.wake()
         return message
 

@@ -9,8 +9,6 @@ from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import ChunkedMessage, FramedResponse, percent_encode
 from raftkv.transport.http.asgi import SHARED_REST, Send
-from raftkv.transport.http.limits import ServerLoad
-from raftkv.transport.http.stream import MAX_UNSENT_BYTES
 
 logger = logging.getLogger(__name__)
 
@@ -47,14 +45,14 @@ async def send_error(send: Send, error: Exception, handler: Callable[..., object
     return status.code
 
 
-async def send_response(send: Send, response: FramedResponse, load: ServerLoad) -> None:
+async def send_response(send: Send, response: FramedResponse) -> None:
     """Send the complete response of a unary call."""
     try:
         await send(START)
         if isinstance(response, ChunkedMessage):
-            response = await send_all_but_last(send, response, load)
+            response = await send_all_but_last(send, response)
         elif isinstance(response, SharedMessage):
-            await _send_shared(send, response, load)
+            await _send_shared(send, response)
             response = b""
         # The last chunk needs the timeout too, because earlier ones may have filled the server's buffer.
         async with asyncio.timeout(READ_SECONDS):
@@ -65,42 +63,27 @@ async def send_response(send: Send, response: FramedResponse, load: ServerLoad) 
         return
 
 
-async def _send_shared(send: Send, response: SharedMessage, load: ServerLoad) -> None:
-    """Send a shared response in chunks, as fast as the client reads. Its body counts as in flight until then."""
+async def _send_shared(send: Send, response: SharedMessage) -> None:
+    """Send a shared response in chunks, as fast as the client reads."""
     body = response.body
-    load.reserve_shared(body)
-    try:
-        await send({"type": "http.response.body", "body": response.head, "more_body": True, SHARED_REST: body})
-        for chunk in body.chunks:
-            async with asyncio.timeout(READ_SECONDS):
-                await send({"type": "http.response.body", "body": chunk, "more_body": True})
-    finally:
-        load.release_shared(body)
+    await send({"type": "http.response.body", "body": response.head, "more_body": True, SHARED_REST: body})
+    for chunk in body.chunks:
+        async with asyncio.timeout(READ_SECONDS):
+            await send({"type": "http.response.body", "body": chunk, "more_body": True})
 
 
-async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) -> bytes:
+async def send_all_but_last(send: Send, body: ChunkedMessage) -> bytes:
     """Send a large body in chunks, as fast as the client reads. Return the last chunk, which is not sent.
-
-    The body counts as in flight until then.
 
     Raises:
         OSError: the client disconnects or stops reading.
     """
-    size = len(body)
-    load.memory.reserve(size)
-    try:
-        chunks = body.chunks()
-        chunk = next(chunks)
-        # The connection counts the chunks that it queues, which must not count twice.
-        queued = min(size, len(chunk) + MAX_UNSENT_BYTES)
-        load.memory.release(queued)
-        size -= queued
-        for following in chunks:
-            async with asyncio.timeout(READ_SECONDS):
-                await send({"type": "http.response.body", "body": chunk, "more_body": True})
-            chunk = following
-    finally:
-        load.memory.release(size)
+    chunks = body.chunks()
+    chunk = next(chunks)
+    for following in chunks:
+        async with asyncio.timeout(READ_SECONDS):
+            await send({"type": "http.response.body", "body": chunk, "more_body": True})
+        chunk = following
     return chunk
 
 

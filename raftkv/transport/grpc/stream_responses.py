@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import (
@@ -12,11 +12,9 @@ from raftkv.transport.grpc.framing import (
     Response,
     frame_response,
 )
-from raftkv.transport.grpc.inflight import check_response_fits
 from raftkv.transport.grpc.responses import EMPTY_BODY, START, send_all_but_last
 from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.http.asgi import Send
-from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
 
 
@@ -31,8 +29,7 @@ class StreamResponses:
     _send: Send
     _max_bytes: int
     _calls: MethodCounters
-    _load: ServerLoad
-    _account: Account
+    _grant: ResponseGrant
     _sink: Sink
     started: bool = False
     _busy: bool = False
@@ -66,17 +63,16 @@ class StreamResponses:
         if not self.started:
             await self.start()
         self._busy = True
-        self._account.response_bytes += size
         try:
             if isinstance(body, ChunkedMessage):
-                check_response_fits(self._load, size)
-                body = await send_all_but_last(self._send, body, self._load)
+                self._grant.cover(size)
+                body = await send_all_but_last(self._send, body)
             await self._send({"type": "http.response.body", "body": body, "more_body": True})
         except OSError as error:
             raise Disconnected from error
         finally:
             self._busy = False
-            self._account.response_bytes -= size
+            self._grant.resize(0)
         self._count(size, 1)
 
     def _count(self, size: int, count: int) -> None:

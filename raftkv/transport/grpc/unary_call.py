@@ -8,17 +8,15 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from raftkv.load.accounts import Account
+from raftkv.load.grants import Grant
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
 from raftkv.transport.grpc.framing import FramedResponse, Response
-from raftkv.transport.grpc.inflight import CALL_BYTES
 from raftkv.transport.grpc.method import Context, Method
 from raftkv.transport.grpc.responses import HEADERS, OK, send_response, send_status, to_status
 from raftkv.transport.http.asgi import Send
 from raftkv.transport.http.frames import header_block
-from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.stream import Stream
 
 _HEADERS: Final = header_block(((b":status", b"200"), *HEADERS))
@@ -60,15 +58,11 @@ class UnaryCall(CancelScope):
     """Runs the handler, enforces the deadline, counts the call and responds."""
 
     __slots__ = (
-        "_account",
         "_create",
-        "_deadline",
         "_deadlines",
-        "_load",
+        "_grant",
         "_max_send_bytes",
         "_method",
-        "_request_bytes",
-        "_reserved",
         "_stream",
         "_tasks",
         "_unsent",
@@ -80,8 +74,8 @@ class UnaryCall(CancelScope):
         method: Method,
         stream: Stream | None,
         max_send_bytes: int,
-        load: ServerLoad,
-        account: Account,
+        grant: Grant,
+        context: Context,
         tasks: dict[CancelScope, None],
     ) -> None:
         """Prepare a call, which `start` or `serve` then runs.
@@ -90,21 +84,15 @@ class UnaryCall(CancelScope):
             method: the method that is called.
             stream: the request's stream; None unless raftkv's HTTP/2 server received it.
             max_send_bytes: the maximum size of the response message.
-            load: counts the memory of the response.
-            account: counts the memory of the request.
+            grant: the memory of the request, which the call releases when its handler has finished.
+            context: passed to the handler. The call releases its grant, except after `serve`.
             tasks: the group that the call joins if its handler needs a task.
         """
         super().__init__()
-        self._load = load
-        self._account = account
+        self._grant = grant
         self._tasks = tasks
-        self.context: Context | None = None
-        """The context of a call that has started."""
-        self._request_bytes = 0
-        self._deadline: float | None = None
+        self.context = context
         self._deadlines: Deadlines | None = None
-        self._reserved = 0
-        """Bytes in flight of this call, while it waits."""
         self._method = method
         self._stream = stream
         self._max_send_bytes = max_send_bytes
@@ -112,15 +100,14 @@ class UnaryCall(CancelScope):
         self._unsent: asyncio.Future[Outcome | None] | None = None
         """Future for the outcome that `serve` must send; None if the request has no task."""
 
-    def start(self, message: bytes, context: Context, deadlines: Deadlines) -> None:
+    def start(self, message: bytes, deadlines: Deadlines) -> None:
         """Run the handler, and respond when its result is ready."""
         calls, size = self._method.calls, len(message)
         calls.received += 1
         calls.received_bytes += size
-        self._request_bytes, self._deadline, self._deadlines = size, context.deadline, deadlines
-        self.context = context
+        self._deadlines = deadlines
         try:
-            result = self._method.handler(message, context)
+            result = self._method.handler(message, self.context)
             if type(result) is Deferred:
                 self._create = result.create
                 future = result.future
@@ -138,26 +125,23 @@ class UnaryCall(CancelScope):
             self._wait(future)
 
     def _wait(self, future: "asyncio.Future[Any]") -> None:
-        self._reserved = self._request_bytes + CALL_BYTES
-        self._account.count(self._reserved)
-        if self._deadline is not None and self._deadlines is not None:
-            self._deadlines.add(self._deadline, self)
+        if self.context.deadline is not None and self._deadlines is not None:
+            self._deadlines.add(self.context.deadline, self)
         if self._stream is not None and self._unsent is None:
             self._stream.cancel_on_disconnect(future)
         self._future = future
         future.add_done_callback(self._done)
 
-    async def serve(self, message: bytes, context: Context, deadlines: Deadlines, send: Send) -> None:
+    async def serve(self, message: bytes, deadlines: Deadlines, send: Send) -> None:
         """Start the call from the task of an ASGI request, and return after the response.
 
         Args:
             message: the encoded request, without its prefix.
-            context: passed to the handler.
             deadlines: the timers that enforce the context's deadline.
             send: the request's ASGI function, for a response that cannot be written directly to the stream.
         """
         self._unsent = asyncio.get_running_loop().create_future()
-        self.start(message, context, deadlines)
+        self.start(message, deadlines)
         try:
             unsent = await self._unsent
         except asyncio.CancelledError:
@@ -168,8 +152,6 @@ class UnaryCall(CancelScope):
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self.close()
-        if self._reserved:
-            self._account.count(-self._reserved)
         if future.cancelled():
             # Either its deadline has passed, or the client disconnected.
             self._fail(self._reason or Disconnected())
@@ -183,41 +165,27 @@ class UnaryCall(CancelScope):
                         self._wait(result)
                         return
                     result = result.result()
-            # A write has taken effect by now, so its response is sent even above the limit.
-            load = None if self.context is not None and self.context.writes else self._load
-            response = self._method.encode_response(result, self._max_send_bytes, load)
+            response = self._method.encode_response(result, self._max_send_bytes, self.context)
         except Exception as error:
             self._fail(error)
             return
-        stream = self._stream
-        if isinstance(response, bytes) and stream is not None and stream.try_respond(_HEADERS, response, _TRAILERS):
-            self._end(Code.OK, None)
-            return
-        if isinstance(response, SharedMessage):
-            self._respond_shared(response)
-            return
-        # Count the response as in flight until the next iteration, when the task that sends it takes over.
-        # Otherwise several responses could pass the limit's check against the same free bytes.
-        self._reserved = len(response)
-        self._load.memory.reserve(self._reserved)
-        asyncio.get_running_loop().call_soon(self._release)
-        # The task must run after that release, or the response would count twice.
-        self._end(Code.OK, response)
+        self._end(Code.OK, None if self._try_respond(response) else response)
 
-    def _release(self) -> None:
-        self._load.memory.release(self._reserved)
-
-    def _respond_shared(self, response: SharedMessage) -> None:
-        if self._stream is not None and response.body.bytes <= DIRECT_SHARED_BYTES:
-            self._stream.respond_shared(_HEADERS, response, _TRAILERS)
-            self._end(Code.OK, None)
-            return
-        if self._stream is not None and not self._stream.closed:
-            self._stream.share(response.body, TASK_BYTES)
-        self._end(Code.OK, response)
-        # As for other large responses, the task that sends it takes over in the next iteration.
-        self._load.reserve_shared(response.body)
-        asyncio.get_running_loop().call_soon(self._load.release_shared, response.body)
+    def _try_respond(self, response: FramedResponse) -> bool:
+        """Send or queue a response without a task, or return False. The stream takes over the response's grant."""
+        stream, grant = self._stream, self.context.grant
+        if stream is None:
+            return False
+        if stream.closed or (isinstance(response, bytes) and stream.try_respond(_HEADERS, response, _TRAILERS)):
+            return True
+        if grant is None or not (grant.bytes or isinstance(response, SharedMessage)):
+            return False
+        stream.hold(grant)
+        if isinstance(response, SharedMessage) and response.body.bytes <= DIRECT_SHARED_BYTES:
+            stream.respond_shared(_HEADERS, response, _TRAILERS)
+            return True
+        stream.count_overhead(TASK_BYTES)
+        return False
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, Disconnected):
@@ -230,10 +198,13 @@ class UnaryCall(CancelScope):
     def _end(self, code: Code, unsent: Outcome | None) -> None:
         """Count the call, and let a task send what could not be sent immediately."""
         self._method.calls.handled[code] += 1
+        self._grant.release()
         if self._unsent is not None:
             if not self._unsent.cancelled():
                 self._unsent.set_result(unsent)
         elif self._stream is not None:
+            if self.context.grant is not None:
+                self.context.grant.release()
             if unsent is None:
                 self._stream.finish()
             else:
@@ -243,9 +214,4 @@ class UnaryCall(CancelScope):
         if isinstance(outcome, StatusError):
             await send_status(send, outcome, started=False)
         else:
-            size = len(outcome)
-            self._account.response_bytes += size
-            try:
-                await send_response(send, outcome, self._load)
-            finally:
-                self._account.response_bytes -= size
+            await send_response(send, outcome)

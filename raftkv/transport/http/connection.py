@@ -13,8 +13,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from raftkv.load.accounts import Account, Priority, Trust
-from raftkv.load.policy import FLOODS, REQUEST_COST, SMALL_BYTES, STREAM_COST
+from raftkv.load.accounts import Account, Trust
+from raftkv.load.grants import Grant
+from raftkv.load.policy import FLOODS, REQUEST_COST, STREAM_COST, Priority
 from raftkv.load.scheduler import Group
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
@@ -335,7 +336,7 @@ class Connection(StreamOwner):
         elif remaining is not None and (remaining < 0 or (remaining and flags & frames.END_STREAM)):
             self.reset(stream, ErrorCode.PROTOCOL_ERROR, size)
         elif stream.unread_bytes and stream.untouched and not self.account.may_buffer(stream.unread_bytes):
-            self.load.refused_calls += 1
+            self.load.memory.refused_calls += 1
             self.reset(stream, ErrorCode.REFUSED_STREAM, size)
         else:
             if len(data) < size:
@@ -358,23 +359,19 @@ class Connection(StreamOwner):
             # Our GOAWAY told the client that this request is not processed; it retries on another connection.
             return
         self.account.identify(request.scope)
-        counted = HEADER_COPIES * request.header_bytes if request.header_bytes > SMALL_HEADER_BYTES else 0
+        header_bytes = request.header_bytes
+        grant = Grant(self.account, Priority.SMALL, lasts=True) if header_bytes > SMALL_HEADER_BYTES else None
         if (
             len(self._streams) + len(self._running) >= 2 * self._max_streams
             or len(self._streams) >= self._max_streams
-            or (
-                counted
-                and not self.account.has_room(counted, Priority.SMALL if counted <= SMALL_BYTES else Priority.BULK)
-            )
+            or (grant is not None and not grant.try_resize(HEADER_COPIES * header_bytes))
         ):
-            self.load.refused_calls += 1
+            self.load.memory.refused_calls += 1
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.REFUSED_STREAM))
             return
         self._last_started = stream_id
         stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
-        if counted:
-            stream.header_bytes = counted
-            self.account.count(counted)
+        stream.header_grant = grant
         self._streams[stream_id] = stream
         self.new_requests.append(stream)
         if flags & frames.END_STREAM:

@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from typing import Final, Generic, TypeVar
 
-from raftkv.load.accounts import Account, Ledger
+from raftkv.load.accounts import Account
 from raftkv.transport.http import frames
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.limits import ServerLoad
@@ -60,7 +60,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         """Start with the default windows of HTTP/2; `account` counts the bytes that wait for the peer."""
         self._loop = asyncio.get_running_loop()
         self.load = load
-        self.account = account or Account(Ledger(load.memory))
+        self.account = account or Account(load.memory)
         self._transport: asyncio.Transport | None = None
         self.closed = False
         """Whether nothing is sent or processed any more."""

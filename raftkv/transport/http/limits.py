@@ -5,10 +5,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftkv.load.accounts import Account, Ledger, Trust
+from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.scheduler import Group, Scheduler
-from raftkv.protocol.shared import SharedBody
 from raftkv.system import sockets
 from raftkv.transport.http.asgi import ACCOUNT, Scope
 
@@ -30,9 +29,7 @@ _OUTPUT_SECONDS: Final = 10.0
 class ServerLoad:
     """What the servers and applications of one port share.
 
-    `memory` counts large responses until they are sent, and a shared body once for all its responses. All else is
-    counted through the `Account` of a connection. `streams` counts streaming calls, and requests of any kind that were
-    incomplete when they started.
+    `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
     """
 
     memory: MemoryBudget = field(default_factory=MemoryBudget)
@@ -46,36 +43,16 @@ class ServerLoad:
     """Methods whose streams have a share of their own, such as lease renewals."""
     connections: int = 0
     streams: int = 0
-    refused_calls: int = 0
     scheduler: Scheduler = field(default_factory=Scheduler)
-    _senders: dict[SharedBody, int] = field(default_factory=dict)
 
     def account_of(self, scope: Scope) -> Account:
         """Return the account of a request's connection, or a new one if its server keeps none."""
         account: Account | None = scope.get(ACCOUNT)
-        return account or Account(Ledger(self.memory))
+        return account or Account(self.memory)
 
     def group_for(self, path: str) -> Group:
         """Return the group that starts and ends the streams of a method."""
         return self.scheduler.urgent_streams if path in self.urgent_paths else self.scheduler.streams
-
-    def reserve_shared(self, body: SharedBody) -> None:
-        """Count a shared body as in flight, until each call of this has been followed by `release_shared`."""
-        senders = self._senders.get(body, 0)
-        self._senders[body] = senders + 1
-        if not senders:
-            self.memory.reserve(body.bytes)
-
-    def holds(self, body: SharedBody) -> bool:
-        """Return whether a shared body is in flight."""
-        return body in self._senders
-
-    def release_shared(self, body: SharedBody) -> None:
-        """Undo one call of `reserve_shared`."""
-        self._senders[body] -= 1
-        if not self._senders[body]:
-            del self._senders[body]
-            self.memory.release(body.bytes)
 
 
 @dataclass(eq=False, repr=False, slots=True)

@@ -6,7 +6,8 @@ from abc import abstractmethod
 from collections.abc import Coroutine, MutableMapping
 from typing import Any, Final
 
-from raftkv.protocol.shared import SharedBody, SharedMessage
+from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.protocol.shared import SharedMessage
 from raftkv.transport.http.asgi import BodyCallback, Headers
 from raftkv.transport.http.frames import (
     DATA,
@@ -65,8 +66,8 @@ class Stream(SendQueue):
         """The task or future that handles the request. It is cancelled when the client disconnects."""
         self.closed = False
         self.account = connection.account
-        self.header_bytes = 0
-        """Memory that the connection has counted for large headers."""
+        self.header_grant: Grant | None = None
+        """The memory of large headers."""
         self._overhead_bytes = 0
         self.untouched = True
         """Whether the application has read nothing of the body, so that the request has had no effect."""
@@ -94,7 +95,7 @@ class Stream(SendQueue):
         self._trailers: Headers | None = None
         """Trailers received so far from the application; None if it announced none."""
         self._last_frame = b""
-        self._shared: SharedBody | None = None
+        self._response_grant: ResponseGrant | None = None
         self._send_waiter: asyncio.Future[None] | None = None
 
     # Request
@@ -317,15 +318,13 @@ class Stream(SendQueue):
         self._connection.response_sent(self)
         return True
 
-    def share(self, body: SharedBody, overhead_bytes: int = 0) -> None:
-        """Count a shared body as in flight until the stream closes, in place of the data that the stream queues.
+    def hold(self, grant: ResponseGrant) -> None:
+        """Keep the grant of the response until the stream closes. It then covers the data that the stream queues.
 
-        Call it on an open stream, before its response starts. `overhead_bytes` count for this stream alone.
+        Call it on an open stream, before its response starts.
         """
-        load = self._connection.load
-        self.counts_unsent, self._shared = False, body
-        load.reserve_shared(body)
-        self.count_overhead(overhead_bytes)
+        self.counts_unsent, self._response_grant = False, grant
+        grant.retain()
 
     def count_overhead(self, size: int) -> None:
         """Count `size` bytes for a response that waits, until the stream closes."""
@@ -337,7 +336,6 @@ class Stream(SendQueue):
         if self.closed:
             return
         connection = self._connection
-        self.share(message.body)
         self.started = True
         connection.write_frames(header_frames(connection.header_prefix() + headers, self.id, 0))
         for chunk in message:
@@ -355,17 +353,18 @@ class Stream(SendQueue):
     def close(self) -> None:
         """Discard received and unsent data, and tell a waiting application that the client disconnected."""
         self.closed = True
-        if self.header_bytes or self._overhead_bytes or self.unsent_bytes:
-            self.account.count(-self.header_bytes)
+        if self._overhead_bytes or self.unsent_bytes:
             self.account.count_output(-self._overhead_bytes - (self.unsent_bytes if self.counts_unsent else 0))
-            self.header_bytes = self._overhead_bytes = 0
+            self._overhead_bytes = 0
         self._body = []
         self.unread_bytes = 0
         self.unsent.clear()
         self.unsent_bytes = 0
-        if self._shared is not None:
-            self._connection.load.release_shared(self._shared)
-            self._shared = None
+        if self.header_grant is not None:
+            self.header_grant.release()
+        if self._response_grant is not None:
+            self._response_grant.release()
+            self._response_grant = None
         if self._receive_waiter is not None:
             _wake(self._receive_waiter)
         if self._send_waiter is not None:

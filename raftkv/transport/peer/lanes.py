@@ -21,8 +21,6 @@ BULK_HEADER: Final = "x-raftkv-bulk"
 """Request header that marks the stream of a bulk lane."""
 MAX_BULK_BYTES = 80 << 20
 """Capacity of the bulk lane. It exceeds `RaftConfig.max_inflight_bytes`, so that a slow link loses no entries."""
-BULK_WINDOWS: Final = 4
-"""Its capacity under a memory limit, in windows of the budget. Forwarded writes stay in it after their calls end."""
 MAX_URGENT_MESSAGES = 4096
 MAX_WAITING_MESSAGES: Final = 16
 """Maximum number of messages in a lane while it has no connection."""
@@ -42,7 +40,7 @@ class Lane:
         """`memory` counts what a `flush` leaves waiting, so a fast link costs no accounting."""
         self._memory = Holding(memory)
         self._bulk = bulk
-        self._max_bytes = min(MAX_BULK_BYTES, BULK_WINDOWS * memory.limits.window_bytes)
+        self._max_bytes = min(MAX_BULK_BYTES, memory.limits.log_bytes)
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._batch_bytes = 0

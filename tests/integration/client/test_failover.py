@@ -11,13 +11,14 @@ from h2.errors import ErrorCodes
 
 from raftkv import errors
 from raftkv.client import Client, ClientError, Closed, Get, OutcomeUnknown, Put, Refused, Txn, Unavailable
+from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.audit import AUDIT_LOG_FAILING
 from raftkv.testing import until
-from raftkv.transport.grpc.inflight import ServerLoad, check_response_fits
 from tests.support.faults.faulty import (
     Fault,
     answer,
@@ -50,10 +51,10 @@ def failing(status: StatusError) -> Fault:
 
 
 def response_too_large() -> StatusError:
-    load = ServerLoad(MemoryBudget(Limits(1000)))
-    load.memory.used_bytes = 1000
+    memory = MemoryBudget(Limits(1000))
+    memory.reserve(1000)
     with pytest.raises(StatusError) as caught:
-        check_response_fits(load, 1)
+        ResponseGrant(Account(memory)).cover(1 << 20)
     return caught.value
 
 

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from raftkv.load.connections import ConnectionBudget
-from raftkv.load.waiting_calls import Queue, WaitingCalls
+from raftkv.load.evictor import Evictor
+from raftkv.load.waiting import Wait, WaitQueue
 from raftkv.server.api.watch_sender import Outlet
 from raftkv.transport.grpc.unary_call import UnaryCall
 from raftkv.transport.http.stream import Stream
@@ -16,7 +16,7 @@ def watch_response_is_dropped(original: Any) -> Any:
     """One write of a watch stream leaves its queue, but never reaches the connection."""
 
     def write_queue(self: Outlet) -> None:
-        if self.last_write == 10:
+        if self._sent == 3:
             self._take(1 << 20)
         original(self)
 
@@ -26,10 +26,10 @@ def watch_response_is_dropped(original: Any) -> Any:
 @searched("I59", seeds=10, faults="greedy-clients", seconds=1)
 @replaces(UnaryCall, "_done")
 def memory_is_released_twice(original: Any) -> Any:
-    """A call that has waited returns its memory twice."""
+    """A call returns its memory twice."""
 
     def done(self: UnaryCall, future: Any) -> None:
-        self._account.count(-self._reserved)
+        self._grant.account.count(-self._grant.bytes)
         original(self, future)
 
     return done
@@ -48,18 +48,19 @@ def unread_response_keeps_its_memory(original: Any) -> Any:
 
 
 @searched("I58", seeds=40, faults="greedy-clients", seconds=1)
-@replaces(WaitingCalls, "add")
+@replaces(WaitQueue, "add")
 def waiting_calls_take_no_turns(original: Any) -> Any:
     """The places of waiting calls go to those that come first, so a flood takes them all."""
 
-    def add(self: WaitingCalls, queue: Queue, refuse: Any, size: int) -> Any:
-        return self.size_bytes + size <= self._max_bytes // 2 and original(self, queue, refuse, size)
+    def add(self: WaitQueue, wait: Wait) -> None:
+        wait.lane = None
+        original(self, wait)
 
     return add
 
 
 @searched("I58", seeds=40, faults="greedy-clients", seconds=1)
-@replaces(ConnectionBudget, "_evict")
+@replaces(Evictor, "evict")
 def nobody_is_evicted(original: Any) -> Any:
     """Connections that fill the reserve stay open."""
     return lambda *_: None

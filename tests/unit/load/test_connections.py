@@ -4,10 +4,11 @@ import asyncio
 
 import pytest
 
-from raftkv.load.accounts import Account, Priority, Trust
-from raftkv.load.connections import MAX_GRACE_SECONDS, STALLED_SECONDS, ConnectionBudget
+from raftkv.load.accounts import Account, Trust
+from raftkv.load.connections import MAX_GRACE_SECONDS, ConnectionBudget
+from raftkv.load.grants import Grant
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import WAITING_EIGHTHS, Limits
+from raftkv.load.policy import STALLED_SECONDS, WAITING_EIGHTHS, Limits, Priority
 from raftkv.server.config.memory import memory_budget
 from raftkv.transport.http.handshakes import TLS_BYTES
 
@@ -26,6 +27,13 @@ def connect(
     account = budget.open((port, host), lambda: None)
     budget.promote(account, trust)
     return account
+
+
+def admits(account: Account, size: int, priority: Priority) -> bool:
+    grant = Grant(account, priority)
+    admitted = grant.try_resize(size)
+    grant.release()
+    return admitted
 
 
 async def test_a_flood_replaces_only_its_own_connections() -> None:
@@ -50,7 +58,7 @@ async def test_clients_leave_places_to_members_and_probes() -> None:
 async def test_unauthenticated_connections_are_capped_alone_and_together() -> None:
     budget = new_budget()
     probe, greedy, *crowd = [connect(budget) for _ in range(7)]
-    assert not greedy.has_room(12 * MIB, Priority.URGENT)
+    assert not admits(greedy, 12 * MIB, Priority.URGENT)
     greedy.set_input(12 * MIB)
     assert greedy.closed
     greedy.close()
@@ -59,7 +67,7 @@ async def test_unauthenticated_connections_are_capped_alone_and_together() -> No
     assert (probe.closed, sum(one.closed for one in crowd)) == (False, 3)
     for one in (probe, *crowd):
         one.close()
-    assert budget.ledger.unauthenticated_bytes == budget.ledger.memory.used_bytes == 0
+    assert budget.memory.unauthenticated_bytes == budget.memory.used_bytes == 0
 
 
 async def test_unauthenticated_calls_are_refused_long_before_their_connections_are_closed() -> None:
@@ -70,14 +78,14 @@ async def test_unauthenticated_calls_are_refused_long_before_their_connections_a
         connect(budget).count_fixed(TLS_BYTES)
     first.count(7 * MIB)
     assert (first.is_crowded(WAITING_EIGHTHS), third.is_crowded(WAITING_EIGHTHS)) == (True, False)
-    assert third.has_room(MIB, Priority.BULK)
+    assert admits(third, MIB, Priority.BULK)
     second.count(4 * MIB)
-    assert not third.has_room(MIB, Priority.BULK)
+    assert not admits(third, MIB, Priority.BULK)
     assert not third.is_crowded(WAITING_EIGHTHS)
     second.count(2 * MIB)
     assert (third.is_crowded(WAITING_EIGHTHS), client.is_crowded(WAITING_EIGHTHS)) == (True, False)
-    assert third.has_room(1000, Priority.URGENT)
-    assert not budget.evictions
+    assert admits(third, 1000, Priority.URGENT)
+    assert not budget.evictor.evictions
 
 
 async def test_an_idle_fleet_with_tls_fits_while_it_is_unauthenticated() -> None:
@@ -86,11 +94,11 @@ async def test_an_idle_fleet_with_tls_fits_while_it_is_unauthenticated() -> None
     for _ in range(10_000):
         fleet.append(connect(budget))
         fleet[-1].count_fixed(TLS_BYTES)
-    assert not budget.evictions
+    assert not budget.evictor.evictions
     budget.promote(fleet[0], Trust.CLIENT)
     for one in fleet:
         one.close()
-    assert budget.ledger.unauthenticated_fixed_bytes == 0
+    assert budget.memory.unauthenticated_fixed_bytes == 0
 
 
 async def test_waiting_calls_evict_only_clients_that_read_nothing() -> None:
@@ -104,7 +112,7 @@ async def test_waiting_calls_evict_only_clients_that_read_nothing() -> None:
         assert not stalled.closed
         await asyncio.sleep(STALLED_SECONDS + 1)
         slow.count_output(-1)
-        budget.ledger.memory.evict(96 * MIB)
+        budget.memory.on_shortage(96 * MIB)
     assert (stalled.closed, slow.closed, member.closed, waiting.closed) == (True, False, False, False)
 
 
@@ -123,7 +131,7 @@ async def test_unfinished_input_cannot_keep_the_reserve() -> None:
     hoarding.set_input(110 * MIB)
     for _ in range(2):
         await asyncio.sleep(STALLED_SECONDS + 1)
-        budget.ledger.memory.evict(1)
+        budget.memory.on_shortage(1)
     assert hoarding.closed
 
 
@@ -141,8 +149,7 @@ async def test_idle_connections_give_way_to_a_growing_index() -> None:
     memory = MemoryBudget(Limits(8 * MIB, MIB, limited=True))
     budget = ConnectionBudget(memory, 1000)
     *idle, renewing = [connect(budget, Trust.CLIENT) for _ in range(500)]
-    renewing.count(16 << 10)
-    renewing.mark_lasting(16 << 10, Priority.URGENT)
+    Grant(renewing, lasts=True).resize(16 << 10)
     memory.add_own(4 * MIB)
     for one in idle:
         if one.closed:
@@ -150,21 +157,25 @@ async def test_idle_connections_give_way_to_a_growing_index() -> None:
     assert (renewing.closed, memory.free_bytes) == (False, -MIB // 2)
 
 
-async def test_the_small_calls_of_a_busy_connection_leave_room_for_those_of_others() -> None:
+@pytest.mark.parametrize("lasts", [True, False], ids=["idle streams", "calls in progress"])
+async def test_only_lasting_loans_are_evicted_for_a_call_that_waits(lasts: bool) -> None:
     budget = new_budget()
-    busy, other = connect(budget, Trust.CLIENT), connect(budget, Trust.CLIENT)
-    budget.ledger.memory.reserve(96 * MIB)
-    while busy.has_room(4096, Priority.SMALL):
-        busy.count(4096)
-    assert other.has_room(4096, Priority.SMALL)
+    quiet, *borrowers = (connect(budget, Trust.CLIENT) for _ in range(3))
+    budget.memory.reserve(budget.memory.free_bytes)
+    for account in borrowers:
+        while Grant(account, Priority.URGENT, lasts=lasts).try_resize(16 << 10):
+            pass
+    waiting = asyncio.create_task(Grant(quiet, Priority.URGENT).acquire(100))
+    await asyncio.sleep(5)
+    assert (quiet.closed, sum(one.closed for one in borrowers)) == (False, lasts)
+    waiting.cancel()
 
 
 async def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> None:
     memory = MemoryBudget(Limits(8 * MIB, MIB, limited=True))
     budget = ConnectionBudget(memory, 1000)
     watching, renewing = connect(budget, Trust.CLIENT), connect(budget, Trust.CLIENT)
-    for account, size, priority in ((watching, 4 * MIB, Priority.BULK), (renewing, 64 << 10, Priority.URGENT)):
-        account.count(size)
-        account.mark_lasting(size, priority)
+    for account in [renewing] * 4 + [watching] * 256:
+        Grant(account, lasts=True).resize(16 << 10)
     memory.add_own(6 * MIB)
     assert (watching.closed, renewing.closed) == (True, False)

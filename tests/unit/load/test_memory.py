@@ -6,26 +6,13 @@ from raftkv.load.memory import MEASURED_BYTES, Holding, MemoryBudget
 from raftkv.load.policy import Limits
 
 
-def test_only_essential_work_uses_the_reserve() -> None:
+def test_caches_are_dropped_before_a_call_waits() -> None:
     budget = MemoryBudget(Limits(100, 20))
-    assert budget.has_room(100)
     budget.reserve(100)
     assert not budget.has_room()
-    assert budget.has_room(20, essential=True)
-    assert not budget.has_room(21, essential=True)
-
-
-def test_caches_are_dropped_before_clients_are_evicted() -> None:
-    budget, evict = MemoryBudget(Limits(100, 20)), Mock()
-    budget.evictors.append(evict)
     budget.reclaimers.append(budget.release)
-    budget.reserve(100)
-    assert budget.has_room(30, essential=True)
-    budget.reclaimers.clear()
-    assert not budget.has_room(60)
-    evict.assert_not_called()
-    assert not budget.has_room(60, essential=True)
-    evict.assert_called_once_with(10)
+    assert budget.has_room(30)
+    assert budget.used_bytes == 70
 
 
 def test_a_release_wakes_each_waiter_once() -> None:
@@ -39,10 +26,10 @@ def test_a_release_wakes_each_waiter_once() -> None:
 
 def test_a_holding_displaces_clients_but_leaves_the_reserve() -> None:
     budget = MemoryBudget(Limits(100, 20, limited=True))
-    budget.evictors.append(budget.release)
+    budget.on_shortage = evict = Mock()
     budget.reserve(100)
     Holding(budget).resize(1000)
-    assert (budget.used_bytes, budget.client_bytes) == (120, 20)
+    assert (budget.used_bytes, evict.call_count) == (200, 1)
 
 
 def test_holdings_end_with_their_replica() -> None:
@@ -69,13 +56,6 @@ def test_the_process_is_measured_as_small_reservations_add_up() -> None:
     budget.reserve(MEASURED_BYTES)
     assert not budget.has_room()
     assert budget.has_room(essential=True)
-
-
-def test_clients_are_evicted_if_only_the_measurement_shows_a_shortage() -> None:
-    budget, evict = MemoryBudget(Limits(10 * MEASURED_BYTES, 20), fits=lambda size: False), Mock()
-    budget.evictors.append(evict)
-    assert not budget.evict(MEASURED_BYTES)
-    evict.assert_called_once_with(20)
 
 
 def test_caches_are_dropped_if_only_the_measurement_shows_a_shortage() -> None:

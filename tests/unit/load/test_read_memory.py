@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv import errors
 from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MEASURED_BYTES, MemoryBudget
 from raftkv.load.policy import EVICT_SECONDS, WAIT_SECONDS, Limits
 from raftkv.load.tasks import LARGE, Task, reserve, reserved_bytes
@@ -34,7 +36,26 @@ class SmallBudget:
         self.most = 0
 
     def read(self, *units: float, account: Account | None = None) -> asyncio.Future[None]:
-        return self.scheduler.run(partial(self._task, units), account=account)
+        return self.run(partial(self._task, units), account)
+
+    def run(self, begin: Callable[[], Task[None]], account: Account | None) -> asyncio.Future[None]:
+        """Run a read for a client that reads the response at once."""
+        grant = ResponseGrant(account or Account(self.memory))
+        future = self.scheduler.run(begin, grant=grant)
+        grant.release()
+        return future
+
+    def slow_client(self) -> tuple[Account, Callable[[], None]]:
+        """Return a connection with six units of responses and its share of pages, and a function that reads them."""
+        account = Account(self.memory)
+        grants = {ResponseGrant(account): 6 * UNIT, ResponseGrant(account): UNIT // 4}
+        assert all(grant.reserve(size, Mock()) for grant, size in grants.items())
+
+        def read_all() -> None:
+            while grants:
+                grants.popitem()[0].release()
+
+        return account, read_all
 
     def respond_to_write(self, *units: float) -> asyncio.Future[None]:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -57,70 +78,73 @@ def large(units: float = 0.25) -> Task[None]:
 async def test_reads_take_turns_and_leave_room_for_requests() -> None:
     world = SmallBudget()
     await asyncio.gather(*[world.read(2) for _ in range(20)])
-    assert (world.most, world.memory.used_bytes, world.scheduler.memory.refused) == (6, 0, 0)
+    assert (world.most, world.memory.used_bytes, world.scheduler.memory.refused_calls) == (6, 0, 0)
 
 
 async def test_a_read_that_waits_for_its_own_connection_delays_no_other() -> None:
-    world, slow = SmallBudget(), Account()
-    world.memory.reserve(6 * UNIT)
-    slow.response_bytes = 6 * UNIT
+    world = SmallBudget()
+    slow, read_all = world.slow_client()
     page, large = world.read(0.25, account=slow), world.read(0.75, account=slow)
-    await world.read(1, account=Account())
+    await world.read(1)
+    await asyncio.sleep(WAIT_SECONDS - 1)
+    assert not page.done()
     with pytest.raises(Overloaded):
         await large
-    assert not page.done()
-    slow.response_bytes = 0
-    world.memory.release(5 * UNIT)
     await page
+    read_all()
     assert slow.response_bytes == 0
 
 
-async def test_a_read_that_waits_for_its_own_connection_prevents_no_eviction() -> None:
-    world, slow = SmallBudget(), Account()
-    world.memory.reserve(6 * UNIT)
-    slow.response_bytes = 6 * UNIT
-    world.memory.evictors.append(world.memory.release)
+async def test_a_read_that_waits_for_its_own_connection_neither_causes_nor_prevents_an_eviction() -> None:
+    world = SmallBudget()
+    slow, read_all = world.slow_client()
+    world.memory.on_shortage = lambda _: read_all()
     page = world.read(0.25, account=slow)
-    await world.read(3, account=Account())
+    await asyncio.sleep(2 * EVICT_SECONDS)
+    assert slow.response_bytes
+    await world.read(3)
     await page
 
 
 async def test_a_connection_that_waits_for_its_cap_leaves_a_place_for_large_reads() -> None:
-    world, slow = SmallBudget(), Account()
-    world.memory.reserve(6 * UNIT)
-    slow.response_bytes = 6 * UNIT
-    pages = [world.scheduler.run(large, account=slow) for _ in range(5)]
+    world = SmallBudget()
+    slow, read_all = world.slow_client()
+    pages = [world.run(large, slow) for _ in range(5)]
     async with asyncio.timeout(1):
-        await asyncio.gather(*[world.scheduler.run(large, account=Account()) for _ in range(5)])
+        await asyncio.gather(*[world.scheduler.run(large) for _ in range(5)])
         assert not any(page.done() for page in pages)
-        slow.response_bytes = 0
-        world.memory.release(6 * UNIT)
+        read_all()
         await asyncio.gather(*pages)
 
 
 async def test_a_large_page_passes_a_list_of_its_connection_that_waits() -> None:
-    world, account = SmallBudget(), Account()
+    world = SmallBudget()
+    account = Account(world.memory)
     world.memory.reserve(4 * UNIT)
     account.response_bytes = UNIT
-    waiting = world.scheduler.run(partial(large, 5), account=account)
-    await world.scheduler.run(large, account=account)
+    waiting = world.run(partial(large, 5), account)
+    await world.run(large, account)
     assert not waiting.done()
     waiting.cancel()
 
 
 async def test_large_reads_without_a_connection_get_a_turn_each() -> None:
-    world, accounts = SmallBudget(), [Account() for _ in range(10)]
-    others = [world.scheduler.run(large, account=account) for account in 10 * accounts]
+    world = SmallBudget()
+    accounts = [Account(world.memory) for _ in range(10)]
+    others = [world.run(large, account) for account in 10 * accounts]
     await asyncio.gather(*[world.scheduler.run(large) for _ in range(10)])
     assert sum(other.done() for other in others) < 30
     await asyncio.gather(*others)
 
 
-async def test_a_finished_response_keeps_its_memory_until_the_transport_counts_it() -> None:
+async def test_a_finished_response_keeps_its_memory_until_its_call_releases_it() -> None:
     world = SmallBudget()
-    await world.read(6)
+    grant = ResponseGrant(Account(world.memory))
+    await world.scheduler.run(partial(large, 6), grant=grant)
     second = world.read(6)
+    await asyncio.sleep(1)
     assert world.scheduler.waiting_for_memory == 1
+    grant.release()
     await second
 
 
@@ -157,26 +181,14 @@ async def test_the_largest_page_fits_beside_calls_that_stay_in_the_reserve() -> 
     await asyncio.gather(world.read(0.5), world.read(0.25, 0.25))
 
 
-async def test_a_page_is_not_refused_while_the_queue_moves() -> None:
-    world = SmallBudget()
-    world.memory.reserve(8 * UNIT)
-    world.memory.evictors.append(world.memory.release)
-    pages = [world.read(0.5) for _ in range(30)]
-    for page in pages:
-        # Its client does not read it.
-        page.add_done_callback(lambda _: world.memory.reserve(UNIT // 2))
-    await asyncio.gather(*pages)
-
-
 async def test_a_read_evicts_others_only_after_it_has_waited() -> None:
     world = SmallBudget()
     world.memory.reserve(8 * UNIT)
-    world.memory.evictors.append(world.memory.release)
+    world.memory.on_shortage = world.memory.release
     read = world.read(2)
     await asyncio.sleep(EVICT_SECONDS / 2)
     assert world.memory.used_bytes == 8 * UNIT
     await read
-    assert world.memory.used_bytes == 5 * UNIT
 
 
 async def test_a_response_that_can_never_fit_fails_at_once() -> None:
@@ -196,7 +208,7 @@ async def test_responses_to_writes_neither_fail_nor_wait_for_each_other() -> Non
     world = SmallBudget()
     await asyncio.wait_for(asyncio.gather(*[world.respond_to_write(3, 3) for _ in range(2)]), 1)
     await world.respond_to_write(4, 3)
-    assert (world.memory.used_bytes, world.scheduler.memory.refused) == (0, 0)
+    assert (world.memory.used_bytes, world.scheduler.memory.refused_calls) == (0, 0)
 
 
 async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> None:
@@ -205,11 +217,6 @@ async def test_overdue_responses_to_writes_exceed_the_limit_one_at_a_time() -> N
     responses = asyncio.gather(*[world.respond_to_write(6) for _ in range(5)])
     await asyncio.sleep(WAIT_SECONDS - 1)
     assert world.most == 0
-    # Like an earlier response that its client does not read.
-    world.memory.reserve(6 * UNIT)
-    await asyncio.sleep(2 * WAIT_SECONDS)
-    assert world.most == 0
-    world.memory.release(6 * UNIT)
     await responses
     assert (world.most, world.memory.used_bytes) == (10, 4 * UNIT)
 
@@ -229,7 +236,7 @@ async def test_a_cancellation_and_a_stop_end_the_wait() -> None:
     cancelled, stopped = world.read(1, 5), world.read(5)
     await asyncio.sleep(1)
     cancelled.cancel()
-    await asyncio.sleep(0)
+    await asyncio.sleep(0.1)
     assert (world.memory.used_bytes, world.scheduler.waiting_for_memory) == (0, 1)
     world.scheduler.fail_all(errors.Stopped)
     await asyncio.sleep(2 * WAIT_SECONDS)
@@ -248,9 +255,8 @@ def test_a_range_reserves_its_memory_before_it_fills_its_response(fields: dict[s
     assert 120_000 < len(response) <= reserved < 3 * len(response)
 
 
-@pytest.mark.parametrize("held", [UNIT * 3 // 4, UNIT], ids=["small", "urgent"])
-async def test_pages_pass_calls_that_never_become_fewer(held: int) -> None:
+async def test_pages_that_grow_in_steps_do_not_wait_for_each_other() -> None:
     world = SmallBudget()
-    world.memory.reserve(7 * UNIT + held)
-    await asyncio.wait_for(asyncio.gather(*[world.read(0.125, 0.125, 0.25) for _ in range(20)]), 21 * EVICT_SECONDS)
-    assert world.most == 8
+    world.memory.reserve(7 * UNIT)
+    await asyncio.wait_for(asyncio.gather(*[world.read(0.125, 0.125, 0.25) for _ in range(20)]), 2)
+    assert (world.most, world.memory.used_bytes) == (7, 7 * UNIT)

@@ -17,7 +17,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.load.policy import LONG_READS
+from raftkv.load.policy import LONG_READS, STREAM_BYTES
 from raftkv.load.tasks import Task
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -37,7 +37,6 @@ from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.transport.grpc import App, Method
 from raftkv.transport.grpc.framing import Deframer, frame
-from raftkv.transport.grpc.inflight import STREAM_BYTES
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.http1 import Http1
 from tests.support.builders.store_steps import open_backend

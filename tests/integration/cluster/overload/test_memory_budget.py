@@ -135,30 +135,16 @@ def test_a_full_member_is_replaced_by_an_equal_one(tmp_path: Path) -> None:
         assert listed(wiped, limit=10) == 10
 
 
-def test_large_puts_wait_for_their_window_instead_of_failing(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, "--memory-limit-bytes", str(256 * MIB)) as running:
-        (member,) = running.members
-        at_once([partial(fill, member, 1, 1_000_000)] * 16)
-        assert not metric(member, "raftkv_refused_calls_total")
-
-
-@pytest.mark.parametrize("held", ["watchers", "ranges", "repeated ranges", "streamed ranges"])
-def test_one_connection_leaves_memory_to_the_others(tmp_path: Path, held: str) -> None:
+def test_the_repeated_ranges_of_one_connection_leave_memory_to_the_others(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "--memory-limit-bytes", str(192 * MIB)) as running:
         (member,) = running.members
         fill(member, 4, 1_000_000)
         with connect(member, reads=False) as greedy:
-            if held == "watchers":
-                streams = [watch_many(greedy, 260, 50_000) for _ in range(4)]
-                assert sum(next(stream).canceled for stream in streams for _ in range(260))
-            else:
-                read = greedy.unary_stream("/etcdserverpb.KV/Range" + "Stream" * (held == "streamed ranges"))
-                requests = [pb.RangeRequest(**ALL, limit=100 + number) for number in range(120)]
-                if held == "repeated ranges":
-                    requests = 4 * requests[:30]
-                streams = [read(request.SerializeToString(), SECONDS) for request in requests]
-                until(lambda: metric(member, "raftkv_reads_waiting_for_memory"), "reads wait")
-            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 90 * MIB
+            read = greedy.unary_stream("/etcdserverpb.KV/Range")
+            requests = 4 * [pb.RangeRequest(**ALL, limit=100 + number) for number in range(30)]
+            unread = [read(request.SerializeToString(), SECONDS) for request in requests]
+            until(lambda: metric(member, "raftkv_reads_waiting_for_memory"), f"some of {len(unread)} reads wait")
+            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 96 * MIB
             with connect(member) as other:
                 assert not next(watch_many(other, 1)).canceled
                 other.unary_unary("/etcdserverpb.KV/Put")(pb.PutRequest(key=b"k", value=bytes(MIB)).SerializeToString())

@@ -12,7 +12,6 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.proposals import MAX_SUBMITTED_BYTES, PROBE_SECONDS, Proposals
 from raftkv.replica.driver.ready_loop import BATCH_BYTES
-from raftkv.replica.environment import LOG_WINDOWS
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.server.config.memory import memory_budget
 
@@ -120,7 +119,7 @@ async def test_the_leader_has_room_for_what_seven_members_submit(size: int) -> N
     while proposals.pending_bytes + size < memory.limits.window_bytes:
         proposals.add(proposals.prepare("put", put(bytes(size))))
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
-    assert 0 < 7 * sum(map(len, sent)) <= LOG_WINDOWS * memory.limits.window_bytes
+    assert 0 < 7 * sum(map(len, sent)) <= memory.limits.log_bytes
 
 
 @pytest.mark.loop("virtual")
@@ -129,7 +128,7 @@ async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_su
     for _ in range(20):
         proposals.add(proposals.prepare("put", put(bytes(1_000_000))))
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
-    assert 0 < sum(map(len, sent)) <= LOG_WINDOWS * memory_budget(MIN_LIMIT_BYTES).limits.window_bytes
+    assert 0 < sum(map(len, sent)) <= memory_budget(MIN_LIMIT_BYTES).limits.log_bytes
 
 
 @pytest.mark.loop("virtual")

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from raftkv import errors
 from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import SENT_BYTES_PER_UNIT, SHARED_RANGES
+from raftkv.load.policy import SENT_BYTES_PER_UNIT, SHARED_RANGES, Limits
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.shared import SharedMessage
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.reads import shared_ranges
@@ -49,11 +49,14 @@ class SlowStore:
         self,
         request: pb.RangeRequest = ALL,
         authorize: Callable[[], None] = lambda: None,
-        account: Account | None = None,
+        grant: ResponseGrant | None = None,
     ) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
-        self.shared.serve(request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None, account))
+        self.shared.serve(request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None, grant))
         return future
+
+    def grant(self) -> ResponseGrant:
+        return ResponseGrant(Account(self.memory))
 
     def put(self, key: bytes) -> None:
         apply_put(self.store, pb.PutRequest(key=key, value=b"new"))
@@ -203,36 +206,17 @@ async def test_calls_end_when_the_member_stops() -> None:
     assert all(isinstance(call.exception(), errors.Stopped) for call in calls)
 
 
-async def test_bodies_that_wait_to_be_sent_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
-    monkeypatch.setattr(shared_ranges, "CALL_COST", SHARED_RANGES.cost)
-    world = SlowStore(keys=2, value=bytes(100_000))
-    requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
-    calls = [world.call(request) for request in requests * 300]
-    outcomes = await asyncio.gather(*calls, return_exceptions=True)
-    assert len({one.body for one in outcomes if isinstance(one, SharedMessage)}) == 2
-    assert sum(isinstance(one, Overloaded) for one in outcomes) == 3 * 300
-    assert decoded(await world.call(requests[-1])).count == 2
-
-
-async def test_a_new_body_is_counted_until_the_transport_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shared_ranges, "MAX_KEPT_BYTES", 0)
-    monkeypatch.setattr(shared_ranges, "CALL_COST", SHARED_RANGES.cost)
+async def test_a_body_counts_until_its_last_response_is_sent() -> None:
     world = SlowStore(value=bytes(10_000))
-    others = [world.call(pb.RangeRequest(key=b"absent%d" % (number % 10))) for number in range(1000)]
-    world.call().cancel()
-    large, used_at_response = world.call(), list[int]()
-    large.add_done_callback(lambda _: used_at_response.append(world.memory.used_bytes))
-    # Wait until the read has reserved its memory, and then until it has released it.
-    for is_reserved in (True, False):
-        while bool(world.memory.used_bytes) != is_reserved and not large.done():
-            await asyncio.sleep(0)
-    await asyncio.sleep(0)
-    assert large.done()
-    assert not others[-1].done()
-    assert world.memory.used_bytes >= 200_000
-    await asyncio.gather(*others)
-    assert used_at_response == [0], "the transport would count the body twice"
+    world.memory.limits.max_bytes = 300_000
+    grants = [world.grant() for _ in range(3)]
+    await asyncio.gather(*[world.call(grant=grant) for grant in grants])
+    other = world.call(pb.RangeRequest(key=b"k", range_end=b"m"))
+    for grant in grants:
+        await asyncio.sleep(1)
+        assert not other.done()
+        grant.release()
+    assert decoded(await other).count == 20
     assert world.memory.used_bytes == 0
 
 
@@ -269,27 +253,26 @@ async def test_kept_bodies_give_way_to_any_other_use() -> None:
     assert world.memory.has_room(world.memory.limits.max_bytes)
 
 
-async def test_a_page_that_cannot_be_kept_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shared_ranges, "MAX_BUSY_BYTES", 300_000)
-    monkeypatch.setattr(shared_ranges, "CALL_COST", SHARED_RANGES.cost)
+async def test_popular_pages_take_turns_in_the_reserve() -> None:
     world = SlowStore(keys=2, value=bytes(100_000))
-    world.memory.limits.page_bytes = 300_000
+    world.memory.limits = Limits(0, 600_000)
     requests = [pb.RangeRequest(key=b"k", range_end=b"l", limit=100 + number) for number in range(5)]
-    responses = await asyncio.gather(*[world.call(request) for request in requests * 100])
+    responses = await asyncio.wait_for(asyncio.gather(*[world.call(request) for request in requests * 100]), 1)
     assert {decoded(response).count for response in responses} == {2}
-    assert world.shared.reads > len(requests)
+    assert (world.shared.reads, world.memory.used_bytes) == (2 * len(requests), 0)
 
 
 async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
-    world, greedy = SlowStore(value=bytes(10_000)), Account()
+    world = SlowStore(value=bytes(10_000))
+    greedy = Account(world.memory)
     greedy.response_bytes = world.memory.limits.max_bytes * 7 // 8
     world.memory.reserve(greedy.response_bytes)
-    capped = world.call(account=greedy)
+    capped = world.call(grant=ResponseGrant(greedy))
     await asyncio.sleep(1)
     world.shared.tick()
     await asyncio.sleep(1)
     assert not capped.done()
-    other = world.call(account=Account())
+    other = world.call(grant=world.grant())
     world.shared.tick()
     async with asyncio.timeout(1):
         assert decoded(await other).count == decoded(await capped).count == 20
@@ -297,7 +280,7 @@ async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
 
 async def test_another_connection_does_not_restart_a_read_while_memory_is_free() -> None:
     world = SlowStore(keys=200)
-    calls = [world.call(account=Account()), world.call(account=Account())]
+    calls = [world.call(grant=world.grant()), world.call(grant=world.grant())]
     world.shared.tick()
     await asyncio.gather(*calls)
     assert world.shared.reads == 1

@@ -5,18 +5,18 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.method import Bidi, Context
 from raftkv.transport.grpc.responses import forward
 from raftkv.transport.grpc.sink import AsgiSink
 from raftkv.transport.grpc.stream_responses import StreamResponses
-from raftkv.transport.http import ServerLoad
 
 
 async def writes_of(handler: Bidi, requests: Any, agent: str = "", **context: Any) -> AsyncIterator[bytes]:
     """Serve a call in a task, and yield each of its writes. `context` has further arguments of `Context`."""
     events: asyncio.Queue[Any] = asyncio.Queue()
-    responses = StreamResponses(events.put, 1 << 20, MethodCounters(), ServerLoad(), Account(), AsgiSink(events.put))
+    responses = StreamResponses(events.put, 1 << 20, MethodCounters(), ResponseGrant(Account()), AsgiSink(events.put))
     headers = [(b"user-agent", agent.encode())]
     call = handler(requests, Context(headers, None, None, responses=responses, **context))
     task = asyncio.create_task(forward(call, responses.send))

@@ -60,7 +60,7 @@ async def limited_world(directory: Path) -> AsyncIterator[LimitedKV]:
         apply_put(store, pb.PutRequest(key=b"k%d" % number, value=VALUE))
     memory = MemoryBudget(Limits(130_000, 30_000, limited=True))
     # This store cannot be flushed.
-    memory.limits.window_bytes = 1 << 30
+    memory.limits.window_bytes = memory.limits.log_bytes = memory.limits.submitted_bytes = 1 << 30
     world = LimitedKV(await leading_replica(directory, store, memory))
     yield world
     assert world.memory.client_bytes == 0

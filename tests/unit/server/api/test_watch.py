@@ -9,11 +9,13 @@ from typing import Any, cast
 import pytest
 
 from raftkv.load.accounts import Account
+from raftkv.load.evictor import Evictor
+from raftkv.load.grants import ResponseGrant
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import USER_AGENT
 from raftkv.protocol.overload import Overloaded
-from raftkv.server.api.watch import MAX_ABANDONED_STREAMS, MEMORY_WAIT_SECONDS, WatchService
+from raftkv.server.api.watch import MAX_ABANDONED_STREAMS, WatchService
 from raftkv.store.watch.stream import TOO_MANY
 from raftkv.transport.grpc.framing import PREFIX_BYTES
 from tests.support.replica.controlled import follower
@@ -36,7 +38,7 @@ async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: P
         other = member.api.hub.open(lambda: None)
         other.create(CREATE)
         for change in (auth.enable, other.close):
-            asyncio.get_running_loop().call_later(MEMORY_WAIT_SECONDS / 2, change)
+            asyncio.get_running_loop().call_later(0.5, change)
         requests: Any = create_request()
         call: Any = writes_of(WatchService(member.api, progress_seconds=5).watch, requests)
         async with aclosing(call):
@@ -50,6 +52,7 @@ async def test_permissions_are_checked_again_after_a_wait_for_memory(tmp_path: P
 async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
         memory = member.api.memory
+        Evictor(memory)
         requests: Any = create_request()
         ended: list[Exception] = []
         cancel: Any = ended.append
@@ -60,8 +63,8 @@ async def test_no_stream_is_ended_for_the_watchers_of_locks(tmp_path: Path) -> N
             member.api.hub.open(lambda: None).create(CREATE)
             for max_bytes, ends in ((one_watcher, 0), (one_watcher - 1, 1)):
                 memory.limits.max_bytes = max_bytes
-                memory.evict(1)
-                await asyncio.sleep(0)
+                memory.on_shortage(1)
+                await asyncio.sleep(1)
                 assert len(ended) == ends
 
 
@@ -85,7 +88,7 @@ async def test_a_lack_of_memory_ends_other_watchers_only_if_their_client_resumes
                     await anext(call)
             else:
                 assert TOO_MANY.encode() in (await anext(call))
-                async with asyncio.timeout(MEMORY_WAIT_SECONDS):
+                async with asyncio.timeout(1):
                     assert TOO_MANY.encode() in (await anext(call))
                 assert member.api.hub.count().watchers == 1
 
@@ -98,7 +101,7 @@ async def test_a_watcher_that_the_server_cancels_no_longer_counts_against_its_co
 
     async with follower(tmp_path) as member:
         account, source = Account(), cast(Any, requests())
-        call: Any = writes_of(WatchService(member.api, progress_seconds=60).watch, source, account=account)
+        call: Any = writes_of(WatchService(member.api, progress_seconds=60).watch, source, grant=ResponseGrant(account))
         async with aclosing(call):
             await anext(call)
             assert account.watcher_bytes == member.api.hub.memory.watcher_bytes > 0
@@ -133,7 +136,7 @@ async def test_a_half_closed_stream_stays_open_if_the_member_ended_its_watcher(t
 @pytest.mark.loop("virtual")
 async def test_each_connection_may_abandon_a_limited_number_of_streams(tmp_path: Path) -> None:
     async def abandon(account: Account) -> "asyncio.Future[object]":
-        call: Any = writes_of(service.watch, cast(Any, refused_request()), account=account)
+        call: Any = writes_of(service.watch, cast(Any, refused_request()), grant=ResponseGrant(account))
         await anext(call)
         end = asyncio.ensure_future(anext(call))
         opened.push_async_callback(asyncio.wait, [end])

@@ -11,15 +11,14 @@ from collections.abc import AsyncIterator
 import pytest
 from h2.settings import SettingCodes
 
-from raftkv.load.accounts import Ledger
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import Limits
-from raftkv.protocol.status import Code, StatusError
+from raftkv.load.policy import STREAM_BYTES, Limits, Priority
+from raftkv.protocol.status import Code
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, Method, responses
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
-from raftkv.transport.grpc.inflight import BODY_SECONDS, STREAM_BYTES, check_response_fits
+from raftkv.transport.grpc.inflight import BODY_SECONDS
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.http import HttpServer, ServerLoad
 from tests.support.waiting import until
@@ -45,7 +44,6 @@ class LoadedServer:
 
     def __init__(self, max_bytes: int) -> None:
         self.load = ServerLoad(MemoryBudget(Limits(max_bytes, RESERVE)))
-        self.ledger = Ledger(self.load.memory)
         self.release = asyncio.Event()
         self.all: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Future that all calls of `later` wait for."""
@@ -100,7 +98,6 @@ class LoadedServer:
 async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[LoadedServer, Wire]]:
     world = LoadedServer(max_bytes)
     server = HttpServer(world.app, listen("127.0.0.1", 0), grace_seconds=1.0, load=world.load)
-    world.ledger = server.budget.ledger
     await server.start()
     try:
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
@@ -147,42 +144,42 @@ async def test_streams_and_large_requests_wait_for_memory_while_small_calls_use_
         world.release.set()
         stream, large = await wire.open(TOTAL, body=message(b"123"), end=True), await wire.open(SLOW)
         await wire.data(large, message(bytes(100_000)), end=True)
-        await until(lambda: world.ledger.waiting.calls == 2)
+        await until(lambda: len(world.load.memory.queue(Priority.BULK)) == 2)
         assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
         assert (await wire.call(TRUSTED, message(b"12345"))).messages == [b"5"]
         world.load.memory.release(1 << 20)
         assert (await wire.end_of(stream)).messages == [b"3"]
         assert (await wire.end_of(large)).messages == [b"done"]
-        assert not world.load.refused_calls
+        assert not world.load.memory.refused_calls
 
 
 @pytest.mark.deadline(60)
 async def test_urgent_calls_are_served_after_all_others_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.transport.grpc.inflight.WAIT_SECONDS", 0.01)
+    monkeypatch.setattr("raftkv.load.waiting.WAIT_SECONDS", 0.01)
     async with serving(100_000) as (world, wire):
         await wire.ping()
         calls = [await wire.open(SLOW, body=message(bytes(10_000)), end=True) for _ in range(100)]
         assert (await wire.end_of(calls[-1])).status == TOO_MUCH
-        await until(lambda: world.running + world.load.refused_calls == len(calls))
+        await until(lambda: world.running + world.load.memory.refused_calls == len(calls))
         assert (await at_once(wire, URGENT, message(bytes(10_000)))).status == (0, "")
 
 
 @pytest.mark.deadline(60)
 async def test_calls_that_never_end_leave_the_reserve_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.transport.grpc.inflight.WAIT_SECONDS", 0.01)
+    monkeypatch.setattr("raftkv.load.waiting.WAIT_SECONDS", 0.01)
     async with serving(100_000) as (world, wire):
         calls = [await wire.open(FIRST, body=message(b""), end=True) for _ in range(100)]
-        await until(lambda: world.running + world.load.refused_calls == len(calls))
+        await until(lambda: world.running + world.load.memory.refused_calls == len(calls))
         assert world.running
         assert (await at_once(wire, BLOB, message(b"500000"))).status == (0, "")
 
 
 @pytest.mark.deadline(60)
-async def test_the_streams_of_one_connection_get_half_of_the_budget() -> None:
+async def test_the_streams_of_one_connection_leave_an_eighth_of_the_budget() -> None:
     async with serving(4 << 20) as (world, wire):
-        streams = [await wire.open(TOTAL) for _ in range(200)]
+        streams = [await wire.open(TOTAL) for _ in range(300)]
         assert (await wire.end_of(streams[-1])).status == TOO_MUCH
-        assert world.load.memory.used_bytes == pytest.approx(2 << 20, abs=STREAM_BYTES)
+        assert world.load.memory.used_bytes == pytest.approx(7 << 19, abs=STREAM_BYTES)
         assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
 
 
@@ -192,7 +189,7 @@ async def test_an_incomplete_request_counts_as_in_flight(path: str) -> None:
     async with serving(1 << 20) as (world, wire):
         half = await wire.open(path)
         await wire.data(half, message(bytes(300_000))[:200_000])
-        await until(lambda: world.load.memory.used_bytes > 200_000 and not world.ledger.buffered_bytes)
+        await until(lambda: world.load.memory.used_bytes > 200_000 and not world.load.memory.buffered_bytes)
         await wire.reset(half)
         await until(lambda: world.load.memory.used_bytes < 30_000)
 
@@ -249,7 +246,7 @@ async def test_an_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.deadline(60)
 async def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with serving(2 << 20, INITIAL_WINDOW_SIZE=0) as (world, wire):
+    async with serving(3 << 19, INITIAL_WINDOW_SIZE=0) as (world, wire):
         taken = [await wire.open(BLOB) for _ in range(4)]
         for stream in taken[:2]:
             await wire.data(stream, message(b"1000000"), end=True)
@@ -319,16 +316,6 @@ async def test_a_large_response_arrives_intact_with_any_window(window: int) -> N
             await wire.flush()
             await wire.ping()
         assert answer.messages == [SOMETHING * 1000]
-
-
-def test_a_response_may_have_any_size_while_little_is_in_flight() -> None:
-    load = ServerLoad(MemoryBudget(Limits(1000)))
-    load.memory.used_bytes = 125
-    check_response_fits(load, 1 << 40)
-    load.memory.used_bytes = 126
-    check_response_fits(load, 874)
-    with pytest.raises(StatusError):
-        check_response_fits(load, 875)
 
 
 def test_closing_an_unfinished_call_logs_nothing() -> None:

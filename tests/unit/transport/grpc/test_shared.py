@@ -5,6 +5,8 @@ import tracemalloc
 
 import pytest
 
+from raftkv.load.accounts import Account
+from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.protocol.shared import SharedBody, SharedMessage
@@ -26,8 +28,14 @@ CALL = [
 
 def waiting_clients(count: int, body: SharedBody, load: ServerLoad) -> list[Client]:
     """Return clients that have made a call, and have a flow-control window of 100 bytes."""
+    shared = ResponseGrant(Account(load.memory))
+    shared.share(body.bytes)
 
     async def handler(request: bytes, context: Context) -> SharedMessage:
+        assert context.grant is not None
+        context.grant.join(shared)
+        if int(request) == count - 1:
+            shared.release()
         return SharedMessage(request, body)
 
     app = App({"/s/M": Method.unary(handler)}, load=load)
@@ -52,7 +60,7 @@ async def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -
         received = [one for one in client.received() if one.stream]
         assert b"".join(one.payload for one in received[1:-1]) == frame(b"%d" % number + data, 1 << 30)
         assert client.decoder.decode(received[-1].payload) == [("grpc-status", "0")]
-    assert (load.memory.used_bytes, load.holds(body)) == (0, False)
+    assert not load.memory.used_bytes
 
 
 @pytest.mark.parametrize("chunks", [10, 20], ids=["queued at once", "sent by a task"])
@@ -66,7 +74,7 @@ async def test_slow_clients_hold_one_body(chunks: int) -> None:
     finally:
         tracemalloc.stop()
     assert body.bytes + 50 * UNREAD_STREAM_BYTES <= load.memory.used_bytes < 1.5 * body.bytes
-    assert not load.refused_calls
+    assert not load.memory.refused_calls
     for client in clients:
         client.transport.abort()
         await run_iterations()

@@ -137,9 +137,9 @@ async def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyP
         closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
         await send_all(wild, closed + requests(1000, GET))
         async with asyncio.timeout(WAIT_SECONDS):
-            while server.budget.ledger.buffered_bytes < 1000:
+            while server.budget.memory.buffered_bytes < 1000:
                 await asyncio.sleep(0)
-            while server.budget.ledger.buffered_bytes:
+            while server.budget.memory.buffered_bytes:
                 await asyncio.sleep(0.01)
         assert (await get(server)).startswith(b"HTTP/1.1 200")
     await server.stop()
@@ -161,7 +161,7 @@ async def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
 @pytest.mark.parametrize("name", ["x", "grpc-timeout"])
 @pytest.mark.deadline(60)
 async def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
-    load, large = ServerLoad(MemoryBudget(Limits(150_000))), [*GET, (name, "1" * 10_000)]
+    load, large = ServerLoad(MemoryBudget(Limits(80_000))), [*GET, (name, "1" * 10_000)]
     client = Client(App(wait), load=load)
     for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
         client.send(client.headers(stream, headers))
@@ -169,7 +169,7 @@ async def test_large_headers_count_as_in_flight_while_their_stream_is_open(name:
     await run_iterations()
     assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
     assert 60_000 < held(client) < 63_000
-    assert load.refused_calls == 1
+    assert load.memory.refused_calls == 1
     client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
     assert 30_000 < held(client) < 32_000
     client.connection.connection_lost(None)

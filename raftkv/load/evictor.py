@@ -1,0 +1,144 @@
+"""Takes memory back from clients, by closing their connections or ending their watch streams.
+
+gRPC reports an eviction as UNAVAILABLE. Members are never evicted, and no client is for its calls in progress.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from raftkv.load.accounts import Account, Trust
+from raftkv.load.memory import Holder, MemoryBudget
+from raftkv.load.policy import IDLE_BYTES, SHRUNK_EIGHTHS, SMALL_BYTES, STALLED_SECONDS, Priority
+from raftkv.system.logs import is_logged
+
+logger = logging.getLogger(__name__)
+
+_SWEEP_SECONDS = 0.5
+"""Minimum time between two searches through all holders, unless a cap is exceeded."""
+_NOT_READING = "memory is short, and it does not read or sends too much"
+
+
+class Evictor:
+    """Chooses among the holders of a budget."""
+
+    def __init__(self, memory: MemoryBudget) -> None:
+        """Become the evictor of `memory`."""
+        self._memory = memory
+        self._limits = memory.limits
+        self._swept_at = float("-inf")
+        self._overflowed = False
+        """Whether holders have been evicted for an overflow in this iteration. Their memory is not free yet."""
+        self.evictions = 0
+        memory.on_shortage, memory.on_overflow = self._relieve, self._end_overflow
+
+    def _relieve(self, size: int) -> None:
+        """Act on a call that has waited for `size` bytes, or on memory that has passed the ceiling."""
+        if not self._memory.holders or not self.may_sweep():
+            return
+        left = self._memory.unauthenticated_bytes - size + min(self._memory.free_bytes, 0)
+        self.shrink_unauthenticated(max(self._limits.min_unauthenticated_bytes, left))
+        self._evict_stalled()
+        self._shrink_loans()
+        self._shrink_lasting()
+
+    def _end_overflow(self, grown: Holder | None) -> None:
+        """Act on buffers beyond their caps. This cannot wait: in one iteration, thousands of them may grow."""
+        memory = self._memory
+        unauthenticated_bytes = 0 if grown is None else _unauthenticated_bytes(grown)
+        if grown is not None and unauthenticated_bytes > self._limits.one_unauthenticated_bytes:
+            self.evict(grown, "it holds too much memory")
+        elif self._overflowed:
+            if grown is not None and grown.buffered() > SMALL_BYTES:
+                self.evict(grown, "memory is short, and its buffers grow")
+        else:
+            self._overflowed = True
+            if unauthenticated_bytes:
+                self.shrink_unauthenticated(memory.unauthenticated_cap() * SHRUNK_EIGHTHS // 8)
+            elif not self.shrink_unauthenticated(self._limits.min_unauthenticated_bytes):
+                self._shrink_buffers()
+            asyncio.get_running_loop().call_soon(setattr, self, "_overflowed", False)
+
+    def shrink_unauthenticated(self, target_bytes: int, min_bytes: int = 1) -> bool:
+        """Close the largest unauthenticated connections, of at least `min_bytes`. Return whether there were any."""
+        sizes = {one: _unauthenticated_bytes(one) for one in self._memory.holders}
+        large = {one: size for one, size in sizes.items() if size >= min_bytes}
+        excess = sum(sizes.values()) - target_bytes
+        return self._shrink(large, excess, "unauthenticated connections hold too much memory")
+
+    def _evict_stalled(self) -> None:
+        """Evict every client that has read nothing for `STALLED_SECONDS` of a shortage."""
+        now = _now()
+        for holder in [one for one in self._memory.holders if one.holds_back()]:
+            holder.stalled_since = holder.stalled_since or now
+            if now - holder.stalled_since >= STALLED_SECONDS:
+                self.evict(holder, _NOT_READING)
+
+    def _shrink_buffers(self) -> None:
+        """Free half of all buffers, beginning with those that have stood still for longest, and then the largest."""
+        now, sizes = _now(), {one: size for one in self._memory.holders if (size := one.buffered()) >= IDLE_BYTES}
+        for holder in sizes:
+            holder.stalled_since = holder.stalled_since or now
+        self._shrink(sizes, sum(sizes.values()) // 2, _NOT_READING, lambda one: (-one.stalled_since, sizes[one]))
+
+    def _shrink_loans(self) -> None:
+        """Leave half of a part of the reserve to short calls, if calls wait for that part."""
+        memory = self._memory
+        for priority in (Priority.URGENT, Priority.SMALL, Priority.PAGE):
+            if not memory.queue(priority).blocked:
+                continue
+            sizes = Counter[Holder]()
+            for loan in memory.loans.current:
+                if loan.lasts and loan.priority is priority and loan.holder in memory.holders:
+                    sizes[loan.holder] += loan.bytes
+            excess = sizes.total() - self._limits.share_bytes(priority)
+            self._shrink(sizes, excess, "its streams and unfinished requests take the reserve of memory")
+
+    def _shrink_lasting(self) -> None:
+        """Let connections, streams and watchers give way to an index that has grown since they were admitted."""
+        memory = self._memory
+        sizes = {one: size for one in memory.holders if (size := one.lasting())}
+        excess = sum(sizes.values()) - memory.client_bytes - memory.free_bytes - self._limits.excess_bytes
+        reason = "connections, streams and watchers exceed the budget"
+        self._shrink(sizes, excess, reason, lambda one: (sizes[one] // (2 * SMALL_BYTES), one.is_idle()))
+
+    def _shrink(
+        self, sizes: Mapping[Holder, int], excess: int, reason: str, blame: Callable[[Holder], Any] | None = None
+    ) -> bool:
+        """Evict the largest holders, or those with the most `blame`, until `excess` bytes are gone. Say if any were."""
+        if excess <= 0 or not sizes:
+            return False
+        for holder in sorted(sizes, key=blame or sizes.__getitem__, reverse=True):
+            if excess > 0:
+                excess -= sizes[holder]
+                self.evict(holder, reason)
+        return True
+
+    def may_sweep(self) -> bool:
+        """Return whether another search through all holders is due, and count it if so."""
+        if _now() - self._swept_at < _SWEEP_SECONDS:
+            return False
+        self._swept_at = _now()
+        return True
+
+    def evict(self, holder: Holder, reason: str) -> None:
+        """Evict a holder, unless it has left. Its memory is released in a later iteration."""
+        if (entry := self._memory.holders.pop(holder, None)) is None:
+            return
+        name, close = entry
+        if is_logged(self.evictions):
+            advice = "If that affects your clients, raise the memory limit or the limit on open files"
+            kind = f"{holder.trust.value} connection" if isinstance(holder, Account) else "watch stream"
+            logger.warning("closing the %s from %s: %s. %s", kind, name, reason, advice)
+        self.evictions += 1
+        close()
+
+
+def _unauthenticated_bytes(holder: Holder) -> int:
+    return holder.total_bytes if isinstance(holder, Account) and holder.trust is Trust.UNAUTHENTICATED else 0
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
