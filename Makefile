@@ -78,6 +78,8 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@! grep -rnE '(memory|budget)\.used_bytes [-+]?= ' raftkv --include='*.py' || { echo "use MemoryBudget.reserve and release" >&2; exit 1; }
 	@! grep -rnE 'limits\.(max|reserve)_bytes (\*|/|<<|>> [0-9]\b)|\* [a-z_.]*limits\.(max|reserve)_bytes' raftkv --include='*.py' || \
 		{ echo "fractions of the memory budget belong in raftkv/load/policy.py" >&2; exit 1; }
+	@! grep -rnE 'call_(soon|later|at)\(.*(release|resize)\b' raftkv/load raftkv/transport raftkv/replica raftkv/server --include='*.py' || \
+		{ echo "do not schedule a release of memory: pass the grant to its next holder" >&2; exit 1; }
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl
@@ -85,6 +87,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python scripts/sync_client.py --check
 	@$(BIN)/python -m scripts.settings --check
 	@$(BIN)/python -m scripts.start_table --check
+	@$(BIN)/python -m scripts.overload_table --check
 	@$(BIN)/python -m scripts.api_reference --check
 	@$(BIN)/python -m scripts.simulation --check
 	@$(BIN)/python -m tests.simulation.mutants > /dev/null
@@ -99,6 +102,7 @@ generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous clie
 	@$(BIN)/python scripts/sync_client.py
 	@$(BIN)/python -m scripts.settings
 	@$(BIN)/python -m scripts.start_table
+	@$(BIN)/python -m scripts.overload_table
 	@$(BIN)/python -m scripts.api_reference
 	@$(BIN)/python -m scripts.simulation
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \

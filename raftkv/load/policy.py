@@ -157,7 +157,7 @@ class Limits:
 
         # Unauthenticated connections
         self.min_unauthenticated_bytes = reserve // 4
-        """Their memory on a full member, because probes and new clients are among them."""
+        """Memory of unauthenticated connections on a full member: probes and new clients are among them."""
         self.all_unauthenticated_bytes = max(min(budget // 4, ALL_UNAUTHENTICATED_BYTES), reserve // 4)
         """Memory of their calls and buffers."""
         self.one_unauthenticated_bytes = min(self.all_unauthenticated_bytes // 2, ONE_UNAUTHENTICATED_BYTES)
@@ -167,9 +167,9 @@ class Limits:
 
         # Calls that wait until the member serves
         self.all_early_bytes = budget // 2
-        """Memory of all clients. The other half stays free for the index, which may not be loaded yet."""
+        """Memory of all calls that wait until the member serves. The rest is for the index."""
         self.one_early_bytes = self.all_early_bytes // 2
-        """Memory of one connection."""
+        """The same for one connection."""
 
         assert self.urgent_bytes + self.small_bytes + self.lasting_bytes + self.page_bytes <= reserve
 

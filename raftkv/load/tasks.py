@@ -2,7 +2,7 @@
 
 A task does one small step at a time, yields what that step cost, and finally returns its result. Unlike an
 `asyncio.Task`, it does not know the event loop: its caller adds up the costs and decides when to pause. The same code
-therefore serves a small request at once and a large one over many iterations (docs/decisions/0003).
+therefore serves a small request at once and a large one over many iterations (docs/explanations/overload.md).
 
 A step that needs the disk yields a job instead. Its caller runs the job in a thread, and continues when it is done.
 

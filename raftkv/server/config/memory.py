@@ -1,4 +1,4 @@
-"""Turns a member's memory limit into its budget (docs/decisions/0042)."""
+"""Turns a member's memory limit into its budget (docs/explanations/overload.md)."""
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import limits_for, process_bytes

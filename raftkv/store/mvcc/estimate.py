@@ -1,4 +1,4 @@
-"""Estimates the memory of the response to a write before it is proposed (docs/decisions/0042)."""
+"""Estimates the memory of the response to a write before it is proposed (docs/explanations/overload.md)."""
 
 import contextlib
 from bisect import bisect_left

@@ -50,8 +50,8 @@ class Row:
 
 
 LIMITS = "docs/reference/limits.md"
-MEMORY = "docs/decisions/0042-a-member-fits-its-memory-limit.md"
-SMALL_STEPS = "docs/decisions/0003-long-work-runs-in-small-steps.md"
+MEMORY = "docs/explanations/overload.md"
+SMALL_STEPS = "docs/explanations/overload.md"
 WATCHERS = "docs/decisions/0004-watchers-share-responses.md"
 GUARANTEES = "docs/explanations/guarantees.md"
 LIFECYCLE = "docs/explanations/lifecycle.md"
