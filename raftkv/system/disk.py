@@ -216,8 +216,7 @@ class OsDisk:
         parent = os.path.dirname(os.path.abspath(path))
         if not os.path.isdir(parent):
             self.make_directory(parent)
-        if not os.path.isdir(path):
-            os.mkdir(path, 0o700)
+        os.makedirs(path, 0o700, exist_ok=True)
         # Also for an existing directory: the process that created it may have crashed before the sync.
         self.sync_directory(parent)
 

@@ -34,6 +34,8 @@ _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
 
+_MAKE_RETRIES = 10
+"""Maximum number of retries after a parent has vanished. A dangling link causes the same error every time."""
 _FIRST_BYTES = 256 << 10
 """Free space required at the first start.
 
@@ -138,14 +140,23 @@ class DataDir:
         return any(name.endswith(".wal") for name in (disk or OsDisk()).list(self.wal))
 
     def _make(self) -> None:
+        """Create the directory. Other members may create its parents too, and remove them after a refused start."""
+        for _ in range(_MAKE_RETRIES):
+            with contextlib.suppress(FileNotFoundError):
+                self._make_missing()
+                return
+        self._make_missing()
+
+    def _make_missing(self) -> None:
         missing = []
         path = self.path
         while not os.path.lexists(path):
             missing.append(path)
             path = os.path.dirname(path)
         for path in reversed(missing):
-            os.mkdir(path, 0o700)
-            self._created.append(path)
+            with contextlib.suppress(FileExistsError):
+                os.mkdir(path, 0o700)
+                self._created.append(path)
             # A parent directory may be writable but not readable; it cannot be synced then.
             with contextlib.suppress(PermissionError):
                 OsDisk().sync_directory(os.path.dirname(path))
@@ -154,6 +165,8 @@ class DataDir:
         try:
             self._lock.acquire(shared=shared)
         except BlockingIOError:
+            # The holder needs the directory, which may still be empty.
+            self._created.clear()
             holder = self._lock.holder
             who = f"process {holder}" if holder else "another process, perhaps on another machine"
             # Add a warning if the holder is unknown, because an operator might take the lock file for stale and delete
