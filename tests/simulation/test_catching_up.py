@@ -15,6 +15,8 @@ from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.access import RULES
 from raftkv.server.api.drain import KEEP_ALIVE, MAX_RETURNS, WATCH
+from raftkv.server.assembly import publish
+from raftkv.server.member import lifecycle
 from raftkv.server.member.states import State
 from raftkv.store.engine import MANIFEST
 from raftkv.tools.simulation.calls import Exchange, Metadata
@@ -375,3 +377,27 @@ def test_a_member_that_has_served_catches_up_again_after_a_repair(cluster: Simul
     read = Call(cluster, RANGE, OLD_READ)
     cluster.run_for(LONG_SECONDS)
     assert (read.waits, cluster.process(0).state) == (True, State.CATCHING_UP)
+
+
+@pytest.mark.parametrize(
+    ("method", "message"),
+    [("MemberAdd", pb.MemberAddRequest(peerURLs=["http://new:2380"])), ("MemberList", None)],
+    ids=["add", "list"],
+)
+def test_a_sole_member_publishes_its_name_before_it_lists_or_adds_members(
+    method: str, message: Message | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_publish = False
+
+    async def publish_late(*arguments: Any) -> None:
+        while not may_publish:
+            await asyncio.sleep(0.1)
+        await publish(*arguments)
+
+    monkeypatch.setattr(lifecycle, "publish", publish_late)
+    with started(nodes=1) as one:
+        early = Call(one, f"/etcdserverpb.Cluster/{method}", message)
+        one.run_for(1.0)
+        may_publish = True
+        members = early.result(getattr(pb, f"{method}Response")).members
+        assert [member.name for member in members if member.clientURLs] == [one.machines[0].config.name]

@@ -228,6 +228,10 @@ class MemberChanges:
 
         The caller must propose it in the same event loop iteration, before the members can change again.
         """
+        # A new member needs this member's name and the history ID, which is agreed by then. After a second voter has
+        # been added, neither could be committed without it.
+        if not await self._until(lambda: not self._membership.serves_unnamed(self._node.id), self._timeout_seconds):
+            raise errors.Timeout
         await self._wait_for_earlier_changes()
         adds_voter = wanted.HasField("add") and not wanted.add.isLearner
         if self._strict and adds_voter and len(self._node.conf_state.voters) == 1:

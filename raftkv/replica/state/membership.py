@@ -252,6 +252,10 @@ class Membership:
         own = self._members.get(member)
         return own is None or not own.name or self.lineage(member).promote
 
+    def serves_unnamed(self, member: NodeId) -> bool:
+        """Return whether `member` has skipped joining as the only voter, and has not published its name yet."""
+        return self.conf_state.voters == (member,) and not self.get(member).name
+
     def lineage(self, member: NodeId) -> log_pb2.Lineage:
         """Return the record of the members that `member` has replaced; empty if it has replaced none."""
         return self.lineages.get(member) or log_pb2.Lineage()

@@ -8,6 +8,9 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context
 
+NAME_WAIT_SECONDS = 3.0
+"""Longest wait of MemberList for the name of a new sole voter. It is shorter than the default timeout of etcdctl."""
+
 
 class ClusterService:
     """MemberAdd, MemberRemove, MemberUpdate, MemberPromote and MemberList."""
@@ -47,4 +50,7 @@ class ClusterService:
         """Return the members known to this member or, if the client asks for it, a linearizable list."""
         if decode(rpc_pb2.MemberListRequest, request).linearizable:
             await self._replica.consensus.linearizable()
-        return self._encode(rpc_pb2.MemberListResponse(members=self._replica.state.membership.members))
+        membership = self._replica.state.membership
+        # Some clients take their endpoints from this list.
+        await self._replica.until(lambda: not membership.serves_unnamed(self._replica.status.id), NAME_WAIT_SECONDS)
+        return self._encode(rpc_pb2.MemberListResponse(members=membership.members))

@@ -29,6 +29,7 @@ def sole_leader() -> tuple[RaftNode, Membership, MemberChanges]:
     node, store = new_node(1), Store(Backend())
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
+    membership.publish(log_pb2.MemberAttributes(member_id=1, name="one"))
     conf_changes = ConfChanges(node, membership, set_addresses=lambda book: None, on_removed=pytest.fail)
     state = ReplicatedState(store, membership, on_conf_change=conf_changes.applied)
 

@@ -164,7 +164,7 @@ def test_a_member_that_is_rolled_back_too_late_stops_before_the_cluster_version(
 
 
 async def raise_cluster_version(world: ArchivedMember) -> None:
-    await world.entry({"member_attributes": {"member_id": 1, "cluster_version": 2}})
+    await world.entry({"member_attributes": {"member_id": 1, "name": "one", "cluster_version": 2}})
     await world.entry({"cluster_version_confirmation": {"member_id": 1, "cluster_version": 2}})
 
 
@@ -173,6 +173,7 @@ async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, mon
     monkeypatch.setitem(cluster_version.OPERATION_VERSIONS, "add", 2)
     add = peer_pb2.MemberChange(add={"peerURLs": ["http://new:2380"], "isLearner": True})
     async with ArchivedMember(tmp_path) as world:
+        await world.entry({"member_attributes": {"member_id": 1, "name": "one"}})
         last = world.replica.node.log.last_index
         with pytest.raises(StatusError, match="put needs cluster version 2, but the cluster is at version 1"):
             await world.write(1)
