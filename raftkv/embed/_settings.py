@@ -119,7 +119,6 @@ def plan(
     client_urls = _client_urls(data_dir, client_port)
     defaults = {
         "auto-compaction-retention": _RETENTION,
-        "resume-timers": "true",
         "listen-peer-urls": _listen_url(urls[name]) if len(urls) > 1 else "none",
         # A client sees only its own member, so it would not notice that the other copies are another cluster.
         # With this flag, they found one only if all of them are empty.
@@ -130,6 +129,7 @@ def plan(
         "data-dir": str(data_dir),
         "listen-client-urls": ",".join(client_urls),
         "advertise-client-urls": ",".join(client_urls),
+        "resume-timers": "true",
         "log-format": "json",
         "log-outputs": "stderr",
         "config-file": os.devnull,

@@ -1,4 +1,4 @@
-"""With --resume-timers, leases end on time and never early, however short the runs are and however they end."""
+"""With resumed timers, leases end on time and never early, however short the runs are and however they end."""
 
 import contextlib
 import os

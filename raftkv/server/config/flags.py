@@ -18,7 +18,10 @@ from raftkv.system.failpoints import VARIABLE
 
 SETTINGS = {re.sub("_(ms|seconds)$", "", one.name).replace("_", "-"): one for one in fields(Config) if one.metadata}
 """The field of `Config` for each flag, in the order of the help text."""
-OPTIONS = (*SETTINGS, "config-file", "version")
+INTERNAL = {flag for flag, one in SETTINGS.items() if not one.metadata["help"]}
+"""Flags that only `raftkv.embed` passes to its member. They have no variable, and no key in a file."""
+PUBLIC = [flag for flag in SETTINGS if flag not in INTERNAL]
+OPTIONS = (*PUBLIC, "config-file", "version")
 """Flags that the help text lists."""
 SYSTEM_FILE = "/etc/raftkv.yaml"
 """Configuration file that is read if it exists and no other one is named. The Docker image has one."""
@@ -42,6 +45,7 @@ _VARIABLES = {
     prefix + name.upper().replace("-", "_"): flag
     for prefix in ("ETCD_", "RAFTKV_")
     for name, flag in (*etcd_flags.RENAMED.items(), *zip(FLAGS, FLAGS, strict=True))
+    if flag not in INTERNAL
 }
 """The flag of each environment variable, in ascending order of precedence."""
 _FILE_VARIABLES = ("RAFTKV_CONFIG_FILE", "ETCD_CONFIG_FILE")
@@ -241,8 +245,8 @@ def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[st
         if section:
             key = etcd_flags.SECTION_KEYS.get(section, {}).get(key, etcd_flags.SECTIONS[section] + key)
         flag = etcd_flags.RENAMED.get(key, key)
-        if flag not in FLAGS:
-            raise ConfigError(f"{source}: {_unknown('key', key, list(SETTINGS))}")
+        if flag not in FLAGS or flag in INTERNAL:
+            raise ConfigError(f"{source}: {_unknown('key', key, PUBLIC)}")
         parts = value.value if value.id == "sequence" else [value]
         if any(part.id != "scalar" for part in parts):
             raise ConfigError(f"{source}: {key} must be a string, a number or a list of strings")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from click import HelpFormatter
 
 from raftkv import ETCD_API_VERSION
-from raftkv.server.config.flags import FLAGS, SETTINGS
+from raftkv.server.config.flags import FLAGS, PUBLIC, SETTINGS
 from raftkv.system.build_info import VERSION
 
 _TEXT = """\
@@ -58,10 +58,10 @@ def shown_default(flag: str) -> str:
 
 
 def groups() -> dict[str, list[str]]:
-    """Return the flags of all settings by the title of their group."""
+    """Return the flags of all public settings by the title of their group."""
     found: dict[str, list[str]] = {}
-    for flag, setting in SETTINGS.items():
-        if title := setting.metadata["group"]:
+    for flag in PUBLIC:
+        if title := SETTINGS[flag].metadata["group"]:
             flags = found[title] = []
         flags.append(flag)
     return found

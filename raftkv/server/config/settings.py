@@ -35,7 +35,7 @@ def _setting(default: T, help: str, kind: kinds.FlagType | None = None, *, shown
 
     Args:
         default: the value if the setting is not given.
-        help: the description in the help text.
+        help: the description in the help text; empty: the setting is internal.
         kind: the format of the value, if the type of the field does not determine it.
         shown: replaces the default in the help text and in the documentation.
         group: the title of a group of settings that begins with this one.
@@ -146,9 +146,8 @@ class Config:
     auto_compaction_retention: str = _setting(
         "0", "History to keep: hours (8), a duration (30m) or a number of revisions; 0: all of it."
     )
-    resume_timers: bool = _setting(
-        False, "Let leases and automatic compaction continue across starts, even after short runs."
-    )
+    resume_timers: bool = _setting(False, "")
+    """Whether leases and automatic compaction continue across starts, even after short runs."""
     max_concurrent_streams: int = _setting(
         2**32 - 1, "Maximum number of concurrent calls on one client connection.", kinds.integer(1, 2**32 - 1)
     )

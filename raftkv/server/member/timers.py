@@ -1,4 +1,4 @@
-"""--resume-timers: leases and automatic compaction continue where the last run has left them (docs/decisions/0005)."""
+"""An embedded member's leases and automatic compaction continue from its last run (docs/decisions/0005)."""
 
 import asyncio
 import contextlib

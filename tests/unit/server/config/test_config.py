@@ -335,3 +335,11 @@ def test_a_quota_above_eight_gibibytes_causes_a_warning() -> None:
     assert not parse([f"--quota-backend-bytes={8 << 30}"], {}).warnings
     assert "--quota-backend-bytes" in parse([f"--quota-backend-bytes={9 << 30}"], {}).warnings[0]
     assert parse(["--quota-backend-bytes=-1"], {}).quota_backend_bytes == -1
+
+
+def test_an_internal_flag_has_no_help_variable_or_key(tmp_path: Path) -> None:
+    assert parse(["--resume-timers"], {}).resume_timers
+    assert "resume-timers" not in OPTIONS
+    assert not parse([], {"RAFTKV_RESUME_TIMERS": "true"}).resume_timers
+    (tmp_path / "raftkv.yaml").write_text("resume-timers: true")
+    assert "resume-timers" in refusal(f"--config-file={tmp_path}/raftkv.yaml")
