@@ -1,6 +1,6 @@
 """The etcd services. A handler decodes and checks a request, calls the replica, and encodes the response.
 
-- `services`: builds the methods of the client port, with their interceptors.
+- `services`: builds the methods of the client port, with their checks.
 - `kv`, `range_stream`, `watch`, `lease`, `cluster`, `maintenance`, `auth`: the services of `etcdserverpb`.
 - `watch_sender`, `watch_progress`: send the responses of all watch streams, and time their progress notifications.
 - `keep_alive`: starts the renewals of one stream, and orders their responses.
@@ -11,6 +11,7 @@
 - `audit`, `call_checks`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.
 - `fail_closed`: refuses all but root while authentication is off.
+- `peer_audit`: the audit log's hook in the peer port.
 - `audit_fields`, `audit_log`: what the audit log records, and its file.
 - `drain`, `local_calls`: move clients to other members, except for the calls that need no quorum.
 """

@@ -7,6 +7,7 @@ without any permission, are short and rationed, unless they record a change.
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -76,6 +77,12 @@ def record_call(log: AuditLog, path: str, context: Context, request: bytes, outc
 def record_writes(log: AuditLog, common: Fields, txn: bytes) -> None:
     """Add lines with all writes of an encoded transaction. Each begins with the fields in `common`."""
     log.add_in_thread(lambda: ({**common, "stage": "writes", "request": some} for some in all_writes(txn)), len(txn))
+
+
+def with_client_audit(log: AuditLog, replica: ReplicaApi, methods: dict[str, Method]) -> dict[str, Method]:
+    """Return the client port's methods by path, with the interceptor of `with_audit`."""
+    revision, source = lambda: replica.state.store.revision, partial(rationed_source, replica)
+    return {path: with_audit(path, method, log, revision, source) for path, method in methods.items()}
 
 
 def with_audit(

@@ -9,8 +9,6 @@ from functools import partial
 from raftkv.pb.descriptors import POOL
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import check_access_rules
-from raftkv.server.api.audit import rationed_source, with_audit
-from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.auth import AuthService
 from raftkv.server.api.backup import BackupService
 from raftkv.server.api.call_checks import with_call_checks
@@ -55,10 +53,9 @@ def client_methods(
     absence: Callable[[], str] = str,
     caught_up: asyncio.Event | None = None,
     drain: ClientDrain | None = None,
-    audit: AuditLog | None = None,
     fail_closed: FailClosed | None = None,
 ) -> dict[str, Method]:
-    """Return the methods by path, with their checks and the audit log.
+    """Return the methods by path, with their checks.
 
     Args:
         config: the member's settings.
@@ -66,7 +63,6 @@ def client_methods(
         absence: returns why the member serves no data, or an empty string, for health checks.
         caught_up: set once the replica has caught up since its start; None: it has.
         drain: selects the calls that are sent to other members; None: no call is.
-        audit: the audit log; None: calls are not recorded.
         fail_closed: refuses calls while authentication is off; None: everyone is served then.
 
     Raises:
@@ -92,15 +88,7 @@ def client_methods(
         public[path] = method if fail_closed is None else fail_closed.guard_stream(method)
     check_access_rules((*methods, *public))
     methods = {path: with_call_checks(replica, path, method, drain, fail_closed) for path, method in methods.items()}
-    methods |= public
-    if audit is not None:
-        methods = {
-            path: with_audit(
-                path, method, audit, lambda: replica.state.store.revision, partial(rationed_source, replica)
-            )
-            for path, method in methods.items()
-        }
-    return methods
+    return methods | public
 
 
 def _rpcs() -> Iterator[tuple[str, Kind, type, str]]:

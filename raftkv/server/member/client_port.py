@@ -12,7 +12,6 @@ from raftkv.load.policy import ESSENTIAL, LASTING, URGENT
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
-from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.fail_closed import is_exempt
@@ -34,7 +33,7 @@ from raftkv.server.gateway.certificate_metrics import CertificateMetrics
 from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
 from raftkv.server.gateway.pages import certificates_page
 from raftkv.server.member.backup import Backup
-from raftkv.server.member.gate import ClientGate, unavailable
+from raftkv.server.member.gate import ClientGate, ClientInterceptor, unavailable
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
@@ -65,7 +64,7 @@ class ClientPort:
         backup: Backup,
         *,
         memory: MemoryBudget,
-        audit: AuditLog | None,
+        intercept: ClientInterceptor | None,
     ) -> None:
         """Create the port, which serves nothing yet.
 
@@ -77,7 +76,7 @@ class ClientPort:
             repairs: read for its metrics.
             backup: read for its metrics.
             memory: the member's budget.
-            audit: the audit log; None: calls are not recorded.
+            intercept: wraps the methods of each replica, outside their checks.
         """
         self._config = config
         self._memory = memory
@@ -86,7 +85,7 @@ class ClientPort:
         self._current = current
         self._repairs = repairs
         self._backup = backup
-        self._audit = audit
+        self._intercept = intercept
         self._certificates = CertificateMetrics(config)
         self._drain = ClientDrain()
         self._replica: Replica | None = None
@@ -267,7 +266,7 @@ class ClientPort:
         self._scope.closing.push_async_callback(self._forget_replica)
         self._warn_of_shared_ca()
         replica.state.auth.subscribe(self._warn_of_shared_ca)
-        self._gate.attach(replica.api, self._audit)
+        self._gate.attach(replica.api, self._intercept)
         self._follow_state()
 
     async def answer_relayed(self, request: bytes, context: Context) -> bytes:

@@ -13,7 +13,6 @@ from raftkv.load.accounts import Account
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.fail_closed import FailClosed
@@ -35,6 +34,8 @@ GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
 
 Handler = Callable[[Any, Context], Any]
+ClientInterceptor = Callable[[ReplicaApi, dict[str, Method]], dict[str, Method]]
+"""Wraps the methods of a replica, by path."""
 
 
 def unavailable(reason: str) -> StatusError:
@@ -99,7 +100,7 @@ class ClientGate:
             return "this member has not caught up with its cluster since its start"
         return self._current.absence or "this member is not listening"
 
-    def attach(self, replica: ReplicaApi, audit: AuditLog | None = None) -> None:
+    def attach(self, replica: ReplicaApi, intercept: ClientInterceptor | None = None) -> None:
         """Pass calls to a replica, as far as the member's state allows, until `detach`."""
         self._replica, self._caught_up = replica, asyncio.Event()
         self.fail_closed = FailClosed(replica) if self._config.fail_closed else None
@@ -109,9 +110,10 @@ class ClientGate:
             absence=lambda: self._current.absence,
             caught_up=self._caught_up,
             drain=self._drain,
-            audit=audit,
             fail_closed=self.fail_closed,
         )
+        if intercept is not None:
+            methods = intercept(replica, methods)
         self._handlers = {path: method.handler for path, method in methods.items()}
         self._follow_state()
 

@@ -14,7 +14,6 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.membership import Membership
-from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.start.directory import Storage
 from raftkv.store.mvcc import Store
@@ -92,9 +91,6 @@ class Host(Storage, Protocol):
     """The version of raftkv that the member publishes."""
     rng: random.Random
     """The source of nonces and IDs."""
-    peer_port: Listening
-    audit: AuditLog | None
-    """The audit log; None: calls are not recorded."""
 
     async def blocking(self, work: Callable[[], T]) -> T:
         """Run blocking work outside the event loop, and return its result.

@@ -63,6 +63,7 @@ class MemberLifecycle:
         config: Config,
         host: Host,
         scope: ResourceScope,
+        peer_port: PeerPort,
         current: CurrentState,
         repairs: RepairStatus,
     ) -> None:
@@ -72,6 +73,7 @@ class MemberLifecycle:
             config: the member's settings.
             host: provides disks, threads and the network.
             scope: collects the open resources. The caller ends it after `live` has returned or was cancelled.
+            peer_port: serves the other members.
             current: updated with each change of state.
             repairs: updated with each repair, for metrics.
         """
@@ -80,8 +82,8 @@ class MemberLifecycle:
         self._scope = scope
         self._current = current
         self._repairs = repairs
-        self._peer_port = PeerPort(host.peer_port, scope, host.audit)
-        self._starter = Starter(config, host, scope, self._peer_port, current, repairs)
+        self._peer_port = peer_port
+        self._starter = Starter(config, host, scope, peer_port, current, repairs)
         self._identity: Identity | None = None
         self._timers: ResumedTimers | None = None
         self._stopping = False
@@ -111,7 +113,7 @@ class MemberLifecycle:
         self._stopping = True
 
     async def save_timers(self) -> None:
-        """With --resume-timers, save the timers for the next start."""
+        """In an embedded member, save the timers for the next start."""
         if self._timers is not None and self.replica is not None and not self.replica.fail_stop.stopped:
             await asyncio.wait([self._scope.task(self._timers.save())], timeout=SAVE_SECONDS)
 
@@ -238,7 +240,7 @@ class MemberLifecycle:
         task(api.member_changes.promote_learners())
 
     async def _start_timers(self, replica: Replica) -> None:
-        """Start automatic compaction. With --resume-timers, first continue it and the leases from the last run."""
+        """Start automatic compaction. In an embedded member, first continue it and the leases from the last run."""
         config, propose = self._config, replica.api.consensus.propose
         mode, retention = config.auto_compaction_mode, config.auto_compaction_retention
         compactor = AutoCompactor(replica.node, replica.state.store, propose, mode, retention)

@@ -10,12 +10,12 @@ import logging
 import socket
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from raftkv.load.connections import ConnectionBudget
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import WorkerThread
-from raftkv.server.api.audit_log import AuditLog, RotatingFile
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.memory import memory_budget
 from raftkv.server.config.tls import check_files, make_files
@@ -25,9 +25,11 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.activity import describe
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
+from raftkv.server.member.gate import ClientInterceptor
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.member_tls import MemberTls
+from raftkv.server.member.peer_port import PeerHook, PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
@@ -178,8 +180,8 @@ class MemberServer:
         self._exit.callback(tls.stop)
         tls.start()
         self._listeners = {"client": clients, "peer": peers}
-        audit = self._open_audit_log()
-        client_port = ClientPort(config, clients, scope, current, repairs, backup, memory=self.memory, audit=audit)
+        audit, peer_audit = self._open_audit_log() if config.audit_log else (None, dict)
+        client_port = ClientPort(config, clients, scope, current, repairs, backup, memory=self.memory, intercept=audit)
         self._exit.push_async_callback(scope.end)
         self._exit.push_async_callback(client_port.stop)
         self._exit.push_async_callback(monitors.stop)
@@ -190,16 +192,14 @@ class MemberServer:
         host = SystemHost(
             config,
             scope,
-            peers,
             client_port,
             backup,
             dial=tls.dialer(),
             memory=self.memory,
-            audit=audit,
             clock=self._clock,
             collect_garbage=self._collect_garbage,
         )
-        return MemberLifecycle(config, host, scope, current, repairs)
+        return MemberLifecycle(config, host, scope, PeerPort(peers, scope, peer_audit), current, repairs)
 
     async def stop(self) -> None:
         """Transfer leadership, hand over the clients, finish their calls, flush and close. Safe to call twice."""
@@ -259,15 +259,18 @@ class MemberServer:
             await asyncio.Event().wait()
         return living.result()
 
-    def _open_audit_log(self) -> AuditLog | None:
-        """Open the audit log.
+    def _open_audit_log(self) -> tuple[ClientInterceptor, PeerHook]:
+        """Open the audit log, and return what records the calls at each port.
 
         Raises:
             StartError: the file cannot be written.
         """
+        # Most members have no audit log, and imports take most of the time of a start.
+        from raftkv.server.api.audit import with_client_audit
+        from raftkv.server.api.audit_log import AuditLog, RotatingFile
+        from raftkv.server.api.peer_audit import with_peer_audit
+
         path = self.config.audit_log
-        if not path:
-            return None
         try:
             file = RotatingFile(path, max_bytes=self.config.audit_log_max_bytes, backups=self.config.audit_log_backups)
         except OSError as error:
@@ -277,4 +280,4 @@ class MemberServer:
         self._exit.callback(worker.stop)
         log = AuditLog(file, worker.run, clock=time.time)
         self._exit.push_async_callback(log.close)
-        return log
+        return partial(with_client_audit, log), partial(with_peer_audit, log=log)

@@ -11,9 +11,7 @@ from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
-from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.messages import decode
-from raftkv.server.api.peer_audit import with_peer_audit
 from raftkv.server.assembly import answer_rejoin, known_members
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
@@ -45,6 +43,9 @@ ANNOUNCEMENT_SECONDS = 30.0
 """Time for which a caller is remembered. A dead address would delay every survey."""
 MAX_ANNOUNCEMENTS = 64
 """Number of callers' announcements that are remembered. The one that was repeated longest ago is dropped first."""
+
+PeerHook = Callable[[Mapping[str, Method]], Mapping[str, Method]]
+"""Wraps the methods of a replica, by path."""
 
 
 class ReplicaCalls(NamedTuple):
@@ -101,8 +102,8 @@ class ReplicaCalls(NamedTuple):
 class PeerPort:
     """The peer port. Each way of serving it lasts until the next one, or until the end of the resource scope."""
 
-    def __init__(self, listeners: Listening, scope: ResourceScope, audit: AuditLog | None) -> None:
-        self._audit = audit
+    def __init__(self, listeners: Listening, scope: ResourceScope, hook: PeerHook = dict) -> None:
+        self._hook = hook
         self._listeners = listeners
         self._scope = scope
         self._announcements: dict[tuple[NodeId, Announcement], float] = {}
@@ -134,9 +135,7 @@ class PeerPort:
             SNAPSHOT: Method.bidi(calls.snapshot, limited=False),
             **peer_methods(authenticator, replica),
         }
-        if self._audit is not None:
-            methods = with_peer_audit(methods, self._audit)
-        await self._serve(methods, calls.identity.cluster_id, lambda: replica.state.membership.members)
+        await self._serve(self._hook(methods), calls.identity.cluster_id, lambda: replica.state.membership.members)
 
     async def serve_without_replica(
         self, describe: Callable[[], peer_pb2.Description], methods: Mapping[str, Method] | None = None

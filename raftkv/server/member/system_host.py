@@ -18,7 +18,6 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.membership import Membership
-from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.assembly import assemble, replica_options
 from raftkv.server.config import Config
 from raftkv.server.datadir.data_dir import member_directory
@@ -26,7 +25,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.volume import DataVolume
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
-from raftkv.server.member.host import Listening, Network
+from raftkv.server.member.host import Network
 from raftkv.server.member.peer_network import PeerNetwork
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
@@ -69,13 +68,11 @@ class SystemHost:
         self,
         config: Config,
         scope: ResourceScope,
-        peer_port: Listening,
         client_port: ClientPort,
         backup: Backup,
         *,
         dial: Dialer,
         memory: MemoryBudget,
-        audit: AuditLog | None,
         clock: Callable[[], float],
         collect_garbage: Callable[[], None],
     ) -> None:
@@ -84,12 +81,10 @@ class SystemHost:
         Args:
             config: the member's settings.
             scope: closes the threads and connections that the host opens.
-            peer_port: the bound sockets of --listen-peer-urls.
             client_port: serves the clients.
             backup: attached to each new replica.
             dial: connects to the other members.
             memory: the member's budget.
-            audit: the audit log, if any.
             clock: returns monotonic seconds, for the replica.
             collect_garbage: called when a replica or a repair has ended.
         """
@@ -113,8 +108,6 @@ class SystemHost:
         self.batch_keys = BATCH_ITEMS
         self.rng: random.Random = random.SystemRandom()
         self.version = __version__
-        self.peer_port = peer_port
-        self.audit = audit
 
     async def blocking(self, work: Callable[[], T]) -> T:
         worker = WorkerThread("open")

@@ -10,11 +10,10 @@ from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
-from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.drain import ClientDrain
 from raftkv.server.config import Config
 from raftkv.server.member.gate import ClientGate
-from raftkv.server.member.host import Listening
+from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.system.clocks import BootTime
@@ -71,6 +70,7 @@ class SimulatedHost:
         self._gate = ClientGate(config, self._current, ClientDrain(), clients.load, urgent=ESSENTIAL, lasting=LASTING)
         clients.app = self._gate.app
         self._serving = asyncio.Event()
+        self._peer_port = PeerPort(self.server.ports["peer"], self._scope)
 
         self.disk: Disk = hardware.disk
         self.store_disk: Disk = hardware.disk
@@ -81,8 +81,6 @@ class SimulatedHost:
         self.max_index_bytes = 0
         # Leave the version empty, or every release would change the sizes of entries, and so the runs of all seeds.
         self.version = ""
-        self.audit: AuditLog | None = None
-        self.peer_port: Listening = self.server.ports["peer"]
 
     @property
     def state(self) -> State:

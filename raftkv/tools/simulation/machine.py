@@ -340,7 +340,9 @@ class Process(SimulatedHost):
 
         self._repairs = RepairStatus()
         self._current.subscribe(self._state_changed)
-        self._lifecycle = MemberLifecycle(self._config, self, self._scope, self._current, self._repairs)
+        self._lifecycle = MemberLifecycle(
+            self._config, self, self._scope, self._peer_port, self._current, self._repairs
+        )
 
     # Control and observation by the simulation
 
