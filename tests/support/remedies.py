@@ -84,9 +84,9 @@ def quoted(line: str, start: str) -> str:
 
 
 def add_and_start(running: MemberGroup, member: MemberProcess, command: str = "") -> None:
-    """Run `raftctl member add`, and start the member with an empty directory and the printed settings."""
+    """Run `raftctl member add`, and start the member without its data, with the printed settings."""
     printed = run(running, command or f"raftctl member add {member.name} --peer-urls {member.peer_url}")
-    shutil.rmtree(member.data, ignore_errors=True)
+    shutil.rmtree(member.data / "member", ignore_errors=True)
     settings = dict(re.findall(r'ETCD_(\w+)="(.*)"', printed))
     member.set_flag("--initial-cluster", settings["INITIAL_CLUSTER"])
     member.join(int(printed.split()[1], 16))

@@ -53,7 +53,9 @@ class Remedy(Enum):
         "To keep the side that has yielded, first stop the members of the other one and salvage their data, and then "
         "run `member keep-history`."
     )
-    ADD_STRANGERS = "To reuse one, move its data directory away, remove it if it is still listed, and add it again."
+    ADD_STRANGERS = (
+        "To reuse one, move `member` out of its data directory, remove it if it is still listed, and add it again."
+    )
     PROMOTE = "Promote it once it has caught up."
     FINISH_UPGRADE = "Finish the upgrade."
     CORRECT_ENDPOINTS = "Correct the endpoints of your clients."

@@ -41,7 +41,7 @@ STRANGER_REMEDY = (
     "The cluster was restored, forced or founded again without one of them, or they were restored from different "
     "snapshots or with different flags. No data was changed. Decide which history to keep. Stop the members of the "
     "other one, and save any writes that only they have (`raftctl snapshot salvage DATA_DIR FILE`). To use one again, "
-    "move its data directory away, remove it if it is still listed, and add it as a new member"
+    "move `member` out of its data directory, remove it if it is still listed, and add it as a new member"
 )
 
 
