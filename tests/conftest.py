@@ -140,6 +140,14 @@ def pytest_runtest_protocol(item: pytest.Item) -> None:
     random.seed(None if item.get_closest_marker("soak") else item.nodeid)
 
 
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """In CI, name each failure at once, because an interrupted run prints no summary."""
+    if report.failed and os.environ.get("CI") == "true" and "PYTEST_XDIST_WORKER" not in os.environ:
+        crash = getattr(report.longrepr, "reprcrash", None)
+        reason = (crash.message if crash else report.longreprtext).partition("\n")[0]
+        print(f"\nFAILED {report.nodeid} ({report.when}): {reason[:300]}", flush=True)
+
+
 listener = secrets.Listener()
 
 
