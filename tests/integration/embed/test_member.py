@@ -145,10 +145,11 @@ def test_a_busy_port_raises_at_the_start_and_only_delays_a_restart(root, caplog)
     data, (port,) = root / "data", free_ports(1)
     embedded = member(data, client_port=port, grace=LONG_GRACE)
     cause = f"cannot listen on http://127.0.0.1:{port}: address already in use"
-    with socket.create_server(("127.0.0.1", port)), pytest.raises(EmbedError, match=cause):
-        embedded.__enter__()
-    # A member that does not run gets no grace period.
-    wait_until_ended(data)
+    with socket.create_server(("127.0.0.1", port)):
+        with pytest.raises(EmbedError, match=cause):
+            embedded.__enter__()
+        # A member that does not run gets no grace period. The port stays busy, because a restart may have begun.
+        wait_until_ended(data)
     with embedded as client:
         client.put("k", "v")
         supervisor, old = supervisor_pid(data), member_pids(data)[-1]
