@@ -141,6 +141,7 @@ def test_a_start_that_is_stopped_before_its_decision_does_not_use_up_the_force(t
         with silent.accept()[0]:
             forced.kill()
         silent.close()
+        forced.set_flag("--election-timeout", "1000")
         forced.start()
         assert size(forced) == 1
         assert (forced.data / "member/force-used").exists()
