@@ -26,7 +26,8 @@ def test_every_check_passes_under_a_staged_fault(kind: str) -> None:
 
 
 @pytest.mark.slow
-def test_every_check_passes_under_all_faults_together() -> None:
+@pytest.mark.parametrize("seeds", ["3", pytest.param("8", marks=pytest.mark.soak)])
+def test_every_check_passes_under_all_faults_together(seeds: str) -> None:
     """In a process of its own, which takes the unfinished transfers of killed members with it."""
-    done = sim("--seeds", "8", "--first", "0", "--faults", "all", "--seconds", "6", "--jobs", "1")
+    done = sim("--seeds", seeds, "--first", "0", "--faults", "all", "--seconds", "6", "--jobs", "1")
     assert done.returncode == 0, done.stdout

@@ -243,7 +243,7 @@ def test_a_large_flush_is_not_a_stall(start: Start) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.7, 1.0, 1.5, 3.0])
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", [3, pytest.param(5, marks=pytest.mark.soak)])
 def test_leadership_stays_where_it_is_when_all_disks_are_slow(
     start: Start, nodes: int, seconds: float, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -188,7 +188,7 @@ def scrubs_without_checksums(original: Any) -> Any:
     return lambda name, data: data if "-base-" in name else original(name, data)
 
 
-@searched("I39", seeds=200, faults="damaged-object", seconds=15, nodes=1, first=27)
+@searched("I39", seeds=200, faults="damaged-object", seconds=15, nodes=1, first=27, soak=True)
 @replaces(retention, "expired")
 def expires_behind_unchecked_base_backups(original: Any) -> Any:
     """Any base backup lets the earlier ones expire, even a damaged one."""

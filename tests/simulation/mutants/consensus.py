@@ -260,7 +260,7 @@ def snapshots_keep_old_members(original: Any) -> Any:
     return load
 
 
-@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change", first=196)
+@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change", first=196, soak=True)
 @replaces(RaftNode, "_promotable")
 def campaigns_with_unapplied_members(original: Any) -> Any:
     """A member campaigns although it has not applied a committed member change (raft e6ce296)."""
