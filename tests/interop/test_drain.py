@@ -42,7 +42,7 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
         assert [error for began, error in puts.failures if began > since] == []
 
 
-@pytest.mark.parametrize("endpoints", [1, 3])
+@pytest.mark.parametrize("endpoints", [pytest.param(1, marks=pytest.mark.soak), 3])
 def test_puts_wait_for_a_quorum_if_all_members_drain(endpoints: int) -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)

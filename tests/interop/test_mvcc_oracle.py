@@ -37,7 +37,7 @@ def started_etcd(tmp_path: Path, *flags: str) -> Iterator[Client]:
         yield client
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 8))])
 def test_responses_match_etcd(seed: int, etcd: Client, tmp_path: Path) -> None:
     backend = open_backend(tmp_path / "store")
     store = Store(backend)

@@ -24,9 +24,9 @@ def server(shared_server: S3Server) -> Iterator[S3Server]:
         yield shared_server
 
 
-@pytest.fixture(params=["directory", "s3"])
+@pytest.fixture(params=["directory", pytest.param("s3", marks=pytest.mark.soak)])
 def storage(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """The URL of an empty folder, in which the test may create archives."""
+    """The URL of an empty folder, in which the test may create archives. A test may ask for S3 in CI too."""
     if request.param == "s3":
         request.getfixturevalue("server")
         return f"s3://{BUCKET}/{uuid.uuid4().hex}"

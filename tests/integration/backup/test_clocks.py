@@ -63,7 +63,7 @@ def check_only_by_revision(bucket: Bucket, moment: Moment) -> None:
 @pytest.mark.parametrize(
     ("storage", "way"),
     [
-        ("directory", "restarted"),
+        pytest.param("directory", "restarted", marks=pytest.mark.soak),
         ("s3", "stepped"),
         pytest.param("directory", "stepped", marks=pytest.mark.soak),
         pytest.param("s3", "restarted", marks=pytest.mark.soak),

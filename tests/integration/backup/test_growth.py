@@ -6,8 +6,6 @@ import uuid
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
 from raftkv.backup.archive import Bucket, open_bucket
 from raftkv.backup.archiver import Problem
 from raftkv.backup.archiver.retention import MERGED
@@ -29,7 +27,6 @@ def segments(bucket: Bucket) -> set[str]:
     return {name for name in bucket.list() if "-changes-" in name}
 
 
-@pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)
 def test_the_interval_limits_the_uploads(bucket: Bucket, tmp_path: Path) -> None:
     began = time.monotonic()
     with cluster(tmp_path, 1, "--backup-url", bucket.url, "--backup-interval", "3s") as running:

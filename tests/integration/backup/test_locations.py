@@ -70,6 +70,7 @@ def test_a_bucket_that_is_missing_at_the_first_start_is_not_created(server: S3Se
         check_backup_works(running, bucket)
 
 
+@pytest.mark.parametrize("storage", ["directory", "s3"], indirect=True)
 def test_an_archive_that_is_gone_is_only_created_again_on_request(bucket: Bucket, tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *flags(bucket)) as running:
         (member,) = running.members

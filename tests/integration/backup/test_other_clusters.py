@@ -28,7 +28,6 @@ from tests.support.programs.processes import Cluster, cluster
 from tests.support.remedies import advised, attempt, quoted, run
 
 
-@pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)
 def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucket, tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *flags(bucket)) as running, key_file() as identity:
         (member,) = running.members
@@ -67,7 +66,6 @@ def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucke
         assert export(bucket).keys() == {b"one", b"two", b"latest"}
 
 
-@pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)
 def test_staging_on_the_same_url_never_reaches_production(storage: str, bucket: Bucket, tmp_path: Path) -> None:
     with (
         cluster(tmp_path / "production", 1, *flags(bucket)) as production,
@@ -123,7 +121,9 @@ def test_a_copy_of_the_data_directory_does_not_write_to_the_same_timeline(bucket
         assert export(bucket, "--timeline", other).keys() == {b"shared", b"copy"}
 
 
-@pytest.mark.parametrize("how", ["archive", "snapshot", "forced"])
+@pytest.mark.parametrize(
+    "how", ["archive", pytest.param("snapshot", marks=pytest.mark.soak), pytest.param("forced", marks=pytest.mark.soak)]
+)
 def test_a_site_that_returns_reports_that_it_was_replaced(tmp_path: Path, how: str) -> None:
     bucket, file = open_bucket(f"file://{tmp_path}/archive"), tmp_path / "saved.db"
     # A forced start waits for an election timeout.

@@ -99,7 +99,9 @@ def test_datascale_prints_the_same_as_etcdctl(tmp_path: Path) -> None:
         assert keys(endpoint) == 0
 
 
-@pytest.mark.parametrize("verified", [True, False], ids=["verified", "unverified"])
+@pytest.mark.parametrize(
+    "verified", [True, pytest.param(False, marks=pytest.mark.soak)], ids=["verified", "unverified"]
+)
 def test_datascale_reads_the_memory_of_a_member_with_tls(tmp_path: Path, *, verified: bool) -> None:
     """The endpoint has no scheme, and the system does not trust the authority."""
     authority = Authority(tmp_path / "ca")

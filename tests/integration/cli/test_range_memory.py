@@ -18,7 +18,7 @@ from raftkv.protocol.status import Code
 from tests.support.load.command_cost import measure
 from tests.support.programs import zygote
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
-from tests.support.programs.servers import KINDS, serve
+from tests.support.programs.servers import SLOW_KINDS, serve
 
 MAX_MIB = 150
 LARGE = 1_000_000
@@ -36,7 +36,7 @@ def fill(endpoint: str, runs: list[tuple[int, int]]) -> int:
     return printed
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", SLOW_KINDS)
 @pytest.mark.parametrize(
     "runs",
     [

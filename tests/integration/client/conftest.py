@@ -13,6 +13,13 @@ from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.servers import KINDS, serve
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Leave `AsyncClient` on etcd to the soak tests. `Client` is generated from it, and sends the same requests."""
+    params = item.callspec.params if hasattr(item, "callspec") else {}
+    if params.get("connect") == "aio" and params.get("kind") == "etcd":
+        item.add_marker(pytest.mark.soak)
+
+
 @pytest.fixture(params=["sync", "aio"])
 def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Client]]:
     """Create a `Client`, or an `AsyncClient` that looks like one. It has a long timeout, and is closed afterwards."""

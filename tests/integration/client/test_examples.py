@@ -87,7 +87,7 @@ def test_the_nightly_report_runs_on_request_and_has_a_status(tmp_path):
             worker.interrupt()
 
 
-@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("fault", [pytest.param("kill", marks=pytest.mark.soak), "pause"])
 @pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
     with (cluster if kind == "raftkv" else etcd_cluster)(tmp_path, 3) as running, contextlib.ExitStack() as stack:

@@ -63,7 +63,7 @@ def check_reports_through_a_restart(database, read_log):
     order(20, revenue=120)
 
 
-@pytest.mark.parametrize("server", ["gunicorn", "uwsgi"])
+@pytest.mark.parametrize("server", ["gunicorn", pytest.param("uwsgi", marks=pytest.mark.soak)])
 def test_the_lines_for_django_outlast_a_restart_of_the_database(root, shop, database, capfd, server):
     if server == "uwsgi":
         command = [uwsgi(), *UWSGI, *f"--master --lazy-apps --http-socket {root}/http --module shop.wsgi".split()]

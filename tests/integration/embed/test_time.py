@@ -54,7 +54,9 @@ def run_script(root: Path, job: str, **variables: str) -> int:
     return status
 
 
-@pytest.mark.parametrize("kill_member", ["", "yes"], ids=["alone", "with its member"])
+@pytest.mark.parametrize(
+    "kill_member", [pytest.param("", marks=pytest.mark.soak), "yes"], ids=["alone", "with its member"]
+)
 def test_the_next_run_gets_the_lock_of_a_script_that_was_killed(root: Path, kill_member: str) -> None:
     assert run_script(root, CRASH, KILL_MEMBER=kill_member) == -signal.SIGKILL
     time.sleep(TTL + LATENESS_SECONDS)

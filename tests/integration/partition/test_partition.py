@@ -22,7 +22,7 @@ from tests.integration.partition.cluster import faulty_cluster
 from tests.integration.partition.runs import check_scenario, run
 from tests.integration.partition.scenarios import SCENARIOS
 
-ALWAYS_RUN = {("paused leader", 3), ("snapshot installed", 3), ("power cut", 3), ("messages in any order", 3)}
+ALWAYS_RUN = {("paused leader", 3), ("power cut", 3), ("messages in any order", 3)}
 """Scenarios that CI runs. `make partition` runs all of them."""
 CASES = [
     pytest.param(

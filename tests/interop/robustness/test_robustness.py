@@ -40,7 +40,7 @@ def judge(directory: Path, traffic: str, faults: Sequence[str], load: Load) -> N
     runs.check_coverage(summary, phases)
 
 
-@pytest.mark.parametrize("traffic", ["EtcdPutDeleteLease", "Kubernetes"])
+@pytest.mark.parametrize("traffic", ["EtcdPutDeleteLease", pytest.param("Kubernetes", marks=pytest.mark.soak)])
 def test_raftkv_passes_under_each_fault_of_the_leader(tmp_path: Path, traffic: str) -> None:
     """The soak test runs every kind of traffic under the same faults."""
     judge(tmp_path, traffic, FAULTS, LIGHT)

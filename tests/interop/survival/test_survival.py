@@ -70,7 +70,7 @@ def test_what_survives_on_etcd_survives_on_raftkv(fault: str, tmp_path: Path) ->
         assert sum(failed[name] for name in GO_CLIENTS) <= sum(failed_on_etcd[name] for name in GO_CLIENTS)
 
 
-@pytest.mark.parametrize("limited", [False, True])
+@pytest.mark.parametrize("limited", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_watches_and_long_leases_survive_as_documented(limited: bool, tmp_path: Path) -> None:
     """The faults share a cluster. The short lease is left out, because a busy machine alone can end it."""
     with trial(RAFTKV, tmp_path, {"L": LEASES["L"]}, limited=limited) as running:

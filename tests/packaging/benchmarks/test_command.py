@@ -13,10 +13,13 @@ from tests.support.programs.s3_server import WEED
 
 @needs_h2load
 @pytest.mark.etcd
-def test_every_load_generator_measures_both_servers(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "works", ["txn,fanout", pytest.param("storage,archive,put,txn,range,fanout,mixed", marks=pytest.mark.soak)]
+)
+def test_the_load_generators_measure_both_servers(works: str, tmp_path: Path) -> None:
     if reason := go_client.missing():
         pytest.skip(reason)
-    works, plot = "storage,archive,put,txn,range,fanout,mixed", tmp_path / "summary.svg"
+    plot = tmp_path / "summary.svg"
     tiny = "--quick", "--keys=2500", "--duration=0.4", "--load=1x1,10x100", "--requests=20", "--rounds=1"
     status, cells = bench(tmp_path, works, *tiny, f"--summary={plot}")
     assert status == 0
@@ -45,6 +48,7 @@ def test_the_fleet_workload_fills_its_table_and_plot(tmp_path: Path, capfd: pyte
 
 @needs_h2load
 @pytest.mark.etcd
+@pytest.mark.soak
 def test_a_pair_is_measured_on_both_servers(capfd: pytest.CaptureFixture[str]) -> None:
     assert python("-m", "benchmarks", "pairs", "--forms=plain", "--cases=watched-deletion", "--scale=0.1") == 0
     _, title, *figures, ahead, longest, elections = capfd.readouterr().out.splitlines()[-1].strip("| ").split(" | ")
@@ -65,13 +69,9 @@ def test_every_output_format_is_measured(capfd: pytest.CaptureFixture[str]) -> N
 
 @needs_h2load
 @pytest.mark.etcd
-@pytest.mark.parametrize(
-    "flags", [["--scenarios=regions,disks"], pytest.param([], marks=pytest.mark.soak)], ids=["two", "all"]
-)
-def test_the_cloud_slows_the_disks_and_links_of_both_servers(
-    flags: list[str], capfd: pytest.CaptureFixture[str]
-) -> None:
-    status = python("-m", "benchmarks", "cloud", "--forms=plain", "--rounds=1", "--scale=0.1", *flags)
+@pytest.mark.soak
+def test_the_cloud_slows_the_disks_and_links_of_both_servers(capfd: pytest.CaptureFixture[str]) -> None:
+    status = python("-m", "benchmarks", "cloud", "--forms=plain", "--rounds=1", "--scale=0.1")
     output, errors = capfd.readouterr()
     if "namespaces need root" in errors:
         pytest.skip(errors)

@@ -67,9 +67,10 @@ def test_raftkv_pure_ignores_every_extension_module() -> None:
 
 @needs_compiler
 @pytest.mark.usefixtures("wheels")
-def test_both_forms_behave_identically_in_simulations() -> None:
+@pytest.mark.parametrize("seeds", ["8", pytest.param("20", marks=pytest.mark.soak)])
+def test_both_forms_behave_identically_in_simulations(seeds: str) -> None:
     """The hash seeds differ too, because no event may depend on them either."""
-    command = (sys.executable, "-m", "raftkv", "sim", "--seeds", "20", "--first", "1", "--seconds", "8", "--jobs", "1")
+    command = (sys.executable, "-m", "raftkv", "sim", "--seeds", seeds, "--first", "1", "--seconds", "8", "--jobs", "1")
     compiled, plain = (
         json.loads(run(*command, PYTHONPATH=tree, PYTHONHASHSEED=hash_seed).stdout)
         for tree, hash_seed in ((UNPACKED, "1"), (str(ROOT), "4711"))

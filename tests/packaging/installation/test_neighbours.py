@@ -30,6 +30,7 @@ NEIGHBOURS = [
         "async with etcd3aio.Etcd3Client([f'{host}:{port}']) as c: await c.kv.put('key', 'value')",
     ),
 ]
+"""CI runs the first two, one for each implementation of protobuf."""
 RAFTKV = "raftkv.client, raftkv.testing, raftkv.server.member.member, raftctl.kv"
 CONFTEST = """
 import {imports}
@@ -50,7 +51,11 @@ def installation(pure_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> 
     return install(tmp_path_factory.mktemp("venv"), pure_wheel, "pytest", "six", "tenacity")
 
 
-@pytest.mark.parametrize("neighbour", NEIGHBOURS, ids=lambda one: one.requirement)
+@pytest.mark.parametrize(
+    "neighbour",
+    [*NEIGHBOURS[:2], *(pytest.param(one, marks=pytest.mark.soak) for one in NEIGHBOURS[2:])],
+    ids=lambda one: one.requirement,
+)
 def test_a_project_uses_both(neighbour: Neighbour, installation: Installation, tmp_path: Path) -> None:
     # The package goes into the project, because some packages have the same import name.
     installation.pip("install", "--no-deps", "--target", tmp_path, neighbour.requirement)

@@ -159,6 +159,7 @@ def test_members_end_when_the_cluster_command_is_killed(tmp_path: Path) -> None:
 
 
 @needs_lsof
+@pytest.mark.soak
 def test_the_lab_shows_an_election() -> None:
     def leaders() -> set[str]:
         events = first_message(f"{url}api/events")["events"]
@@ -193,8 +194,9 @@ def test_the_console_works(raftkv: HostedMember) -> None:
         assert console.wait(BOUND_SECONDS) == -signal.SIGINT
 
 
-def test_the_simulation_has_the_same_results_as_on_linux() -> None:
-    arguments = ("-m", "raftkv", "sim", "--seeds", "2", "--jobs", "1", "--seconds", "3", "--faults", "all")
+@pytest.mark.parametrize("seeds", ["1", pytest.param("2", marks=pytest.mark.soak)])
+def test_the_simulation_has_the_same_results_as_on_linux(seeds: str) -> None:
+    arguments = ("-m", "raftkv", "sim", "--seeds", seeds, "--jobs", "1", "--seconds", "3", "--faults", "all")
     emulated, real = run_on("darwin", *arguments), run([sys.executable, *arguments])
     assert emulated.status == 0, emulated.stderr
     assert json.loads(emulated.stdout)["digest"] == json.loads(real.stdout)["digest"]

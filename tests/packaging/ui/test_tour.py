@@ -193,9 +193,15 @@ def inspected(page: Page, message: Event) -> str:
 
 
 every_scene = pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.script.__name__)
+ALWAYS_RUN = {"one_write", "election", "lost_leader", "minority", "snapshot"}
+"""Scenes that CI plays. Soak tests play the rest."""
 
 
-@every_scene
+@pytest.mark.parametrize(
+    "scene",
+    [pytest.param(one, marks=() if one.script.__name__ in ALWAYS_RUN else pytest.mark.soak) for one in SCENES],
+    ids=lambda scene: scene.script.__name__,
+)
 def test_a_scene_shows_what_it_says(page: Page, url: str, scene: Scene) -> None:
     page.goto(url)
     check(page, url, scene)

@@ -40,7 +40,11 @@ def limit(member: MemberProcess, copies: int) -> None:
 
 @pytest.mark.parametrize(
     ("size", "tls", "forwarded"),
-    [(3, False, False), (3, True, True), pytest.param(5, True, False, marks=pytest.mark.soak)],
+    [
+        pytest.param(3, False, False, marks=pytest.mark.soak),
+        (3, True, True),
+        pytest.param(5, True, False, marks=pytest.mark.soak),
+    ],
 )
 def test_an_import_costs_no_election_session_or_put(tmp_path: Path, size: int, tls: bool, forwarded: bool) -> None:
     with started(tmp_path, size, tls=tls) as cluster, ThreadPoolExecutor(1) as pool:

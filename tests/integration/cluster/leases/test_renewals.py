@@ -37,6 +37,7 @@ async def renew_in_stall(endpoint: str) -> None:
         assert [rpc_pb2.LeaseKeepAliveResponse.FromString(one).TTL > 0 for one in responses] == [True] * 1111
 
 
+@pytest.mark.soak
 async def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
     with Cluster(3, flags=STABLE_LEADER) as three, three.leader().client() as client, contextlib.ExitStack() as stalls:
         client.lease(3600, lease_id=FRESH)

@@ -99,7 +99,10 @@ def leave_behind(running: Cluster, follower: Process, writers: Writers, missed: 
 @pytest.mark.parametrize(
     "steps",
     [
-        *((step,) for step in DECISIVE_STEPS),
+        *(
+            pytest.param((step,), marks=() if step == "snapshot-recorded" else pytest.mark.soak)
+            for step in DECISIVE_STEPS
+        ),
         *(pytest.param((step,), marks=pytest.mark.soak) for step in OTHER_STEPS),
         pytest.param(DECISIVE_STEPS, marks=pytest.mark.soak),
     ],
@@ -197,6 +200,7 @@ def test_the_size_of_the_log_is_limited_and_a_member_restarts_from_a_compacted_l
             assert again.put("k0", b"more") == last + 1
 
 
+@pytest.mark.soak
 def test_a_watch_receives_every_change_once_while_its_member_gets_a_snapshot(three: Cluster) -> None:
     # The appends that are in flight reach the follower when it continues, so the log must be compacted beyond them.
     in_flight = RaftConfig(id=1, random=random.Random()).max_inflight_messages
