@@ -12,7 +12,7 @@ In reading order:
     sink                        where a stream writes, whichever protocol carries it
     waiter                      wakes the task of a stream
     cancellation                deadlines and disconnected clients
-    inflight                    limits on memory
+    inflight                    the time in which a request must arrive
     counters, timing            metrics
     health, reflection          gRPC's standard services
 """

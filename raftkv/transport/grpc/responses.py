@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
@@ -46,45 +46,22 @@ async def send_error(send: Send, error: Exception, handler: Callable[..., object
 
 
 async def send_response(send: Send, response: FramedResponse) -> None:
-    """Send the complete response of a unary call."""
+    """Send the complete response of a unary call, as fast as the client reads."""
     try:
         await send(START)
-        if isinstance(response, ChunkedMessage):
-            response = await send_all_but_last(send, response)
-        elif isinstance(response, SharedMessage):
-            await _send_shared(send, response)
-            response = b""
-        # The last chunk needs the timeout too, because earlier ones may have filled the server's buffer.
-        async with asyncio.timeout(READ_SECONDS):
-            await send({"type": "http.response.body", "body": response, "more_body": False})
-        await send(_TRAILERS_OK)
+        chunks: Iterable[bytes]
+        if isinstance(response, SharedMessage):
+            await send({**EMPTY_BODY, "body": response.head, SHARED_REST: response.body})
+            chunks = response.body.chunks
+        else:
+            chunks = response.chunks() if isinstance(response, ChunkedMessage) else [response]
+        for chunk in chunks:
+            async with asyncio.timeout(READ_SECONDS):
+                await send({**EMPTY_BODY, "body": chunk})
     except OSError:
         # The client disconnected or stopped reading.
         return
-
-
-async def _send_shared(send: Send, response: SharedMessage) -> None:
-    """Send a shared response in chunks, as fast as the client reads."""
-    body = response.body
-    await send({"type": "http.response.body", "body": response.head, "more_body": True, SHARED_REST: body})
-    for chunk in body.chunks:
-        async with asyncio.timeout(READ_SECONDS):
-            await send({"type": "http.response.body", "body": chunk, "more_body": True})
-
-
-async def send_all_but_last(send: Send, body: ChunkedMessage) -> bytes:
-    """Send a large body in chunks, as fast as the client reads. Return the last chunk, which is not sent.
-
-    Raises:
-        OSError: the client disconnects or stops reading.
-    """
-    chunks = body.chunks()
-    chunk = next(chunks)
-    for following in chunks:
-        async with asyncio.timeout(READ_SECONDS):
-            await send({"type": "http.response.body", "body": chunk, "more_body": True})
-        chunk = following
-    return chunk
+    await send_status(send, None, started=True)
 
 
 async def forward(responses: AsyncIterator[bytes], send: Callable[[bytes], Awaitable[None]]) -> None:

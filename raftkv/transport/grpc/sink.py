@@ -1,4 +1,4 @@
-"""Where a stream writes its responses without waking its task, whichever protocol carries them."""
+"""Where a stream writes its responses, whichever protocol carries them."""
 
 from collections.abc import Callable
 from typing import Final, Protocol
@@ -27,8 +27,8 @@ class Sink(Protocol):
     def write(self, body: bytes) -> None:
         """Send data, or keep it until it can be sent."""
 
-    async def drain(self) -> None:
-        """Wait until all data is sent.
+    async def drain(self, max_bytes: int = 0) -> None:
+        """Wait until at most `max_bytes` are unsent.
 
         Raises:
             OSError: the client has disconnected.
@@ -58,7 +58,7 @@ class AsgiSink:
         if self._unsent or self._try_send is None or not self._try_send(body):
             self._unsent.append(body)
 
-    async def drain(self) -> None:
+    async def drain(self, max_bytes: int = 0) -> None:
         while self._unsent:
             await self._send({"type": "http.response.body", "body": self._unsent[0], "more_body": True})
             del self._unsent[0]

@@ -5,25 +5,20 @@ from dataclasses import dataclass
 from raftkv.load.grants import ResponseGrant
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import (
-    PREFIX_BYTES,
-    ChunkedMessage,
-    FramedMessages,
-    Response,
-    frame_response,
-)
-from raftkv.transport.grpc.responses import EMPTY_BODY, START, send_all_but_last
+from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, FramedMessages, Response, frame_response
+from raftkv.transport.grpc.inflight import within
+from raftkv.transport.grpc.responses import EMPTY_BODY, READ_SECONDS, START
 from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.http.asgi import Send
-from raftkv.transport.http.stream import Stream
+from raftkv.transport.http.stream import MAX_UNSENT_BYTES, Stream
 
 
 @dataclass(eq=False, repr=False)
 class StreamResponses:
-    """Sends the responses of a streaming call.
+    """Sends the responses of a streaming call to its `Sink`.
 
     Normally a handler yields its messages, and `App` passes them to `send`. Watches and renewals are too frequent to
-    wake a task for each, so callbacks `write` them, by the rules of a `Sink`.
+    wake a task for each, so callbacks `write` them. A handler must not do both.
     """
 
     _send: Send
@@ -32,8 +27,6 @@ class StreamResponses:
     _grant: ResponseGrant
     _sink: Sink
     started: bool = False
-    _busy: bool = False
-    """Whether a message is partly sent, so that nothing else may be sent."""
 
     async def start(self) -> None:
         """Send the response headers.
@@ -62,16 +55,18 @@ class StreamResponses:
         size = len(body)
         if not self.started:
             await self.start()
-        self._busy = True
         try:
             if isinstance(body, ChunkedMessage):
                 self._grant.cover(size)
-                body = await send_all_but_last(self._send, body)
-            await self._send({"type": "http.response.body", "body": body, "more_body": True})
+                for chunk in body.chunks():
+                    self._sink.write(chunk)
+                    await within(READ_SECONDS, self._sink.drain(MAX_UNSENT_BYTES))
+            else:
+                self._sink.write(body)
+                await self._sink.drain(MAX_UNSENT_BYTES)
         except OSError as error:
             raise Disconnected from error
         finally:
-            self._busy = False
             self._grant.resize(0)
         self._count(size, 1)
 
@@ -86,18 +81,15 @@ class StreamResponses:
 
     def available_window(self) -> int:
         """Return how many bytes can be sent now; 0 while earlier responses wait."""
-        return 0 if self._busy else self._sink.available_window()
+        return self._sink.available_window()
 
     @property
     def congested(self) -> bool:
         """Whether earlier responses wait, or the client has disconnected. Further writes only queue up."""
-        return self._busy or self._sink.congested
+        return self._sink.congested
 
     def write(self, messages: FramedMessages) -> None:
-        """Send messages without waiting. If the stream is `congested` afterwards, call `drain`.
-
-        It must not be called during `send`, which may have sent only a part of its message.
-        """
+        """Send messages without waiting. If the stream is `congested` afterwards, call `drain`."""
         self._sink.write(messages.data)
         self._count(len(messages.data), messages.count)
 

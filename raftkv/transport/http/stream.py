@@ -206,20 +206,8 @@ class Stream(SendQueue):
         if kind == "http.response.body":
             body, more = event.get("body", b""), event.get("more_body", False)
             self._send_body(body, more)
-            self._sent_without_waiting += len(body)
-            if self.unsent_bytes > MAX_UNSENT_BYTES and not self._last_frame:
-                self._sent_without_waiting = 0
-                self._send_waiter = asyncio.get_running_loop().create_future()
-                await self._send_waiter
-                if self.closed:
-                    raise ConnectionResetError("the client disconnected")
-            elif more and self._sent_without_waiting >= ITERATION_BYTES:
-                # Yield regularly, or a client that reads as fast as we write would monopolize the event loop.
-                self._sent_without_waiting = 0
-                group = self._connection.load.scheduler.large_responses
-                group.spend(group.share.cost)
-                if not group.has_room():
-                    await asyncio.sleep(0)
+            if not (self.closed or self._last_frame):
+                await self.drain(MAX_UNSENT_BYTES)
         elif kind == "http.response.start":
             status = event["status"]
             self._headers = ((b":status", b"%d" % status), *event.get("headers", ()))
@@ -242,7 +230,7 @@ class Stream(SendQueue):
                 self.started = True
                 self._connection.write_frames(self._header_frames(headers, 0))
             if body:
-                self._connection.send(self, body)
+                self.write(body)
         if not more and self._trailers is None:
             self._end(FRAME_HEADER.pack(0, 0, DATA, END_STREAM, self.id))
 
@@ -271,17 +259,26 @@ class Stream(SendQueue):
         """Whether data waits for the client, or the stream is closed."""
         return self.closed or bool(self.unsent)
 
-    async def drain(self) -> None:
-        """Wait until no data waits for the client. Raise ConnectionError if the stream is closed."""
-        while self.unsent:
+    async def drain(self, max_bytes: int = 0) -> None:
+        """Wait until at most `max_bytes` wait for the client. Raise ConnectionError if the stream is closed."""
+        while self.unsent_bytes > max_bytes:
+            self._sent_without_waiting = 0
             self._send_waiter = asyncio.get_running_loop().create_future()
             await self._send_waiter
         if self.closed:
             raise ConnectionResetError("the client disconnected")
+        if self._sent_without_waiting >= ITERATION_BYTES:
+            # Yield regularly, or a client that reads as fast as we write would monopolize the event loop.
+            self._sent_without_waiting = 0
+            group = self._connection.load.scheduler.large_responses
+            group.spend(group.share.cost)
+            if not group.has_room():
+                await asyncio.sleep(0)
 
     def write(self, body: bytes) -> None:
         """Send a chunk of the body of a started response. What exceeds the window is queued."""
         if not self.closed:
+            self._sent_without_waiting += len(body)
             self._connection.send(self, body)
 
     def try_send(self, body: bytes) -> bool:
