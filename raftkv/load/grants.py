@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import Loan
-from raftkv.load.policy import SMALL_BYTES, STREAM_BYTES, UNRESERVED_BYTES, Priority
+from raftkv.load.policy import IDLE_BYTES, SMALL_BYTES, STREAM_BYTES, UNRESERVED_BYTES, Priority
 from raftkv.load.waiting import Wait, WaitQueue
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -84,8 +84,13 @@ class Grant:
             raise self._refusal()
 
     async def receive(self, size: int, uncounted_bytes: int) -> None:
-        """Like `acquire`, for data that an admitted call has received. A little of it never waits."""
-        if size <= _SMALL_CALL_BYTES and self.account.trust is not Trust.UNAUTHENTICATED:
+        """Like `acquire`, for data that an admitted call has received. A small request does not wait again.
+
+        Beyond the ceiling, a lasting call gets only `IDLE_BYTES` that way, because thousands of them may be open.
+        """
+        memory = self.account.memory
+        must_ask = self._lasts and uncounted_bytes > IDLE_BYTES and memory.used_bytes > memory.limits.ceiling_bytes
+        if size <= _SMALL_CALL_BYTES and not must_ask and self.account.trust is not Trust.UNAUTHENTICATED:
             self.resize(size)
         else:
             await self.acquire(size, uncounted_bytes)

@@ -262,7 +262,7 @@ class App:
                 if is_unary:
                     message = await self._read_request(receive, direct, encoding, grant)
                 else:
-                    messages = Grant(grant.account, Priority.PAGE, lasts=is_stream)
+                    messages = self._grant(scope, Priority.PAGE, is_stream)
                     await self._stream(method, receive, direct, encoding, context, responses, messages)
             if is_unary:
                 # From here on, `UnaryCall` counts the status.

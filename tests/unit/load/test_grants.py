@@ -176,3 +176,15 @@ async def test_a_shared_body_counts_once_until_its_last_user_has_left() -> None:
         assert account.memory.used_bytes == 1000
         one.release()
     assert (account.memory.used_bytes, account.response_bytes) == (0, 0)
+
+
+async def test_open_calls_cannot_all_receive_data_beyond_the_ceiling() -> None:
+    memory = MemoryBudget(Limits(BUDGET, RESERVE))
+    quiet, *grants = take_all(Account(memory), Priority.SMALL)
+    for grant in (quiet, *grants):
+        grant.set_lasting(True)
+    receiving = asyncio.gather(*(one.receive(STREAM_BYTES + 60_000, 60_000) for one in grants), return_exceptions=True)
+    await asyncio.sleep(0.1)
+    assert memory.used_bytes < BUDGET + RESERVE + 60_000
+    await asyncio.wait_for(quiet.receive(STREAM_BYTES + 100, 100), 0.001)
+    await receiving
