@@ -77,10 +77,14 @@ class WaitQueue:
         """Let a task wait, in place of `Wait.then`. Return whether an attempt has succeeded."""
         served: asyncio.Future[bool] = self._loop.create_future()
         wait.then = lambda success: None if served.done() else served.set_result(success)
+        # A cancelled task leaves the queue an iteration later, when its grant may have been released already.
+        attempt = wait.attempt
+        wait.attempt = lambda: served.cancelled() or attempt()
         self.add(wait)
         try:
             return await served
         finally:
+            wait.attempt = attempt
             self.remove(wait)
 
     def _count(self, lane: Hashable, change: int) -> None:

@@ -188,3 +188,16 @@ async def test_open_calls_cannot_all_receive_data_beyond_the_ceiling() -> None:
     assert memory.used_bytes < BUDGET + RESERVE + 60_000
     await asyncio.wait_for(quiet.receive(STREAM_BYTES + 100, 100), 0.001)
     await receiving
+
+
+async def test_a_cancelled_call_gets_no_memory_before_its_task_runs() -> None:
+    memory = full_memory()
+    grant = Grant(Account(memory))
+    reader = asyncio.create_task(grant.acquire(100))
+    await asyncio.sleep(0.1)
+    reader.cancel()
+    grant.release()
+    memory.release(BUDGET)
+    memory.queue(Priority.BULK)._take_turns()
+    await asyncio.wait([reader])
+    assert not memory.used_bytes
