@@ -6,12 +6,14 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
 from raftkv.load.fair_queue import FairQueue
-from raftkv.load.policy import EVICT_SECONDS, WAIT_SECONDS
+from raftkv.load.policy import END_COST, ENDINGS, EVICT_SECONDS, WAIT_SECONDS
 
 _GATHER_SECONDS = 0.005
 """Delay from a release until the next round of attempts. A busy member releases memory all the time."""
 _ATTEMPT_SECONDS = 0.000_05
-"""Further delay for each waiting call, so that thousands of them do not occupy the event loop."""
+"""Further delay for each attempt of the last round, so that thousands of them do not occupy the event loop."""
+_ROUND_CALLS = ENDINGS.cost // END_COST
+"""Maximum number of calls that one round serves. Their tasks all run in the next iteration."""
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -48,6 +50,7 @@ class WaitQueue:
         self._lane_bytes = Counter[Hashable]()
         self.size_bytes = 0
         self._scheduled = False
+        self._attempts = 0
         self.blocked = False
         """Set by an attempt that finds its part of the reserve used up. No call may overtake that one."""
 
@@ -115,16 +118,18 @@ class WaitQueue:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_later(_GATHER_SECONDS + _ATTEMPT_SECONDS * len(self), self._take_turns)
+            self._loop.call_later(_GATHER_SECONDS + _ATTEMPT_SECONDS * min(self._attempts, len(self)), self._take_turns)
 
     def _take_turns(self) -> None:
         self._scheduled = self.blocked = False
-        lanes = deque(self._waits.groups.values())
-        while lanes and not self.blocked:
+        lanes, attempts, before = deque(self._waits.groups.values()), 0, len(self)
+        while lanes and not self.blocked and before - len(self) < _ROUND_CALLS:
             lane = lanes.popleft()
+            attempts += 1
             if lane and (wait := next(iter(lane))).attempt():
                 self._waits.end_turn(wait)
                 self._end(wait, True)
                 lanes.append(lane)
+        self._attempts = attempts
         if self._waits:
             self._wake_on_release(self._schedule)

@@ -201,3 +201,36 @@ async def test_a_cancelled_call_gets_no_memory_before_its_task_runs() -> None:
     memory.queue(Priority.BULK)._take_turns()
     await asyncio.wait([reader])
     assert not memory.used_bytes
+
+
+async def test_one_release_does_not_wake_thousands_of_tasks() -> None:
+    memory = full_memory()
+
+    async def create_watcher() -> None:
+        await Account(memory).wait_until(memory.has_room, 1, "watchers exist")
+        memory.reserve(1)
+
+    tasks = [asyncio.create_task(create_watcher()) for _ in range(2000)]
+    await asyncio.sleep(0.5)
+    memory.release(BUDGET)
+    await tasks[0]
+    assert sum(task.done() for task in tasks) <= 200
+    await asyncio.wait_for(asyncio.gather(*tasks), 0.5)
+
+
+async def test_a_long_queue_of_pages_does_not_leave_the_reserve_unused() -> None:
+    memory, loop = full_memory(), asyncio.get_running_loop()
+
+    def request_page() -> None:
+        grant = ResponseGrant(Account(memory))
+
+        def send(_: object) -> None:
+            loop.call_soon(grant.release)
+
+        if grant.reserve(RESERVE // 20, send):
+            send(None)
+
+    for _ in range(2000):
+        request_page()
+    await asyncio.sleep(2)
+    assert not memory.queue(Priority.PAGE)
