@@ -1,6 +1,7 @@
 """Takes memory back from clients, by closing their connections or ending their watch streams.
 
-gRPC reports an eviction as UNAVAILABLE. Members are never evicted, and no client is for its calls in progress.
+gRPC reports an eviction as UNAVAILABLE. Members are never evicted.
+Unary calls in progress never count against a client.
 """
 
 import asyncio
@@ -79,6 +80,9 @@ class Evictor:
     def _shrink_buffers(self) -> None:
         """Free half of all buffers, beginning with those that have stood still for longest, and then the largest."""
         now, sizes = _now(), {one: size for one in self._memory.holders if (size := one.buffered()) >= IDLE_BYTES}
+        if sum(sizes.values()) <= self._limits.buffers_bytes:
+            # The excess belongs to members, to evicted clients, or to events that are about to be sent.
+            return
         for holder in sizes:
             holder.stalled_since = holder.stalled_since or now
         self._shrink(sizes, sum(sizes.values()) // 2, _NOT_READING, lambda one: (-one.stalled_since, sizes[one]))

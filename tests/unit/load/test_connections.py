@@ -179,3 +179,12 @@ async def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> 
         Grant(account, lasts=True).resize(16 << 10)
     memory.add_own(6 * MIB)
     assert (watching.closed, renewing.closed) == (True, False)
+
+
+async def test_a_client_is_not_evicted_for_buffers_that_are_not_its_own() -> None:
+    budget = new_budget()
+    client, member = connect(budget, Trust.CLIENT), connect(budget, Trust.MEMBER)
+    budget.memory.reserve(100 * MIB)
+    member.set_input(13 * MIB)
+    client.set_input(10_000)
+    assert not client.closed
