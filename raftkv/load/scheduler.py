@@ -66,12 +66,8 @@ class Group:
     async def admit(self, cost: int) -> None:
         """Wait for the turn of work that the caller does itself, and count it."""
         admitted = asyncio.Event()
-
-        def step() -> int:
-            admitted.set()
-            return cost
-
-        self.run(step)
+        # In compiled code, a nested function would form a reference cycle with this coroutine.
+        self.run(partial(_admit, admitted, cost))
         await admitted.wait()
 
     def run_waiting(self) -> None:
@@ -175,6 +171,11 @@ class Scheduler:
             self._scheduled = False
             if any(group.needs_renewal() for group in self._busy_groups()):
                 self._renew_soon()
+
+
+def _admit(admitted: asyncio.Event, cost: int) -> int:
+    admitted.set()
+    return cost
 
 
 def _equal_limit(costs: list[int]) -> int:
