@@ -32,6 +32,15 @@ MAX_WAITING_BYTES: Final = 16 << 20
 """Memory of the new calls in one queue of a large member: 1,024 small ones."""
 STREAMED_SHARE: Final = 32
 """Divisor of the free memory, above which a response becomes JSON piece by piece. Otherwise it takes four copies."""
+MAX_LARGE_READS = 2
+"""Maximum number of large responses assembled concurrently. The list of their keys does not count as in flight.
+A connection that crowds out others gets no second place, because its reads would wait there."""
+MAX_KEPT_BYTES = 32 << 20
+"""Maximum size of the shared ranges kept for later calls. A larger one is shared only while calls wait for it."""
+SMALL_PROPOSAL_BYTES = 16 << 10
+"""Size up to which a proposal is never refused for lack of memory."""
+MAX_SUBMITTED_BYTES = 8 << 20
+"""Upper limit on `Limits.submitted_bytes`, because the leader may have less memory than this member."""
 
 ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
 """Memory of the calls and buffers of all unauthenticated connections in a large budget."""

@@ -17,6 +17,7 @@ from typing import Final
 
 from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import MAX_SUBMITTED_BYTES, SMALL_PROPOSAL_BYTES
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
@@ -28,10 +29,6 @@ from raftkv.transport.grpc.framing import decode
 
 COPIES: Final = 2
 """Number of times that a waiting proposal is in memory, besides its request: encoded and decoded."""
-SMALL_BYTES = 16 << 10
-"""Size up to which a proposal is never refused for lack of memory."""
-MAX_SUBMITTED_BYTES = 8 << 20
-"""Upper limit on `Limits.submitted_bytes`, because the leader may have less memory than this member."""
 PROBE_SECONDS: Final = 1.0
 """Interval at which one proposal is submitted beyond that limit. If the earlier ones were lost, its result shows it."""
 URGENT_OPERATION: Final = "lease_checkpoints"
@@ -132,7 +129,7 @@ class Proposals:
     def has_room(self, size: int) -> bool:
         """Return whether there is memory for a proposal of `size` bytes."""
         # A small one was admitted with its call, and may be a deletion.
-        if size <= SMALL_BYTES or self.pending_bytes + size <= self._memory.limits.window_bytes:
+        if size <= SMALL_PROPOSAL_BYTES or self.pending_bytes + size <= self._memory.limits.window_bytes:
             return True
         return self._memory.has_room(COPIES * size)
 

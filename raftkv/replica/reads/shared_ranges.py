@@ -15,7 +15,7 @@ from typing import Final
 from raftkv import errors
 from raftkv.load.accounts import Account
 from raftkv.load.grants import ResponseGrant
-from raftkv.load.policy import SENT_BYTES_PER_UNIT
+from raftkv.load.policy import MAX_KEPT_BYTES, SENT_BYTES_PER_UNIT
 from raftkv.load.tasks import BYTES_PER_UNIT, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
@@ -28,8 +28,6 @@ from raftkv.transport.grpc import Response
 
 MAX_RANGES = 256
 """Maximum number of ranges that are shared at a time."""
-MAX_KEPT_BYTES = 32 << 20
-"""Maximum size of the bodies that are kept for later calls. A larger one is shared only while calls wait for it."""
 MAX_REMEMBERED: Final = 1024
 """Maximum number of requests that are remembered in order to notice a repetition."""
 MAX_REQUEST_BYTES: Final = 1024

@@ -14,7 +14,7 @@ from raftkv.load.accounts import Account
 from raftkv.load.fair_queue import FairQueue
 from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import Share
+from raftkv.load.policy import MAX_LARGE_READS, Share
 from raftkv.load.scheduler import Group, Scheduler
 from raftkv.load.tasks import LARGE, Job, Task, reserved_bytes
 from raftkv.protocol.status import StatusError
@@ -23,9 +23,6 @@ from raftkv.store.mvcc import StoreReplacedError
 
 T = TypeVar("T")
 
-MAX_LARGE_READS = 2
-"""Maximum number of large responses assembled concurrently. The list of their keys does not count as in flight.
-A connection that has reached its cap gets no second place, because its reads would wait there."""
 MAX_JOBS = 64
 """Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait
 for a backlog of reads."""

@@ -7,10 +7,10 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import MIN_LIMIT_BYTES, Limits
+from raftkv.load.policy import MAX_SUBMITTED_BYTES, MIN_LIMIT_BYTES, Limits
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.driver.proposals import MAX_SUBMITTED_BYTES, PROBE_SECONDS, Proposals
+from raftkv.replica.driver.proposals import PROBE_SECONDS, Proposals
 from raftkv.replica.driver.ready_loop import BATCH_BYTES
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.server.config.memory import memory_budget

@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.load.policy import MAX_LARGE_READS
 from raftkv.load.tasks import LARGE, Task
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.read_scheduler import MAX_LARGE_READS, ReadScheduler
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
