@@ -14,7 +14,7 @@ from urllib.parse import unquote
 from google.protobuf.message import Message
 
 from raftkv.load.grants import Grant, ResponseGrant
-from raftkv.load.policy import STREAMED_SHARE
+from raftkv.load.policy import STREAMED_SHARE, Priority
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.shared import SharedMessage
@@ -115,7 +115,7 @@ class Gateway:
                 self, scope, receive, send, account=account, streams=streams, max_body_bytes=self._max_body_bytes
             )
         elif route is not None and scope["method"] == "POST":
-            requests = _Requests(route, receive, self._max_body_bytes, Grant(account))
+            requests = _Requests(route, receive, self._max_body_bytes, Grant(account, Priority.SMALL))
             try:
                 await self._call(route, requests, scope, send)
             finally:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -14,6 +15,7 @@ from raftkv.server.gateway import Gateway, json_shared
 from raftkv.server.gateway.json_messages import encode, transcode
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.http import ServerLoad
+from raftkv.transport.http.asgi import ACCOUNT
 
 
 def head(revision: int) -> bytes:
@@ -104,3 +106,19 @@ async def test_a_large_event_waits_for_memory_instead_of_ending_its_watch() -> N
     scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
     await Gateway(app, max_receive_bytes=1000, load=load)(scope, received.get, send)
     assert (body, load.memory.used_bytes) == (b'{"result":%b}\n' % encode(response), 0)
+
+
+async def test_a_client_can_log_in_at_a_full_member() -> None:
+    load = ServerLoad(MemoryBudget(Limits(8 << 20, 1 << 20)))
+    received, sent = asyncio.Queue[Any](), asyncio.Queue[Any]()
+    load.memory.reserve(8 << 20)
+
+    async def handler(request: bytes, context: Context) -> bytes:
+        return b""
+
+    received.put_nowait({"type": "http.request", "body": b"{}"})
+    app = App({"/etcdserverpb.Auth/Authenticate": Method.unary(handler)}, load=load)
+    account = Account(load.memory, Trust.UNAUTHENTICATED)
+    scope = {"type": "http", "method": "POST", "path": "/v3/auth/authenticate", "headers": [], ACCOUNT: account}
+    await Gateway(app, max_receive_bytes=1000, load=load)(scope, received.get, sent.put)
+    assert sent.get_nowait()["status"] == 200
