@@ -3,7 +3,7 @@
 1. A call gets free memory of the budget, unless its connection crowds out the others.
 2. Otherwise it borrows from its priority's part of the reserve. A bulk call has no such part.
 3. Otherwise it waits for its turn (`waiting`), and may cause evictions (`evictor`).
-4. After `WAIT_SECONDS`, it is refused. A page, or the response to an applied write, exceeds the limits instead.
+4. After `WAIT_SECONDS`, it is refused. Pages and responses to applied writes exceed the limits instead, one at a time.
 
 Members get memory without asking. The requests of unauthenticated connections have caps, and never borrow or wait.
 """

@@ -249,10 +249,8 @@ class MemoryBudget:
         """Count a change in the size of a `Holding`. If it grows beyond the ceiling, clients give way."""
         more = self._counted(self.own_bytes + change) - self._counted(self.own_bytes)
         self.own_bytes += change
-        if more < 0:
-            self.release(-more)
-        elif more > 0:
-            self.reserve(more)
+        self.count(more)
+        if more > 0:
             self.has_room(0, essential=True)
 
     def release_holdings(self) -> None:

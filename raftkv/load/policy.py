@@ -27,7 +27,7 @@ STREAM_BYTES: Final = 16 << 10
 UNRESERVED_BYTES: Final = 16 << 10
 """Size up to which a response needs no grant. It counts as a buffer if its client does not read it."""
 IDLE_BYTES: Final = 4 << 10
-"""Size below which the calls or buffers of a connection are not worth an eviction."""
+"""Size below which the calls or buffers of a connection are not worth an eviction, nor a request a second wait."""
 MAX_WAITING_BYTES: Final = 16 << 20
 """Memory of the new calls in one queue of a large member: 1,024 small ones."""
 STREAMED_SHARE: Final = 32

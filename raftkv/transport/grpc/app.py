@@ -178,7 +178,7 @@ class App:
 
     def _not_grpc(self, scope: Scope, content_type: bytes) -> tuple[int, bytes, Headers] | None:
         """Return the HTTP response to a request that is not a gRPC call; None for a gRPC call."""
-        if content_type == b"application/grpc" or _GRPC_TYPE.match(content_type):
+        if content_type == b"application/grpc" or is_grpc(content_type):
             if scope["method"] != "POST":
                 return _NOT_POST
             if "http.response.trailers" not in scope.get("extensions", ()):

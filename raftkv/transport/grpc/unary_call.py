@@ -25,7 +25,7 @@ _TRAILERS: Final = header_block(OK)
 DIRECT_SHARED_BYTES: Final = 1 << 20
 """Size up to which a shared response is queued at once. A larger one gets a task, which pauses between chunks."""
 TASK_BYTES: Final = 8 << 10
-"""Estimated memory of such a task and its stream. It counts as in flight, which limits their number."""
+"""Estimated memory of the task and stream of a large response. It counts as a buffer, so the evictor sees a stall."""
 
 Outcome = FramedResponse | StatusError
 """The framed response of a call, or its error."""

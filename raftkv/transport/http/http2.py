@@ -34,7 +34,7 @@ class SendQueue:
         """Not a deque, which needs 760 bytes even when it is empty, as it is in most streams."""
         self.unsent_bytes = 0
         self.counts_unsent = True
-        """Whether `unsent_bytes` count as in flight. Those of a shared body are counted once for all streams."""
+        """Whether `unsent_bytes` count as a buffer. They do not if the response's grant covers them."""
         self.queued = False
         self.last_flags = 0
         """Flags of the frame that empties the queue."""

@@ -329,9 +329,7 @@ class Stream(SendQueue):
         self.account.count_output(size)
 
     def respond_shared(self, headers: bytes, message: SharedMessage, trailers: bytes) -> None:
-        """Send a complete response, with blocks as for `try_respond`. What must wait is queued without a copy."""
-        if self.closed:
-            return
+        """Send a complete response after `hold`, with blocks as for `try_respond`. Queued data is not copied."""
         connection = self._connection
         self.started = True
         connection.write_frames(header_frames(connection.header_prefix() + headers, self.id, 0))

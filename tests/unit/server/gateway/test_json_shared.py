@@ -105,7 +105,7 @@ async def test_a_large_event_waits_for_memory_instead_of_ending_its_watch() -> N
     app = App({"/etcdserverpb.Watch/Watch": Method.server_stream(handler)}, load=load)
     scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
     await Gateway(app, max_receive_bytes=1000, load=load)(scope, received.get, send)
-    assert (body, load.memory.used_bytes) == (b'{"result":%b}\n' % encode(response), 0)
+    assert (bytes(body), load.memory.used_bytes) == (b'{"result":%b}\n' % encode(response), 0)
 
 
 async def test_a_client_can_log_in_at_a_full_member() -> None:
