@@ -71,7 +71,7 @@ class KeyReader:
 
     def read(
         self, request: Read, caller: Caller | None, serializable: bool, grant: ResponseGrant | None = None
-    ) -> Deferred | asyncio.Future[Response]:
+    ) -> Deferred:
         """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
 
         The awaitable raises `Timeout` if the read cannot be made linearizable, and the errors of `Authorizer` and of
@@ -93,7 +93,8 @@ class KeyReader:
             return Deferred(ready, partial(self._at_once, request, caller, requested, grant))
         if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
             return Deferred(ready, partial(self._list, request, caller, requested, grant))
-        return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready, grant=grant)
+        begin = partial(self._read_task, request, caller, requested)
+        return Deferred(ready, partial(self._scheduler.run, begin, grant=grant))
 
     def may_be_too_large(self, bounded_bytes: int, intervals: int) -> bool:
         """Return whether a write needs `check_response`, without looking at any key.
@@ -106,13 +107,14 @@ class KeyReader:
         whole = store.history.live_bytes + store.position * (KEY_ONLY_BYTES + VERSION_BYTES)
         return bounded_bytes + intervals * whole > self._scheduler.memory.max_response_bytes
 
-    def check_response(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> asyncio.Future[None]:
+    async def check_response(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> None:
         """Wait until this member has the memory for the response to a write, before the write is proposed.
 
-        The future raises RESOURCE_EXHAUSTED if the response is too large, `Overloaded` if the wait is too long, and the
+        It raises RESOURCE_EXHAUSTED if the response is too large, `Overloaded` if the wait is too long, and the
         errors of a linearizable `read`.
         """
-        return self._scheduler.run(partial(self._check_task, request, caller), after=self._consensus.linearizable())
+        await self._consensus.linearizable()
+        await self._scheduler.run(partial(self._check_task, request, caller))
 
     def _check_task(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> Task[None]:
         size = yield from estimate.response_bytes(self._store, request, partial(self._authorize, caller=caller))

@@ -97,41 +97,15 @@ class ReadScheduler:
         """Number of reads that wait for memory."""
         return len(self._starved)
 
-    def run(
-        self,
-        begin: Callable[[], Task[T]],
-        *,
-        after: "asyncio.Future[None] | None" = None,
-        grant: ResponseGrant | None = None,
-    ) -> "asyncio.Future[T]":
-        """Run the task that `begin` returns, as soon as `after` is done. Return a future for its result or error.
+    def run(self, begin: Callable[[], Task[T]], *, grant: ResponseGrant | None = None) -> "asyncio.Future[T]":
+        """Run the task that `begin` returns. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
         snapshot replaces the store during the read. `grant` receives the memory that the task reserves.
         """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        if after is None:
-            self.start(begin, future, grant=grant)
-        elif after.done():
-            self._start_after(begin, future, grant, after)
-        else:
-            after.add_done_callback(partial(self._start_after, begin, future, grant))
+        self.start(begin, future, grant=grant)
         return future
-
-    def _start_after(
-        self,
-        begin: Callable[[], Task[Any]],
-        future: "asyncio.Future[Any]",
-        grant: ResponseGrant | None,
-        after: "asyncio.Future[None]",
-    ) -> None:
-        error = after.exception()
-        if future.done():
-            return
-        if error is None:
-            self.start(begin, future, grant=grant)
-        else:
-            future.set_exception(error)
 
     def start(
         self,

@@ -72,7 +72,7 @@ class KVService:
         context.writes, proposal.grant = True, context.grant
         if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large(0, 1):
             as_txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_delete_range=wanted)])
-            return self._submit_after(self._reader.check_response(as_txn, context.caller), proposal, len(request), 0)
+            return self._submit_if_answerable(as_txn, context, proposal, len(request), 0)
         return self._submit(proposal, len(request))
 
     def txn(self, request: bytes, context: Context) -> Awaitable[Response]:
@@ -111,14 +111,13 @@ class KVService:
         intervals = summary.returned_intervals
         bounded_bytes = summary.returned_keys * self._max_request_bytes + intervals * request_bytes
         if bounded_bytes and self._reader.may_be_too_large(bounded_bytes, intervals):
-            checked = self._reader.check_response(proposal.request, context.caller)
-            return self._submit_after(checked, proposal, request_bytes, summary.put_cost)
+            return self._submit_if_answerable(proposal.request, context, proposal, request_bytes, summary.put_cost)
         return self._submit(proposal, request_bytes, summary.put_cost)
 
-    async def _submit_after(
-        self, checked: asyncio.Future[None], proposal: Proposal, request_bytes: int, cost_bytes: int
+    async def _submit_if_answerable(
+        self, txn: rpc_pb2.TxnRequest, context: Context, proposal: Proposal, request_bytes: int, cost_bytes: int
     ) -> list[bytes]:
-        await checked
+        await self._reader.check_response(txn, context.caller)
         return await self._submit(proposal, request_bytes, cost_bytes)
 
     async def compact(self, request: bytes, context: Context) -> list[bytes]:
