@@ -22,7 +22,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate, caller, end_with_user
 from raftkv.server.api.messages import decode
 from raftkv.store.auth import Caller
-from raftkv.transport.grpc import Context, FramedMessages, Requests
+from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.waiter import Waiter
 
@@ -248,14 +248,14 @@ class KeepAliveStream:
             self._drainer = self._loop.create_task(self._drain())
         self._changed.wake()
 
-    def _take_response(self) -> FramedMessages:
+    def _take_response(self) -> bytes:
         """Return the response to the first renewal, or raise its error."""
         renewal = self._in_order[0]
         renewal.requests -= 1
         if not renewal.requests:
             self._in_order.popleft()
         response = renewal.start + int_field(_TTL, renewal.ttl.result())
-        return FramedMessages(frame(response, len(response)))
+        return frame(response, len(response))
 
     async def _drain(self) -> None:
         try:

@@ -9,7 +9,6 @@ from typing import Final
 from raftkv.load.memory import Holder
 from raftkv.load.scheduler import Group, Scheduler
 from raftkv.store.watch import SEND_BYTES, WatchHub, WatchStream
-from raftkv.transport.grpc.framing import FramedMessages
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.frames import FRAME_BYTES
@@ -88,16 +87,11 @@ class Outlet(Holder):
         """Send queued responses as far as the client and the scheduler allow."""
         responses = self._responses
         while self.watches.queue.size and not responses.congested and self._bytes.left > 0:
-            # Take about as much as the flow-control window allows. Any excess counts towards the in-flight limit, at
-            # which the member refuses writes.
-            taken = self._take(min(max(responses.available_window(), FRAME_BYTES), SEND_BYTES))
-            self._bytes.spend(len(taken.data) // WRITTEN_BYTES_PER_UNIT)
-            responses.write(taken)
+            # Take about as much as the flow-control window allows, because any excess waits in a buffer.
+            data = self.watches.take(min(max(responses.available_window(), FRAME_BYTES), SEND_BYTES))
+            self.space.wake()
+            self.stalled_since = 0.0
+            self._bytes.spend(len(data) // WRITTEN_BYTES_PER_UNIT)
+            before, self._sent = self._sent, self.watches.queue.responses
+            responses.write(data, self._sent - before)
             self._needed_task = responses.congested
-
-    def _take(self, max_bytes: int) -> FramedMessages:
-        data = self.watches.take(max_bytes)
-        self.space.wake()
-        self.stalled_since = 0.0
-        before, self._sent = self._sent, self.watches.queue.responses
-        return FramedMessages(data, self._sent - before)

@@ -40,7 +40,7 @@ class Backlog(Generic[T]):
         self._revisions += [response.last for response in batch.responses]
         self._batch = None
         self.size += batch.size
-        self._memory.add_queued(batch.size)
+        self._memory.count_queued(batch.size)
 
     def since(self, revision: int) -> EventBatch | None:
         """Return the responses from a revision on, or None if there are none."""
@@ -71,4 +71,4 @@ class Backlog(Generic[T]):
         del self._responses[:count]
         del self._revisions[:count]
         self.size -= size
-        self._memory.remove_queued(size)
+        self._memory.count_queued(-size)

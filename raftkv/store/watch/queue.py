@@ -50,31 +50,21 @@ class WatchMemory:
         """The queues take as much as they leave free, and a little on a full member."""
         return max(self._budget.free_bytes, self._budget.limits.min_watch_queues_bytes)
 
-    def add_watcher(self, size_bytes: int) -> None:
-        """Count a new watcher."""
-        self.watcher_bytes += size_bytes
-        self._budget.reserve(size_bytes)
+    def count_watchers(self, change: int) -> None:
+        """Count the bytes of new watchers, or of removed ones if `change` is negative."""
+        self.watcher_bytes += change
+        self._budget.count(change)
 
-    def remove_watcher(self, size_bytes: int) -> None:
-        """Stop counting a watcher."""
-        self.watcher_bytes -= size_bytes
-        self._budget.release(size_bytes)
-
-    def add_queued(self, size_bytes: int) -> None:
-        """Count small buffers that were added to a queue."""
-        self.queued_bytes += size_bytes
-        self._budget.reserve(size_bytes)
-
-    def remove_queued(self, size_bytes: int) -> None:
-        """Stop counting small buffers that were removed from a queue."""
-        self.queued_bytes -= size_bytes
-        self._budget.release(size_bytes)
+    def count_queued(self, change: int) -> None:
+        """Count small buffers that enter a queue, or leave it if `change` is negative."""
+        self.queued_bytes += change
+        self._budget.count(change)
 
     def hold(self, buffer: bytes) -> None:
         """Count a large buffer that was added to a queue."""
         queues = self._queues.get(id(buffer), 0)
         if not queues:
-            self.add_queued(len(buffer))
+            self.count_queued(len(buffer))
             # An empty queue accepts any response, so others may have to give way.
             self._budget.check_events(self.queued_bytes, len(buffer))
         self._queues[id(buffer)] = queues + 1
@@ -85,7 +75,7 @@ class WatchMemory:
         if queues:
             self._queues[id(buffer)] = queues
         else:
-            self.remove_queued(len(buffer))
+            self.count_queued(-len(buffer))
 
 
 def _ignore() -> None:
@@ -136,7 +126,7 @@ class ResponseQueue:
         self._buffers.append(data)
         self.size += len(data)
         if len(data) < SHARED_BYTES:
-            self._memory.add_queued(len(data))
+            self._memory.count_queued(len(data))
         else:
             self._shared += 1
             self._memory.hold(data)
@@ -149,7 +139,7 @@ class ResponseQueue:
         if self.size <= max_bytes and not self._shared and not self._offset:
             data = b"".join(buffers)
             buffers.clear()
-            memory.remove_queued(self.size)
+            memory.count_queued(-self.size)
             self.size = 0
             return data
         taken = []

@@ -183,7 +183,6 @@ class WatchStream:
         watcher = Watcher(self, watch_id, request)
         watcher.rely_on(grant)
         self.watchers[watcher.id] = watcher
-        self._hub.memory.add_watcher(watcher.held_bytes)
         self._count(watcher.held_bytes)
         self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
         self._hub.join(watcher, request.start_revision)
@@ -253,19 +252,18 @@ class WatchStream:
         self.queue.close()
         self._send_now = None
         self._hub.closed(self)
-        self._hub.memory.remove_watcher(self.watcher_bytes)
         self._count(-self.watcher_bytes)
         self.watchers, self.future, self._progress_due = {}, {}, []
 
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
         self.future.pop(watcher, None)
-        self._hub.memory.remove_watcher(watcher.held_bytes)
         self._count(-watcher.held_bytes)
         self._hub.leave(watcher)
 
     def _count(self, change: int) -> None:
         self.watcher_bytes += change
+        self._hub.memory.count_watchers(change)
         if self.on_watcher_bytes is not None:
             self.on_watcher_bytes(change)
 

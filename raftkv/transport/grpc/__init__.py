@@ -19,7 +19,7 @@ In reading order:
 
 from raftkv.transport.grpc.app import App
 from raftkv.transport.grpc.counters import ClientVersionCounter
-from raftkv.transport.grpc.framing import ChunkedMessage, FramedMessages, Response
+from raftkv.transport.grpc.framing import ChunkedMessage, Response
 from raftkv.transport.grpc.method import Context, Kind, Method
 from raftkv.transport.grpc.multiplexer import Multiplexer
 from raftkv.transport.grpc.requests import Requests
@@ -32,7 +32,6 @@ __all__ = [
     "ClientVersionCounter",
     "Context",
     "Deferred",
-    "FramedMessages",
     "Kind",
     "Method",
     "Multiplexer",

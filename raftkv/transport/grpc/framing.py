@@ -3,7 +3,6 @@
 import struct
 import zlib
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
@@ -21,16 +20,6 @@ COPIED_BYTES: Final = 4 << 10
 """Size up to which a shared body is copied for each call, because that is cheaper than sharing it."""
 _GZIP: Final = 31
 _UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
-
-
-@dataclass(eq=False, repr=False, slots=True)
-class FramedMessages:
-    """Messages that already have their prefixes, sent as one chunk."""
-
-    data: bytes
-    count: int = 1
-    """Number of messages for metrics. A message that spans several chunks counts in one of them."""
-
 
 Response = bytes | list[bytes] | ChunkedMessage | SharedMessage
 """A response message as handlers return it: whole, in chunks, or with a body that other calls share."""

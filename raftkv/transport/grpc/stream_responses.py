@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from raftkv.load.grants import ResponseGrant
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, FramedMessages, Response, frame_response
+from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, Response, frame_response
 from raftkv.transport.grpc.inflight import within
 from raftkv.transport.grpc.responses import EMPTY_BODY, READ_SECONDS, START
 from raftkv.transport.grpc.sink import Sink
@@ -88,10 +88,10 @@ class StreamResponses:
         """Whether earlier responses wait, or the client has disconnected. Further writes only queue up."""
         return self._sink.congested
 
-    def write(self, messages: FramedMessages) -> None:
-        """Send messages without waiting. If the stream is `congested` afterwards, call `drain`."""
-        self._sink.write(messages.data)
-        self._count(len(messages.data), messages.count)
+    def write(self, data: bytes, count: int = 1) -> None:
+        """Send `count` messages with their prefixes, without waiting. If that leaves it `congested`, call `drain`."""
+        self._sink.write(data)
+        self._count(len(data), count)
 
     async def drain(self) -> None:
         """Wait until the written responses are sent.

@@ -17,7 +17,7 @@ def watch_response_is_dropped(original: Any) -> Any:
 
     def write_queue(self: Outlet) -> None:
         if self._sent == 3:
-            self._take(1 << 20)
+            self.watches.take(1 << 20)
         original(self)
 
     return write_queue
