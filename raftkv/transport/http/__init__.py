@@ -9,7 +9,7 @@ In reading order:
     frames, hpack, requests   HTTP/2's wire format, and the validation of request headers
     http2                     frame processing and flow control, shared by servers and clients
     connection, stream        the server side of an HTTP/2 connection, and one request on it
-    limits, unread_responses  protection from clients that send too much or read too little
+    limits                    protection from clients that send too much or read too little
     http1, websocket          the other two protocols
     tls, self_signed          TLS contexts and certificates
     handshakes, tls_transport the TLS layer of an accepted connection

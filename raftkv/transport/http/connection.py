@@ -4,7 +4,7 @@ Frames are parsed, and requests started, in the event-loop iteration that receiv
 between the socket and the application.
 
 This module handles frames, flow control and the life of streams.
-`unread_responses` and `limits` protect the server from clients that read too little or send too much.
+`limits` protects the server from clients that read too little or send too much.
 """
 
 import asyncio
@@ -24,7 +24,6 @@ from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.transport.http.requests import HEADER_COPIES, SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.transport.http.stream import Stream, StreamOwner
-from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES, UnreadResponses
 
 logger = logging.getLogger(__name__)
 
@@ -82,8 +81,6 @@ class Connection(StreamOwner):
     2. `_running` holds exactly the streams whose application has not finished.
     3. The application never sees a stream above `_last_started`, so a client may repeat what a GOAWAY excludes.
     4. No stream is opened once `shutting_down` is set.
-    5. `_unread` exists from its first use until the connection is lost. It refers to the connection, and
-       would otherwise keep it in memory until the next garbage collection.
     """
 
     def __init__(
@@ -144,7 +141,6 @@ class Connection(StreamOwner):
         self._receive_window = CONNECTION_WINDOW_BYTES
         self._unacknowledged = 0
         self._progress_due = self._loop.time() + PROGRESS_SECONDS
-        self._unread: UnreadResponses | None = None
         self.new_requests: list[Stream] = []
         """Requests that the application has not seen yet, in the order of their stream IDs."""
         self.shutting_down = False
@@ -206,9 +202,6 @@ class Connection(StreamOwner):
         for timer in (self._frame_timer, self._bdp_timer):
             if timer is not None:
                 timer.cancel()
-        if self._unread is not None:
-            self._unread.close()
-            self._unread = None
         self._output.clear()
         self._ready.clear()
         self._cancel_all()
@@ -542,13 +535,6 @@ class Connection(StreamOwner):
             # Write immediately: no other stream is open whose response could share the write.
             self._write_output()
 
-    def expect_progress(self, stream: Stream) -> None:
-        """Let a complete response wait for the client, as long as that keeps reading."""
-        if self._unread is None:
-            self._unread = UnreadResponses(self._loop, self.reset)
-        self._unread.add(stream)
-        stream.count_overhead(UNREAD_STREAM_BYTES)
-
     def reset(self, stream: Stream, code: ErrorCode, discarded: int = 0) -> None:
         """Reset a stream and cancel its request; `discarded` is the size of data received for it but not kept."""
         self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, code))
@@ -569,8 +555,6 @@ class Connection(StreamOwner):
         self._streams.pop(stream.id, None)
         if stream.unread_bytes:
             self._acknowledge(stream.unread_bytes)
-        if self._unread is not None:
-            self._unread.discard(stream)
         stream.close()
         if self.shutting_down:
             self._loop.call_soon(self.close_if_finished)

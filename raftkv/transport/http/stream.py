@@ -7,7 +7,9 @@ from collections.abc import Coroutine, MutableMapping
 from typing import Any, Final
 
 from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.policy import CALL_BYTES
 from raftkv.protocol.shared import SharedMessage
+from raftkv.transport.http import limits
 from raftkv.transport.http.asgi import BodyCallback, Headers
 from raftkv.transport.http.frames import (
     DATA,
@@ -95,6 +97,7 @@ class Stream(SendQueue):
         self._trailers: Headers | None = None
         """Trailers received so far from the application; None if it announced none."""
         self._last_frame = b""
+        self._progress_timer: asyncio.TimerHandle | None = None
         self._response_grant: ResponseGrant | None = None
         self._send_waiter: asyncio.Future[None] | None = None
 
@@ -245,10 +248,19 @@ class Stream(SendQueue):
     def _end(self, last_frame: bytes) -> None:
         if self.unsent:
             self._last_frame = last_frame
-            self._connection.expect_progress(self)
+            self.count_overhead(CALL_BYTES)
+            self._expect_progress(0)
         else:
             self._connection.write_frames(last_frame)
             self._connection.response_sent(self)
+
+    def _expect_progress(self, unsent_before: int) -> None:
+        """Let a complete response wait for the client, as long as that keeps reading."""
+        if self.unsent_bytes == unsent_before:
+            self._connection.reset(self, ErrorCode.CANCEL)
+            return
+        loop, seconds = asyncio.get_running_loop(), limits.STALLED_RESPONSE_SECONDS
+        self._progress_timer = loop.call_later(seconds, self._expect_progress, self.unsent_bytes)
 
     def available_window(self) -> int:
         """Return how many bytes of a started response can be sent now."""
@@ -355,6 +367,8 @@ class Stream(SendQueue):
         self.unread_bytes = 0
         self.unsent.clear()
         self.unsent_bytes = 0
+        if self._progress_timer is not None:
+            self._progress_timer.cancel()
         if self.header_grant is not None:
             self.header_grant.release()
         if self._response_grant is not None:
@@ -375,10 +389,6 @@ class StreamOwner(Http2Connection[Stream]):
     @abstractmethod
     def consume(self, stream: Stream, size: int) -> None:
         """Return the flow-control window for `size` bytes of request data that the application has read."""
-
-    @abstractmethod
-    def expect_progress(self, stream: Stream) -> None:
-        """Watch a stream whose response is complete, but still waits for the client."""
 
     @abstractmethod
     def response_sent(self, stream: Stream) -> None:

@@ -8,13 +8,12 @@ import pytest
 from raftkv.load.accounts import Account
 from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import Limits
+from raftkv.load.policy import CALL_BYTES, Limits
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.transport.grpc import App, Context, Method
 from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.unary_call import DIRECT_SHARED_BYTES
 from raftkv.transport.http import ServerLoad, frames
-from raftkv.transport.http.unread_responses import UNREAD_STREAM_BYTES
 from tests.unit.transport.http.memory import Client, run_iterations
 
 CALL = [
@@ -73,7 +72,7 @@ async def test_slow_clients_hold_one_body(chunks: int) -> None:
         assert tracemalloc.get_traced_memory()[1] < 3 * body.bytes
     finally:
         tracemalloc.stop()
-    assert body.bytes + 50 * UNREAD_STREAM_BYTES <= load.memory.used_bytes < 1.5 * body.bytes
+    assert body.bytes + 50 * CALL_BYTES <= load.memory.used_bytes < 1.5 * body.bytes
     assert not load.memory.refused_calls
     for client in clients:
         client.transport.abort()

@@ -7,10 +7,10 @@ import pytest
 
 from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import Limits
+from raftkv.load.policy import CALL_BYTES, Limits
 from raftkv.server.config import Config
 from raftkv.system.listening import listen
-from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, unread_responses
+from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
 from raftkv.transport.http import limits as http_limits
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http1 import Http1
@@ -29,7 +29,7 @@ from tests.unit.transport.http.sockets import (
 )
 
 CALM = frames.ErrorCode.ENHANCE_YOUR_CALM
-UNREAD = unread_responses.UNREAD_STREAM_BYTES
+UNREAD = CALL_BYTES
 
 
 HALF_FRAME = frames.FRAME_HEADER.pack(0, 100, frames.PING, 0, 0) + b"half"
@@ -92,39 +92,26 @@ def held(client: Client) -> int:
     return client.connection.load.memory.used_bytes - client.connection.account.fixed_bytes
 
 
-@pytest.mark.deadline(60)
-async def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.loop("virtual")
+async def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not() -> None:
     load = ServerLoad()
     client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
     client.send(client.headers(1, GET), client.headers(3, GET))
     await run_iterations()
     assert held(client) == 2 * (1000 + UNREAD)
     client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
-    client.connection._unread._check_progress()
+    await asyncio.sleep(http_limits.STALLED_RESPONSE_SECONDS + 1)
     await run_iterations()
     assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
     assert held(client) == 990 + UNREAD
     for _ in range(5):
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
-        client.connection._unread._check_progress()
+        await asyncio.sleep(http_limits.STALLED_RESPONSE_SECONDS + 1)
     await run_iterations()
     assert client.resets() == []
     client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
     assert held(client) == 0
     assert not client.connection._streams
-    client.connection._unread._check_progress()
-    assert client.connection._unread._timer is None
-
-
-@pytest.mark.deadline(60)
-async def test_a_response_is_not_reset_by_the_timer_of_an_earlier_one() -> None:
-    client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=ServerLoad())
-    client.send(client.headers(1, GET), client.headers(3, GET))
-    await run_iterations()
-    for stream in (1, 3):
-        client.connection._unread._check_progress()
-        await run_iterations()
-        assert client.resets() == [(stream, frames.ErrorCode.CANCEL)]
 
 
 @pytest.mark.deadline(60)
