@@ -104,8 +104,10 @@ class Evictor:
         """Let connections, streams and watchers give way to an index that has grown since they were admitted."""
         memory = self._memory
         sizes = {one: size for one in memory.holders if (size := one.lasting())}
-        excess = sum(sizes.values()) - memory.client_bytes - memory.free_bytes - self._limits.excess_bytes
+        left_for_clients = memory.client_bytes + memory.free_bytes
+        excess = sum(sizes.values()) - left_for_clients - self._limits.excess_bytes
         reason = "connections, streams and watchers exceed the budget"
+        # Among holders of a similar size, idle connections go first.
         self._shrink(sizes, excess, reason, lambda one: (sizes[one] // (2 * SMALL_BYTES), one.is_idle()))
 
     def _shrink(

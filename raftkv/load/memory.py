@@ -137,10 +137,14 @@ class MemoryBudget:
         return self.limits.max_response_bytes(self.index_bytes)
 
     def has_room(self, size: int = 1, *, essential: bool = False) -> bool:
-        """Return whether `size` more bytes fit into the budget. The measurement never stops `essential` work."""
+        """Return whether `size` more bytes fit into the budget, after dropping caches if necessary.
+
+        `essential` work ignores the measurement of the process, and starts the evictor beyond the ceiling.
+        """
         is_free = size <= self.free_bytes or self._reclaim(size)
         # Measure for essential work too, because that returns freed memory to the kernel.
-        if not ((is_free or essential) and self._process_has_room(size) and is_free):
+        fits = (is_free or essential) and self._process_has_room(size)
+        if not (is_free and fits):
             self.shortages += 1
             if self.used_bytes > self.limits.ceiling_bytes and essential:
                 self.on_shortage(0)

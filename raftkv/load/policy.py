@@ -68,15 +68,15 @@ EVICT_SECONDS: Final = 1.0
 STALLED_SECONDS: Final = 3.0
 """Time for which a client must read nothing during a shortage, before it is evicted."""
 
-URGENT: Final = (
+OVERTAKING_CALLS: Final = (
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/etcdserverpb.Lease/LeaseRevoke",
     "/grpc.health.v1.Health/Check",
 )
-"""Small calls that overtake others. Without them, clients lose their leases and load balancers their targets."""
-ESSENTIAL: Final = (*URGENT, "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Compact")
+"""Small calls that use `URGENT_STREAMS`. Without them, clients lose their leases and load balancers their targets."""
+URGENT_CALLS: Final = (*OVERTAKING_CALLS, "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Compact")
 """Calls with `Priority.URGENT`. They include those that free memory."""
-LASTING: Final = (
+LOCK_CALLS: Final = (
     "/v3lockpb.Lock/Lock",
     "/v3electionpb.Election/Campaign",
     "/v3electionpb.Election/Observe",
@@ -89,11 +89,11 @@ class Priority(Enum):
     """The part of the reserve from which a grant may borrow. A flood of one priority leaves the other parts alone."""
 
     URGENT = "urgent"
-    """The `ESSENTIAL` calls and HTTP probes, if their requests are small."""
+    """The `URGENT_CALLS` and HTTP probes, if their requests are small."""
     SMALL = "small"
     """Other calls with one small request, such as a put or a range."""
-    LASTING = "lasting"
-    """The `LASTING` calls, such as those that wait for a lock."""
+    LOCK = "lock"
+    """The `LOCK_CALLS`. Their clients are not to blame for their length, so they are not evicted from their part."""
     PAGE = "page"
     """Responses of up to `Limits.page_bytes`, and the requests that an open stream has read ahead."""
     BULK = "bulk"
@@ -121,7 +121,7 @@ class Limits:
 
         # The member's own needs
         self.max_index_bytes = budget // 2 if limited else UNLIMITED
-        """Size at which the index is full. A member that receives a snapshot holds two."""
+        """Size at which the index is full. A member that receives a snapshot holds two indexes."""
         self.window_bytes = reserve // 4 if limited else UNLIMITED
         """Bytes that one stage of replication passes on before it waits. Four windows fill Raft's eighth."""
         self.log_bytes = 4 * self.window_bytes
@@ -136,7 +136,7 @@ class Limits:
         """The part of the reserve for urgent calls."""
         self.small_bytes = reserve * 3 // 16
         """The part for other small calls."""
-        self.lasting_bytes = reserve // 16
+        self.lock_bytes = reserve // 16
         """The part for calls that wait for locks and elections."""
         self.page_bytes = reserve // 2
         """The part for pages, and so the size up to which a response is a page."""
@@ -151,7 +151,7 @@ class Limits:
         self.buffers_bytes = reserve // 2
         """Memory of all buffers above which they are to blame for reaching the ceiling."""
         self.quiet_bytes = budget // 8
-        """Memory of all clients up to which a response that no read has reserved may have any size."""
+        """While all clients together hold less, a response that no read has reserved may have any size."""
 
         # Watches
         self.max_event_bytes = max(budget // 4, reserve) if limited else UNLIMITED
@@ -162,7 +162,7 @@ class Limits:
 
         # One client
         self.others_bytes = budget // 8
-        """Free memory that a connection must leave once it holds half of what the index leaves."""
+        """Free memory that a connection must leave once it holds over half of what the index leaves."""
 
         # Unauthenticated connections
         self.min_unauthenticated_bytes = reserve // 4
@@ -176,18 +176,18 @@ class Limits:
 
         # Calls that wait until the member serves
         self.all_early_bytes = budget // 2
-        """Memory of all calls that wait until the member serves. The rest is for the index."""
+        """Memory of clients, above which no call may wait until the member serves. The rest is for the index."""
         self.one_early_bytes = self.all_early_bytes // 2
         """The same for one connection."""
 
-        assert self.urgent_bytes + self.small_bytes + self.lasting_bytes + self.page_bytes <= reserve
+        assert self.urgent_bytes + self.small_bytes + self.lock_bytes + self.page_bytes <= reserve
 
     def part_bytes(self, priority: Priority) -> int:
         """Return the size of a priority's part of the reserve."""
         parts = {
             Priority.URGENT: self.urgent_bytes,
             Priority.SMALL: self.small_bytes,
-            Priority.LASTING: self.lasting_bytes,
+            Priority.LOCK: self.lock_bytes,
             Priority.PAGE: self.page_bytes,
         }
         return parts.get(priority, 0)
@@ -256,7 +256,7 @@ WORK_PER_ARRIVAL: Final = 2
 INPUT: Final = Share(400 * REQUEST_COST)
 """New data of open connections. It is small, because a get can cost five times its estimate."""
 FLOODS: Final = Share(32 * REQUEST_COST, growth=16.0, pauses=True)
-"""Data beyond a connection's own budget. It keeps pace with `INPUT`, however many connections flood."""
+"""Data that a connection sends in a large burst. It keeps pace with `INPUT`, however many connections flood."""
 BURSTS: Final = Share(400 * REQUEST_COST)
 """Several messages that wait on one stream, such as repeated renewals. In `INPUT`, they would delay all clients."""
 HANDSHAKES: Final = Share(4_000, growth=2.5)
@@ -272,7 +272,7 @@ NEW_READS: Final = Share(2_000)
 CHECKS: Final = Share(2_000)
 """The first steps of the checks of transactions and renewals, which no read may delay."""
 LONG_READS: Final = Share(2_000, growth=5.0)
-"""The later steps of both. It keeps pace with applied puts."""
+"""The later steps of reads and checks. It keeps pace with applied puts."""
 SHARED_RANGES: Final = Share(10_000)
 """Responses from a shared body: 4 MiB, or 128 small ones."""
 JSON_RANGES: Final = Share(10_000)
@@ -282,6 +282,6 @@ LARGE_RESPONSES: Final = Share(500, growth=9.0)
 WATCH_STREAMS: Final = Share(10_000)
 """Writes to 500 watch streams."""
 WATCH_BYTES: Final = Share(32 << 10)
-"""Their 32 MiB of data. It is a separate group, so that a full queue can be sent while other streams wait."""
+"""32 MiB of watch responses. It is a separate group, so that a full queue can be sent while other streams wait."""
 JSON_EVENTS: Final = Share(35_000)
 """Conversion of 6 MiB of watch responses. With less, the gateway's watchers would fall behind the writers."""

@@ -52,7 +52,7 @@ class WaitQueue:
         self._scheduled = False
         self._attempts = 0
         self.blocked = False
-        """Set by an attempt that finds its part of the reserve used up. No call may overtake that one."""
+        """Set by an attempt that finds its part of the reserve used up. No call may borrow until the next round."""
 
     def __len__(self) -> int:
         return len(self._waits)

@@ -8,7 +8,7 @@ from functools import partial
 from raftkv import errors
 from raftkv.load.accounts import Trust
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import ESSENTIAL, LASTING, URGENT
+from raftkv.load.policy import LOCK_CALLS, OVERTAKING_CALLS, URGENT_CALLS
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
@@ -99,7 +99,7 @@ class ClientPort:
             memory,
             has_credentials=self._has_credentials,
             paced_paths=frozenset({AUTHENTICATE}),
-            urgent_paths=frozenset(URGENT),
+            urgent_paths=frozenset(OVERTAKING_CALLS),
         )
         self.scheduler = self._load.scheduler
         self._versions = ClientVersionCounter(b"client-api-version")
@@ -111,8 +111,8 @@ class ClientPort:
             self._load,
             max_receive_bytes=self._max_receive_bytes,
             client_versions=self._versions,
-            urgent={*ESSENTIAL, *gateway_paths(ESSENTIAL), *PROBES},
-            lasting={*LASTING, *gateway_paths(LASTING)},
+            urgent={*URGENT_CALLS, *gateway_paths(URGENT_CALLS), *PROBES},
+            locks={*LOCK_CALLS, *gateway_paths(LOCK_CALLS)},
         )
         self._monitoring = metrics_pages(self._checks, self._render_metrics)
         self._monitoring[tls_report.PATH] = partial(certificates_page, self._report_tls)

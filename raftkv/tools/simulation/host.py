@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import ESSENTIAL, LASTING, Limits
+from raftkv.load.policy import LOCK_CALLS, URGENT_CALLS, Limits
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
@@ -67,7 +67,9 @@ class SimulatedHost:
         self._threads = [SimulatedThread(hardware, self.loop, name, on_job) for name in THREADS]
         self.loop.executor = partial(in_thread, self._threads[-1].run)
         clients = self.server.ports["client"]
-        self._gate = ClientGate(config, self._current, ClientDrain(), clients.load, urgent=ESSENTIAL, lasting=LASTING)
+        self._gate = ClientGate(
+            config, self._current, ClientDrain(), clients.load, urgent=URGENT_CALLS, locks=LOCK_CALLS
+        )
         clients.app = self._gate.app
         self._serving = asyncio.Event()
         self._peer_port = PeerPort(self.server.ports["peer"], self._scope)

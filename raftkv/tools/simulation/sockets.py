@@ -11,7 +11,7 @@ from typing import Any
 from raftkv.load.accounts import Trust
 from raftkv.load.connections import ConnectionBudget
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import URGENT
+from raftkv.load.policy import OVERTAKING_CALLS
 from raftkv.tools.simulation.network import Channel
 from raftkv.tools.simulation.scheduler import ProcessLoop
 from raftkv.transport.http import MAX_STREAMS, ServerLoad
@@ -29,7 +29,7 @@ class Port:
         """Create a closed port, whose connections all have `trust` unless memory is short."""
         self.loop = loop
         self.budget = budget
-        self.load = ServerLoad(budget.memory, trust, urgent_paths=frozenset(URGENT))
+        self.load = ServerLoad(budget.memory, trust, urgent_paths=frozenset(OVERTAKING_CALLS))
         self.app: ASGIApp | None = None
         """The application; None while the port is closed."""
         self.sockets: dict[ServerSocket, None] = {}

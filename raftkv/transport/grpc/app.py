@@ -68,7 +68,7 @@ class App:
         client_versions: ClientVersionCounter | None = None,
         load: ServerLoad | None = None,
         urgent: Collection[str] = (),
-        lasting: Collection[str] = (),
+        locks: Collection[str] = (),
     ) -> None:
         """Create an application that serves these methods.
 
@@ -79,7 +79,7 @@ class App:
             client_versions: counts calls by the version that their client reports.
             load: the port's counters.
             urgent: the paths whose calls have `Priority.URGENT`.
-            lasting: the paths whose calls have `Priority.LASTING`.
+            locks: the paths whose calls have `Priority.LOCK`.
         """
         self._methods = dict(methods)
         self._services = {path.split("/")[1] for path in methods}
@@ -87,7 +87,7 @@ class App:
         self._max_send_bytes = max_send_bytes
         self._client_versions = client_versions
         self._load = load or ServerLoad()
-        self._priorities = dict.fromkeys(urgent, Priority.URGENT) | dict.fromkeys(lasting, Priority.LASTING)
+        self._priorities = dict.fromkeys(urgent, Priority.URGENT) | dict.fromkeys(locks, Priority.LOCK)
         self._deadlines = Deadlines(self._load.scheduler)
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path if it came directly from an HTTP/2 connection, and its context."""

@@ -61,7 +61,7 @@ class LoadedServer:
             FIRST: Method.server_stream(self.first),
             TRUSTED: Method.client_stream(service.total, limited=False),
         }
-        self.app = App(methods, load=self.load, urgent=(URGENT,), lasting=(FIRST,))
+        self.app = App(methods, load=self.load, urgent=(URGENT,), locks=(FIRST,))
 
     async def slow(self, request: bytes, context: Context) -> bytes:
         self.running += 1
