@@ -49,5 +49,7 @@ Checks:
     stalls          availability while disks stall
     failover        availability when the leader dies
     space           availability while one disk is too small
-    greedy          availability while clients fill the memory, and its release
+    greedy          availability while clients fill the memory
+    slow_readers    large responses and congested streams
+    ledger          the sum of the counted memory, and its release
 """

@@ -42,6 +42,8 @@ class SimulatedCluster:
         """`trace` is called for every Raft message."""
         self.options = options
         self.scheduler = Scheduler()
+        self.audits: dict[Process, Callable[[], None]] = {}
+        """Further checks that run after each iteration of a process, and may raise `Violation`."""
         self.violation = ""
         self.network = SimulatedNetwork(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
         self.invariants = Invariants(self.scheduler)
@@ -423,6 +425,8 @@ class SimulatedCluster:
         if membership.changed_at > self._listed[0]:
             self._listed = membership.changed_at, {one.ID: tuple(one.peerURLs) for one in membership.members}
         try:
+            if process in self.audits:
+                self.audits[process]()
             if process.replacements is not None:
                 process.replacements.check()
             for heir in membership.lineages.values():

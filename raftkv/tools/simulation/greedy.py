@@ -1,4 +1,4 @@
-"""Checks that greedy clients keep no essential call out (I58), and that calls return all their memory (I59).
+"""Checks that greedy clients keep no essential call out (I58), and runs `ledger` and `slow_readers`.
 
 Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults.
 """
@@ -6,6 +6,8 @@ Like the check of stalled disks, it begins with a cluster that has recovered, an
 import asyncio
 import contextlib
 import random
+from collections.abc import Coroutine
+from typing import Any
 
 from raftkv.load.memory import Holding
 from raftkv.load.policy import WAIT_SECONDS
@@ -14,16 +16,16 @@ from raftkv.protocol.status import StatusError
 from raftkv.server.api.drain import WATCH
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.calls import ClientConnection, Exchange
-from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.failover import RANGE
+from raftkv.tools.simulation.ledger import audited, check_memory_at_rest
 from raftkv.tools.simulation.machine import Process
-from raftkv.tools.simulation.stalls import KEEP_ALIVE, LEASE_ID, TRIAL_TIMEOUT_SECONDS, StallTrial
+from raftkv.tools.simulation.slow_readers import DELETE, RENEWAL, SlowReaders
+from raftkv.tools.simulation.stalls import KEEP_ALIVE, TRIAL_TIMEOUT_SECONDS, StallTrial
 
-RENEWAL = rpc_pb2.LeaseKeepAliveRequest(ID=LEASE_ID).SerializeToString()
 ESSENTIAL = {
     KEEP_ALIVE: RENEWAL,
     RANGE: rpc_pb2.RangeRequest(key=b"k", range_end=b"l", limit=2, keys_only=True).SerializeToString(),
-    "/etcdserverpb.KV/DeleteRange": rpc_pb2.DeleteRangeRequest(key=b"probe").SerializeToString(),
+    DELETE: rpc_pb2.DeleteRangeRequest(key=b"probe").SerializeToString(),
 }
 """The calls of the quiet client."""
 CONNECTIONS = 3
@@ -36,7 +38,7 @@ class GreedyTrial(StallTrial):
     """Fills the memory of one member of a cluster that has no other faults and no other clients."""
 
     def run(self, rng: random.Random) -> None:
-        """Let a quiet client make its calls beside greedy ones.
+        """Let a quiet client make its calls beside greedy ones. Then let clients read large responses slowly.
 
         Raises:
             Violation: the cluster breaks an invariant, one of these calls fails, or memory is not returned.
@@ -44,16 +46,27 @@ class GreedyTrial(StallTrial):
         cluster = self._cluster
         self.prepare()
         member = rng.choice([one for one in cluster.serving() if one.number in self.voters()])
+        with audited(cluster, member):
+            self._fill(rng, member)
+            self._complete(SlowReaders(cluster, member).run(), "answer slow readers")
+
+    def _complete(self, clients: Coroutine[Any, Any, None], what: str) -> None:
+        loop = self._cluster.client_loop
+        tasks: list[asyncio.Task[None]] = []
+        loop.run_in(lambda: tasks.append(loop.create_task(clients)))
+        # The clients have shorter timeouts of their own, which name the call that hangs.
+        if not self._cluster.run_until(lambda: bool(tasks) and tasks[0].done(), 4 * TRIAL_TIMEOUT_SECONDS):
+            raise Violation(f"I23 liveness: a healthy cluster does not {what}")
+        tasks[0].result()
+
+    def _fill(self, rng: random.Random, member: Process) -> None:
+        cluster = self._cluster
         quiet = ClientConnection(cluster.caller(-1), member.number)
         cluster.run_for(1.0)
         # As if the index had grown.
         index = Holding(member.memory)
         member.loop.run_in(index.resize, member.memory.free_bytes - rng.choice((0, 1 << 20)))
-        tasks: list[asyncio.Task[None]] = []
-        clients = self._compete(rng, member.number, quiet)
-        cluster.client_loop.run_in(lambda: tasks.append(cluster.client_loop.create_task(clients)))
-        self._await(lambda: bool(tasks) and tasks[0].done(), "answer a quiet client")
-        tasks[0].result()
+        self._complete(self._compete(rng, member.number, quiet), "answer a quiet client")
         quiet.close()
         member.loop.run_in(index.resize, 0)
         check_memory_at_rest(cluster)
@@ -110,27 +123,3 @@ class GreedyTrial(StallTrial):
 
 def _ignore(*_: object) -> None:
     pass
-
-
-def check_memory_at_rest(cluster: SimulatedCluster) -> None:
-    """Wait until the members count no memory for clients, all of which must have left.
-
-    Raises:
-        Violation: some memory was never released, or was released twice.
-    """
-
-    def unexplained_bytes(process: Process) -> int:
-        # Members keep calling each other.
-        peers = sum(socket.held_bytes for socket in process.server.ports["peer"].sockets)
-        return process.memory.client_bytes - peers
-
-    def is_returned() -> bool:
-        holders = [one for one in cluster.serving() if unexplained_bytes(one)]
-        for process in holders:
-            for drop_cache in process.memory.reclaimers:
-                process.loop.run_in(drop_cache, process.memory.used_bytes)
-        return not holders
-
-    if not cluster.run_until(is_returned, TRIAL_TIMEOUT_SECONDS):
-        counted = {one.number: unexplained_bytes(one) for one in cluster.serving()}
-        raise Violation(f"I59 memory: no client is left, but the members count these bytes for clients: {counted}")

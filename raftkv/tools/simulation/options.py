@@ -45,7 +45,7 @@ MEMORY_PRESSURE = "memory-pressure"
 """Fault type: the members have a memory limit, with small windows."""
 GREEDY_CLIENTS = "greedy-clients"
 """Fault type: after all other faults and checks, clients fill a member's memory with small calls, unread responses or
-idle streams, and a quiet client must still be served."""
+idle streams, and a quiet client must still be served. Then clients read large responses slowly, or not at all."""
 BACKUP = "backup"
 """Fault type: the members have --backup-url, and the archive is restored at the end."""
 FAILING_ARCHIVE = "failing-archive"

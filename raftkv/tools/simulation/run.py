@@ -31,7 +31,8 @@ from raftkv.tools.simulation.deployment.datacenter import Datacenter
 from raftkv.tools.simulation.deployment.scenarios import run_scenarios
 from raftkv.tools.simulation.failover import FailoverTrial
 from raftkv.tools.simulation.faults import Fault, Nemesis, OnFault, plan_faults
-from raftkv.tools.simulation.greedy import GreedyTrial, check_memory_at_rest
+from raftkv.tools.simulation.greedy import GreedyTrial
+from raftkv.tools.simulation.ledger import check_memory_at_rest
 from raftkv.tools.simulation.limits import limited
 from raftkv.tools.simulation.liveness import BeyondRepair, describe_members, excuse
 from raftkv.tools.simulation.machine import Process
