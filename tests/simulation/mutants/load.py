@@ -3,7 +3,9 @@
 from typing import Any
 
 from raftkv.load.evictor import Evictor
+from raftkv.load.grants import Grant, ResponseGrant
 from raftkv.load.waiting import Wait, WaitQueue
+from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.api.watch_sender import Outlet
 from raftkv.transport.grpc.unary_call import UnaryCall
 from raftkv.transport.http.stream import Stream
@@ -47,7 +49,7 @@ def unread_response_keeps_its_memory(original: Any) -> Any:
     return close
 
 
-@searched("I58", seeds=40, faults="greedy-clients", seconds=1)
+@searched("I58", seeds=40, faults="greedy-clients", seconds=1, first=11)
 @replaces(WaitQueue, "add")
 def waiting_calls_take_no_turns(original: Any) -> Any:
     """The places of waiting calls go to those that come first, so a flood takes them all."""
@@ -59,8 +61,82 @@ def waiting_calls_take_no_turns(original: Any) -> Any:
     return add
 
 
-@searched("I58", seeds=40, faults="greedy-clients", seconds=1)
+@searched("I58", seeds=40, faults="greedy-clients", seconds=1, first=11)
 @replaces(Evictor, "evict")
 def nobody_is_evicted(original: Any) -> Any:
     """Connections that fill the reserve stay open."""
     return lambda *_: None
+
+
+@searched("I59", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(Stream, "hold")
+def sent_response_keeps_its_grant(original: Any) -> Any:
+    """A stream never releases the grant of a large response."""
+
+    def hold(self: Stream, grant: ResponseGrant) -> None:
+        original(self, grant)
+        self._response_grant = None
+
+    return hold
+
+
+@searched("I59", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(ResponseGrant, "join")
+def shared_body_is_released_early(original: Any) -> Any:
+    """The first response that is sent releases a body which others still share."""
+
+    def join(self: ResponseGrant, shared: ResponseGrant) -> None:
+        users = shared._users
+        original(self, shared)
+        shared._users = users
+
+    return join
+
+
+@searched("I59", "I60", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(ResponseGrant, "resize")
+def overdraft_is_never_returned(original: Any) -> Any:
+    """After one response has exceeded the limits, no other one may."""
+    return lambda self, size: Grant.resize(self, size if self._users else 0)
+
+
+@searched("I60", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(ResponseGrant, "reserve")
+def applied_write_is_refused(original: Any) -> Any:
+    """A write that has taken effect fails, because its response does not fit."""
+    return lambda self, more, then, required=False: original(self, more, then)
+
+
+@searched("I60", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(KeepAliveStream, "_drain")
+def congested_renewals_never_resume(original: Any) -> Any:
+    """A stream of renewals still counts responses as unsent after its client has read them."""
+
+    async def drain(self: KeepAliveStream) -> None:
+        await self._responses.drain()
+
+    return drain
+
+
+@searched("I60", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(Outlet, "send")
+def congested_watch_never_resumes(original: Any) -> Any:
+    """Nothing wakes the task of a watch stream whose flow-control window has filled."""
+
+    def send(self: Outlet) -> None:
+        self._write_queue()
+        if not self._responses.congested:
+            original(self)
+
+    return send
+
+
+@searched("I59", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(ResponseGrant, "_count")
+def responses_are_not_counted(original: Any) -> Any:
+    """Responses count only for their connection, so the budget is wrong until they are sent."""
+
+    def count(self: ResponseGrant, change: int) -> None:
+        self.account.response_bytes += change
+
+    return count
