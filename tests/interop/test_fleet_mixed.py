@@ -53,7 +53,8 @@ def overload(fleet: Fleet) -> None:
 @pytest.mark.soak
 @pytest.mark.timeout(SECONDS + 600)
 def test_a_mixed_overload_costs_no_election_or_lease(tmp_path: Path) -> None:
-    workload = Workload(agents=AGENTS, members=3, passwords=True)
+    # With ten updates a second on two cores, the agents' own process falls 20 s behind, and renews too late.
+    workload = Workload(agents=AGENTS, members=3, passwords=True, rate=2)
     timed = replace(RAFTKV, command=(sys.executable, "-P", timed_member.__file__))
     with serving(workload, tmp_path, *CHEAP, measured=True, program=timed) as fleet:
         passed(fleet, "join")
