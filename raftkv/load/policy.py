@@ -258,7 +258,7 @@ INPUT: Final = Share(400 * REQUEST_COST)
 FLOODS: Final = Share(32 * REQUEST_COST, growth=16.0, pauses=True)
 """Data that a connection sends in a large burst. It keeps pace with `INPUT`, however many connections flood."""
 BURSTS: Final = Share(400 * REQUEST_COST)
-"""Several messages that wait on one stream, such as repeated renewals. In `INPUT`, they would delay all clients."""
+"""Several messages that wait on one stream, such as new watchers. In `INPUT`, they would delay all clients."""
 HANDSHAKES: Final = Share(4_000, growth=2.5)
 """Accepts and TLS handshakes. A write needs about ten iterations, so a storm delays it by 40 to 100 ms."""
 STREAMS: Final = Share(8 * STREAM_COST, growth=2.5)

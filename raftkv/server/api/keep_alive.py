@@ -87,6 +87,8 @@ class KeepAliveStream:
 
     async def serve(self) -> None:
         """Serve the call. An invalid request ends it after the earlier responses, except those set aside."""
+        # Go's client repeats a late renewal twice a second. At their full cost, the repeats would make it later still.
+        self._requests.merges_repeats = True
         # Only a lone renewal starts as it arrives. The task reads a burst, at the pace of the scheduler.
         self._requests.offer(lambda request: not self._in_order and not self._unsent and self._try_start(request))
         try:
@@ -118,10 +120,10 @@ class KeepAliveStream:
     async def _read(self) -> None:
         try:
             async for request in self._requests:
-                if not self._try_start(request):
+                if not self._try_start(request, self._requests.repeats):
                     wanted = decode(rpc_pb2.LeaseKeepAliveRequest, request)
                     await self._authorize(wanted)
-                    self._start(wanted)
+                    self._start(wanted, self._requests.repeats)
                 while self._must_pause():
                     await self._changed.wait()
                 if self._error is not None:
@@ -135,7 +137,7 @@ class KeepAliveStream:
             return True
         return bool(self._in_order) and not self._requests.available()
 
-    def _try_start(self, request: bytes) -> bool:
+    def _try_start(self, request: bytes, repeats: int = 1) -> bool:
         """Start a renewal, or end the call. Return False instead if the check of its permissions has to wait."""
         if self._error is not None:
             return True
@@ -146,7 +148,7 @@ class KeepAliveStream:
                     return False
                 with self._reporting_refusal(wanted):
                     finish(self._replica.state.authorizer.check_renewal(self._known_caller(), wanted.ID))
-            self._start(wanted)
+            self._start(wanted, repeats)
         except Exception as error:
             self._fail(error)
         return True
@@ -211,16 +213,17 @@ class KeepAliveStream:
         self._replica.authenticator.token_user(self._context.metadata)
         return Caller(caller(self._context).user, self._replica.state.auth.revision)
 
-    def _start(self, wanted: rpc_pb2.LeaseKeepAliveRequest) -> None:
+    def _start(self, wanted: rpc_pb2.LeaseKeepAliveRequest, repeats: int) -> None:
         if self._error is not None:
             # An earlier renewal has failed while this one was checked.
             return
-        self._context.report_request(wanted, Code.OK)
+        for _ in range(repeats):
+            self._context.report_request(wanted, Code.OK)
         lease_id, now = wanted.ID, self._loop.time()
         period_seconds = now - self._renewed_at if lease_id == self._lease_id else 0.0
         self._lease_id, self._renewed_at = lease_id, now
         # The header is encoded before the renewal, at a revision at which the lease existed.
-        renewal = _Renewal(lease_id, self._replica.status.header() + int_field(_ID, lease_id))
+        renewal = _Renewal(lease_id, self._replica.status.header() + int_field(_ID, lease_id), repeats)
         renewal.ttl = self._replica.leases.renew(lease_id, period_seconds, partial(self._deferred, renewal))
         self._in_order.append(renewal)
         renewal.ttl.add_done_callback(self._respond)
@@ -229,14 +232,13 @@ class KeepAliveStream:
 
     def _respond(self, _: object = None) -> None:
         """Write the responses that are ready, and set overdue renewals aside."""
-        in_order, responses = self._in_order, self._responses
+        in_order = self._in_order
         if not in_order:
             return
         try:
             while in_order and self._unsent < MAX_RENEWALS_IN_ORDER:
                 if in_order[0].ttl.done():
-                    responses.write(self._take_response())
-                    self._unsent += responses.congested
+                    self._answer_first()
                 elif in_order[0].overdue:
                     self._set_aside(in_order.popleft())
                 else:
@@ -248,14 +250,16 @@ class KeepAliveStream:
             self._drainer = self._loop.create_task(self._drain())
         self._changed.wake()
 
-    def _take_response(self) -> bytes:
-        """Return the response to the first renewal, or raise its error."""
+    def _answer_first(self) -> None:
+        """Write the responses to the first renewal, or raise its error."""
         renewal = self._in_order[0]
-        renewal.requests -= 1
+        count = min(renewal.requests, MAX_RENEWALS_IN_ORDER - self._unsent)
+        renewal.requests -= count
         if not renewal.requests:
             self._in_order.popleft()
         response = renewal.start + int_field(_TTL, renewal.ttl.result())
-        return frame(response, len(response))
+        self._responses.write(count * frame(response, len(response)), count)
+        self._unsent += count * self._responses.congested
 
     async def _drain(self) -> None:
         try:

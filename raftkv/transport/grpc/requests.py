@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
@@ -51,6 +52,10 @@ class Requests:
     _grant: Grant = field(default_factory=lambda: Grant(Account()))
     """Counts the waiting messages as bytes in flight."""
     _scheduler: Scheduler = field(default_factory=Scheduler)
+    merges_repeats: bool = False
+    """Whether equal messages that wait in a row are returned, and cost, only once."""
+    repeats: int = 1
+    """Number of messages for which the latest one stands."""
     _admitted: int = 0
     """Number of waiting messages that the scheduler has counted."""
     _waiting: list[bytes] = field(default_factory=list)
@@ -211,12 +216,15 @@ class Requests:
                 self._idle = False
         if not self._admitted:
             # One frame may hold hundreds of messages, but counts only for the first.
-            self._admitted = len(self._waiting)
+            self._admitted = len(list(groupby(self._waiting))) if self.merges_repeats else len(self._waiting)
             if self._admitted > 1:
                 await self._scheduler.bursts.admit(MESSAGE_COST * self._admitted)
         self._admitted -= 1
-        message = self._waiting.pop(0)
-        self._waiting_bytes -= len(message)
+        message, self.repeats = self._waiting.pop(0), 1
+        while self.merges_repeats and self._waiting and self._waiting[0] == message:
+            del self._waiting[0]
+            self.repeats += 1
+        self._waiting_bytes -= self.repeats * len(message)
         if self._grant.bytes:
             self._update_grant()
         self._taken.wake()

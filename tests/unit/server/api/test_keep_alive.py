@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +16,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import App, Context, Method, Requests
 from raftkv.transport.grpc.framing import Deframer, frame
-from raftkv.transport.http import frames
+from raftkv.transport.http import ServerLoad, frames
 from tests.support.replica.alone import settle
 from tests.support.replica.idle import leading_replica
 from tests.unit.transport.http.memory import POST, Client
@@ -129,3 +130,23 @@ async def test_only_a_stalled_log_changes_the_order(
     assert await exchange([]) == ([slow] * count if stalled else [slow, fast])
     for _ in range(2):
         assert await exchange([fast]) == [fast]
+
+
+async def test_the_repeats_of_a_late_renewal_share_the_next_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica, load = await leading_replica(tmp_path, Store(Backend())), ServerLoad()
+    renewals = [asyncio.get_running_loop().create_future() for _ in range(2)]
+    monkeypatch.setattr(replica.api.leases, "renew", Mock(side_effect=renewals))
+    client = Client(App({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}, load=load), load=load)
+    client.send(client.headers(1, CALL, end=False))
+    await settle()
+    client.send(frames.frame(frames.DATA, 0, 1, 10 * frame(pb.LeaseKeepAliveRequest(ID=7).SerializeToString(), 100)))
+    await settle()
+    # The first renewal began before the repeats were read, so it cannot confirm them.
+    for renewal, responses in zip(renewals, (1, 9), strict=True):
+        renewal.set_result(10)
+        await settle()
+        body = b"".join(one.payload for one in client.received() if one.kind == frames.DATA)
+        assert len(list(Deframer(b"", 100).feed(body))) == responses
+    assert not load.scheduler.bursts.spent
