@@ -8,6 +8,7 @@ import os
 import signal
 import socket
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -28,6 +29,9 @@ NOTIFY_RETRY_SECONDS = 0.2
 """Pause after a notification has not reached systemd."""
 YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
+BUSY_SECONDS = 0.2
+IDLE_SECONDS = 5.0
+"""Intervals at which a busy and an idle member count their young objects."""
 
 
 def serve(config: Config, bound: dict[str, socket.socket]) -> int:
@@ -93,6 +97,7 @@ async def _start_and_serve(member: MemberServer, config: Config, asked: "asyncio
         logs.log_to_files(logger, problem)
         return logs.refuse(problem)
     _tune_interpreter()
+    _limit_young_objects(time.process_time())
     logger.info(
         "raftkv %s: member %s (%x) of cluster %x; clients on %s, peers on %s, data in %s",
         VERSION,
@@ -167,6 +172,19 @@ def _tune_interpreter() -> None:
     # Freeing a large block raises glibc's mmap and trim thresholds (mallopt(3)). Otherwise glibc would return the
     # buffers of a large response to the kernel after each write.
     bytes(4 << 20)
+
+
+def _limit_young_objects(cpu_seconds: float) -> None:
+    """Collect the young generation if it is large, and repeat that. `cpu_seconds` is the CPU time at the last call.
+
+    Python's threshold counts only the net growth. While clients replace their streams, each new object follows a frozen
+    one that was freed, so one collection would later visit the objects of all clients.
+    """
+    is_busy = time.process_time() - cpu_seconds > BUSY_SECONDS / 10
+    if is_busy and len(gc.get_objects(generation=0)) > YOUNG_OBJECTS:
+        gc.collect(0)
+    pause = BUSY_SECONDS if is_busy else IDLE_SECONDS
+    asyncio.get_running_loop().call_later(pause, _limit_young_objects, time.process_time())
 
 
 def _collect_garbage() -> None:

@@ -235,8 +235,8 @@ class Share:
         self.pauses = pauses
 
 
-SLICE_COST: Final = 50_000
-"""Cost of all groups in one iteration: half a heartbeat interval. The rest is for applying, and for low estimates."""
+SLICE_COST: Final = 40_000
+"""Cost of all groups in one iteration. The rest of a heartbeat interval is for applying, and for low estimates."""
 
 REQUEST_COST: Final = 10
 """Cost of receiving a small request: one work unit of an HTTP/2 connection."""

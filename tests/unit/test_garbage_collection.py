@@ -41,3 +41,22 @@ for _ in range(1_000_000):
 print(gc.get_freeze_count() - before)
 """
     assert printed_by(program) < 5000
+
+
+@pytest.mark.slow
+def test_objects_that_replace_frozen_ones_are_collected_in_time() -> None:
+    program = """
+import asyncio
+from raftkv.serve import _limit_young_objects
+
+async def main():
+    streams = [[] for _ in range(100_000)]
+    for number in range(len(streams)):
+        streams[number] = []
+    assert len(gc.get_objects(generation=0)) > 50_000
+    _limit_young_objects(0.0)
+    print(len(gc.get_objects(generation=0)))
+
+asyncio.run(main())
+"""
+    assert printed_by(program) < YOUNG_OBJECTS
