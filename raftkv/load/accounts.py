@@ -21,7 +21,7 @@ from raftkv.load.policy import (
     WAITING_EIGHTHS,
     Priority,
 )
-from raftkv.load.waiting import Wait
+from raftkv.load.waiting import Wait, queue_of
 from raftkv.protocol.overload import Overloaded
 
 
@@ -104,7 +104,7 @@ class Account(Holder):
         """Wait in a queue, and return whether an attempt has succeeded."""
         self.waiting_calls += 1
         try:
-            return await self.memory.queue(priority).until_served(wait)
+            return await queue_of(self.memory, priority).until_served(wait)
         finally:
             self.waiting_calls -= 1
 

@@ -13,6 +13,7 @@ from typing import Any
 from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import Holder, MemoryBudget
 from raftkv.load.policy import IDLE_BYTES, SHRUNK_EIGHTHS, SMALL_BYTES, STALLED_SECONDS, Priority
+from raftkv.load.waiting import queue_of
 from raftkv.system.logs import is_logged
 
 logger = logging.getLogger(__name__)
@@ -91,7 +92,7 @@ class Evictor:
         """Leave half of a part of the reserve to short calls, if calls wait for that part."""
         memory = self._memory
         for priority in (Priority.URGENT, Priority.SMALL, Priority.PAGE):
-            if not memory.queue(priority).blocked:
+            if not queue_of(memory, priority).blocked:
                 continue
             sizes = Counter[Holder]()
             for loan in memory.loans.current:

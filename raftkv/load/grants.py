@@ -15,7 +15,7 @@ from typing import Final
 from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import Loan
 from raftkv.load.policy import IDLE_BYTES, SMALL_BYTES, STREAM_BYTES, UNRESERVED_BYTES, Priority
-from raftkv.load.waiting import Wait, WaitQueue
+from raftkv.load.waiting import Wait, WaitQueue, queue_of
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 
@@ -116,13 +116,21 @@ class Grant:
                 memory.loans.resize(self.loan, 0)
                 self.loan = None
             return True
-        if not is_essential:
+        return is_essential and self._borrow(self.loan or Loan(account, priority, self._lasts), size, in_turn=in_turn)
+
+    def _borrow(self, loan: Loan, size: int, *, in_turn: bool) -> bool:
+        """Begin a loan of `size` bytes, or raise it to that size."""
+        memory, priority = self.account.memory, loan.priority
+        loans, queue = memory.loans, queue_of(memory, priority)
+        has_share = loans.holder_bytes.get((loan.holder, priority), 0) >= memory.limits.share_bytes(priority)
+        if in_turn and (has_share or queue.blocked):
             return False
-        loan = self.loan or Loan(account, priority, self._lasts)
-        if not memory.borrow(loan, size, in_turn=in_turn):
+        if loans.part_bytes.get(priority, 0) + size - loan.bytes > memory.limits.part_bytes(priority):
+            queue.blocked = len(queue) > 0
             return False
         self.loan = loan
-        return True
+        loans.current[loan] = None
+        return loans.resize(loan, size)
 
     def _refusal(self) -> StatusError:
         self.account.memory.refused_calls += 1
@@ -220,8 +228,8 @@ class ResponseGrant(Grant):
             if wait.overdue and not patient:
                 raise self._refusal()
             memory.growing.add(self)
-        self._waiting = memory.queue(priority), wait
-        memory.queue(priority).add(wait)
+        self._waiting = queue_of(memory, priority), wait
+        queue_of(memory, priority).add(wait)
         return False
 
     def stop_waiting(self) -> None:

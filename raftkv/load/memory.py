@@ -9,10 +9,9 @@ The budget belongs to the thread of the event loop.
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from raftkv.load.policy import IDLE_BYTES, Limits, Priority
-from raftkv.load.waiting import WaitQueue
 from raftkv.system.resources import UNLIMITED
 
 MEASURED_BYTES: Final = 1 << 20
@@ -111,7 +110,8 @@ class MemoryBudget:
         """The one overdue response that exceeds the limits, until it is sent."""
         self.growing: set[object] = set()
         """The responses that hold memory, and wait for more."""
-        self.queues: dict[Priority, WaitQueue] = {}
+        self.queues: dict[Priority, Any] = {}
+        """Filled by `waiting.queue_of`, because the stores, which use this class, must not depend on asyncio."""
         self._waiters: dict[Callable[[], None], None] = {}
         self.reclaimers: list[Callable[[int], None]] = []
         """Functions that drop caches, given the missing bytes. They run inside `has_room`, so they must be cheap."""
@@ -154,27 +154,6 @@ class MemoryBudget:
             for loan in list(self.loans.current):
                 self.loans.resize(loan, 0)
         return True
-
-    def borrow(self, loan: Loan, size: int, *, in_turn: bool) -> bool:
-        """Begin a loan of `size` bytes, or raise it to that size. Return False if its part of the reserve is used up.
-
-        With `in_turn`, also fail if an earlier call waits for that part, or if the connection has its share of it.
-        """
-        loans, priority, queue = self.loans, loan.priority, self.queue(loan.priority)
-        has_share = loans.holder_bytes.get((loan.holder, priority), 0) >= self.limits.share_bytes(priority)
-        if in_turn and (has_share or queue.blocked):
-            return False
-        if loans.part_bytes.get(priority, 0) + size - loan.bytes > self.limits.part_bytes(priority):
-            queue.blocked = len(queue) > 0
-            return False
-        loans.current[loan] = None
-        return loans.resize(loan, size)
-
-    def queue(self, priority: Priority) -> WaitQueue:
-        """Return the queue of a priority."""
-        if priority not in self.queues:
-            self.queues[priority] = WaitQueue(self.limits.waiting_bytes, self.wake_on_release)
-        return self.queues[priority]
 
     def crowds_out(self, held_bytes: int, size: int) -> bool:
         """Return whether a connection that has `held_bytes` must leave `size` more to others."""

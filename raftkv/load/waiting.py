@@ -6,7 +6,8 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
 from raftkv.load.fair_queue import FairQueue
-from raftkv.load.policy import END_COST, ENDINGS, EVICT_SECONDS, WAIT_SECONDS
+from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import END_COST, ENDINGS, EVICT_SECONDS, WAIT_SECONDS, Priority
 
 _GATHER_SECONDS = 0.005
 """Delay from a release until the next round of attempts. A busy member releases memory all the time."""
@@ -40,10 +41,8 @@ class Wait:
 class WaitQueue:
     """Lanes take turns. A lane whose first call does not fit is skipped, unless that call blocks the queue."""
 
-    def __init__(self, max_bytes: int, wake_on_release: Callable[[Callable[[], None]], None]) -> None:
-        """`max_bytes` limits the sum of `Wait.uncounted_bytes`."""
-        self._max_bytes = max_bytes
-        self._wake_on_release = wake_on_release
+    def __init__(self, memory: MemoryBudget) -> None:
+        self._memory = memory
         self._loop = asyncio.get_running_loop()
         self._waits = FairQueue[Wait]()
         self._timers: dict[Wait, asyncio.TimerHandle] = {}
@@ -63,7 +62,7 @@ class WaitQueue:
         self._waits.add(wait, (wait.lane,))
         self._count(wait.lane, wait.uncounted_bytes)
         self._start_timer(wait)
-        while self.size_bytes > self._max_bytes:
+        while self.size_bytes > self._memory.limits.waiting_bytes:
             longest = max((wait.lane, *self._lane_bytes), key=self._lane_bytes.__getitem__)
             self._end(next(reversed(self._waits.groups[longest])), False)
         self._schedule()
@@ -121,7 +120,7 @@ class WaitQueue:
             self._loop.call_later(_GATHER_SECONDS + _ATTEMPT_SECONDS * min(self._attempts, len(self)), self._take_turns)
 
     def _take_turns(self) -> None:
-        self._scheduled = self.blocked = False
+        self.blocked = False
         lanes, attempts, before = deque(self._waits.groups.values()), 0, len(self)
         while lanes and not self.blocked and before - len(self) < _ROUND_CALLS:
             lane = lanes.popleft()
@@ -130,6 +129,16 @@ class WaitQueue:
                 self._waits.end_turn(wait)
                 self._end(wait, True)
                 lanes.append(lane)
-        self._attempts = attempts
-        if self._waits:
-            self._wake_on_release(self._schedule)
+        self._attempts, self._scheduled = attempts, False
+        if len(self) < before:
+            self._schedule()
+        elif self._waits:
+            self._memory.wake_on_release(self._schedule)
+
+
+def queue_of(memory: MemoryBudget, priority: Priority) -> WaitQueue:
+    """Return a member's queue for a priority."""
+    if priority not in memory.queues:
+        memory.queues[priority] = WaitQueue(memory)
+    queue: WaitQueue = memory.queues[priority]
+    return queue

@@ -11,6 +11,7 @@ from raftkv.load.accounts import Account, Trust
 from raftkv.load.grants import Grant, ResponseGrant
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import EVICT_SECONDS, STREAM_BYTES, WAIT_SECONDS, Limits, Priority
+from raftkv.load.waiting import queue_of
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
 
@@ -61,12 +62,12 @@ async def flood(priority: Priority) -> AsyncIterator[Account]:
         await asyncio.sleep(1)
         assert memory.refused_calls
         yield accounts[0]
-        assert memory.queue(priority).size_bytes <= RESERVE // 4
+        assert queue_of(memory, priority).size_bytes <= RESERVE // 4
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
-    assert (len(memory.queue(priority)), memory.loans.holder_bytes, memory.used_bytes) == (0, {}, BUDGET)
+    assert (len(queue_of(memory, priority)), memory.loans.holder_bytes, memory.used_bytes) == (0, {}, BUDGET)
 
 
 @pytest.mark.parametrize("priority", [Priority.SMALL, Priority.URGENT])
@@ -198,7 +199,7 @@ async def test_a_cancelled_call_gets_no_memory_before_its_task_runs() -> None:
     reader.cancel()
     grant.release()
     memory.release(BUDGET)
-    memory.queue(Priority.BULK)._take_turns()
+    queue_of(memory, Priority.BULK)._take_turns()
     await asyncio.wait([reader])
     assert not memory.used_bytes
 
@@ -233,4 +234,4 @@ async def test_a_long_queue_of_pages_does_not_leave_the_reserve_unused() -> None
     for _ in range(2000):
         request_page()
     await asyncio.sleep(2)
-    assert not memory.queue(Priority.PAGE)
+    assert not queue_of(memory, Priority.PAGE)

@@ -13,6 +13,7 @@ from h2.settings import SettingCodes
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import STREAM_BYTES, Limits, Priority
+from raftkv.load.waiting import queue_of
 from raftkv.protocol.status import Code
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, Method, responses
@@ -144,7 +145,7 @@ async def test_streams_and_large_requests_wait_for_memory_while_small_calls_use_
         world.release.set()
         stream, large = await wire.open(TOTAL, body=message(b"123"), end=True), await wire.open(SLOW)
         await wire.data(large, message(bytes(100_000)), end=True)
-        await until(lambda: len(world.load.memory.queue(Priority.BULK)) == 2)
+        await until(lambda: len(queue_of(world.load.memory, Priority.BULK)) == 2)
         assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
         assert (await wire.call(TRUSTED, message(b"12345"))).messages == [b"5"]
         world.load.memory.release(1 << 20)
