@@ -31,7 +31,7 @@ YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
 BUSY_SECONDS = 0.2
 IDLE_SECONDS = 5.0
-"""Intervals at which a busy and an idle member count their young objects."""
+"""Intervals of `_limit_young_objects` on a busy and on an idle member."""
 
 
 def serve(config: Config, bound: dict[str, socket.socket]) -> int:
@@ -181,8 +181,9 @@ def _limit_young_objects(cpu_seconds: float) -> None:
     one that was freed, so one collection would later visit the objects of all clients.
     """
     is_busy = time.process_time() - cpu_seconds > BUSY_SECONDS / 10
-    if is_busy and len(gc.get_objects(generation=0)) > YOUNG_OBJECTS:
-        gc.collect(0)
+    # No bytecode may run while the list exists: another thread could not finish a tuple that is in it (bpo-15108).
+    if is_busy and sum(map(len, map(gc.get_objects, [0]))) > YOUNG_OBJECTS:
+        gc.collect(1 if gc.get_count()[1] >= gc.get_threshold()[1] else 0)
     pause = BUSY_SECONDS if is_busy else IDLE_SECONDS
     asyncio.get_running_loop().call_later(pause, _limit_young_objects, time.process_time())
 
