@@ -1,7 +1,7 @@
 """Takes memory back from clients, by closing their connections or ending their watch streams.
 
 gRPC reports an eviction as UNAVAILABLE. Members are never evicted.
-Unary calls in progress never count against a client.
+An authenticated client is never evicted for unary calls that wait for the member.
 """
 
 import asyncio

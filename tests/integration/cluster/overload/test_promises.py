@@ -50,8 +50,7 @@ class Row:
 
 
 LIMITS = "docs/reference/limits.md"
-MEMORY = "docs/explanations/overload.md"
-SMALL_STEPS = "docs/explanations/overload.md"
+OVERLOAD = "docs/explanations/overload.md"
 WATCHERS = "docs/decisions/0004-watchers-share-responses.md"
 GUARANTEES = "docs/explanations/guarantees.md"
 LIFECYCLE = "docs/explanations/lifecycle.md"
@@ -96,7 +95,7 @@ ROWS = {
     ),
     "lists-beyond-the-limit": Row(
         promise="A read reserves its memory first, so lists that exceed the limit together do not exhaust it.",
-        page=MEMORY,
+        page=OVERLOAD,
         member=REGULAR,
         load=[loads.stored(20, MIB), loads.lists(connections=16, calls=1, read=False), READS_WAIT],
         call=calls.page(1),
@@ -115,7 +114,7 @@ ROWS = {
     ),
     "full-replication": Row(
         promise="Clients that hold the budget neither raise NOSPACE nor stop the member from applying entries.",
-        page=MEMORY,
+        page=OVERLOAD,
         member=PAIR,
         load=[loads.full_budget()],
         call=each(calls.put_long_keys(6 * MIB, at_peer=True), calls.page(1)),
@@ -186,7 +185,7 @@ ROWS = {
     # Clients that keep the reserve, or do not read
     "reserve-idle-streams": Row(
         promise="Connections whose streams keep over half of the reserve are closed for calls that wait.",
-        page=LIMITS,
+        page=OVERLOAD,
         member=TINY,
         load=[PAGE_AND_LEASE, loads.unfinished("Lease/LeaseKeepAlive", connections=4, calls=450)],
         call=ESSENTIAL_CALLS,
@@ -194,7 +193,7 @@ ROWS = {
     ),
     "reserve-many-connections": Row(
         promise="Essential calls also continue if many connections keep a few streams each.",
-        page=LIMITS,
+        page=OVERLOAD,
         member=TINY,
         load=[PAGE_AND_LEASE, loads.unfinished("Lease/LeaseKeepAlive", connections=100, calls=15)],
         call=ESSENTIAL_CALLS,
@@ -203,7 +202,7 @@ ROWS = {
     ),
     "reserve-unfinished-requests": Row(
         promise="Unfinished requests cannot keep the reserve from essential calls.",
-        page=LIMITS,
+        page=OVERLOAD,
         member=TINY,
         load=[PAGE_AND_LEASE, loads.unfinished("KV/DeleteRange", connections=4, calls=150, sent_bytes=30_000)],
         call=ESSENTIAL_CALLS,
@@ -211,7 +210,7 @@ ROWS = {
     ),
     "flood-loses-its-calls": Row(
         promise="When too many calls wait, the connection with the most loses its own, even essential ones.",
-        page=LIMITS,
+        page=OVERLOAD,
         member=Member(limit_mib=8, has_peer=True),
         load=[loads.peer_pauses(), loads.deletions(16_000, connections=1, calls=1500), load_is_refused(all_but=1499)],
         call=calls.delete_keys(),
@@ -219,7 +218,7 @@ ROWS = {
     ),
     "unread-lists": Row(
         promise="Clients that do not read their responses lose them to a call that waits.",
-        page=LIMITS,
+        page=OVERLOAD,
         member=REGULAR,
         load=[loads.stored(25, MIB), loads.lists(connections=5, calls=1, read=False), loads.responses_arrive(5)],
         call=calls.list_keys(25),
@@ -227,7 +226,7 @@ ROWS = {
     ),
     "unread-events": Row(
         promise="Clients that do not read their events lose their streams or connections to a call that waits.",
-        page=LIMITS,
+        page=OVERLOAD,
         member=SMALL,
         load=[
             loads.stored(40, MIB),
@@ -248,7 +247,7 @@ ROWS = {
     ),
     "one-connection-watchers": Row(
         promise="The watchers of one connection leave the last eighth of the budget to others.",
-        page=MEMORY,
+        page=OVERLOAD,
         member=SMALL,
         load=[loads.watchers_of_one_connection()],
         call=each(calls.watch(), calls.put(MIB // 2), calls.receive(1)),
@@ -256,7 +255,7 @@ ROWS = {
     ),
     "one-connection-lists": Row(
         promise="The unread responses of one connection leave the last eighth of the budget to others.",
-        page=MEMORY,
+        page=OVERLOAD,
         member=SMALL,
         load=[loads.stored(1, MIB), loads.lists(connections=1, calls=100, read=False), READS_WAIT],
         call=each(calls.watch(), calls.put(MIB // 2), calls.receive(1)),
@@ -264,7 +263,7 @@ ROWS = {
     ),
     "one-connection-streams": Row(
         promise="The cap on one connection's responses includes those of streams.",
-        page=MEMORY,
+        page=OVERLOAD,
         member=SMALL,
         load=[
             loads.stored(2, MIB),
@@ -475,7 +474,7 @@ ROWS = {
     # The event loop and the connection are shared
     "long-reads": Row(
         promise="Long reads run in small steps, so new reads and other calls do not wait for them.",
-        page=SMALL_STEPS,
+        page=OVERLOAD,
         member=REGULAR,
         load=[loads.stored(10_000, 1), calls.grant_lease(), loads.long_reads(4)],
         call=each(calls.put(), calls.page(10), calls.renew_lease()),

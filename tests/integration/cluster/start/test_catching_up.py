@@ -150,7 +150,7 @@ def test_calls_that_wait_stay_within_the_memory_budget(
         # A large unauthenticated request is refused before it has arrived.
         cause = "bytes of requests" if (state, value_bytes) == ("starting", MIB) else "calls are waiting"
         assert any(text.startswith(f"raftkv: too many {cause}") for _, text in refusals)
-        assert "closing the connection" not in member.log()
+        assert "load.evictor" not in member.log()
         assert sum(put.exception() is None for put in waiting) >= min_served
 
 
