@@ -228,8 +228,8 @@ class MemberChanges:
 
         The caller must propose it in the same event loop iteration, before the members can change again.
         """
-        # A new member needs this member's name and the history ID, which is agreed by then. After a second voter has
-        # been added, neither could be committed without it.
+        # Commit the history ID and this member's name first. A second voter needs both to start, and later commits
+        # need its vote.
         if not await self._until(lambda: not self._membership.serves_unnamed(self._node.id), self._timeout_seconds):
             raise errors.Timeout
         await self._wait_for_earlier_changes()

@@ -200,7 +200,7 @@ def stalled_leaders_keep_leading(original: Any) -> Any:
     return lambda self, blocked_ticks: None
 
 
-@searched("I27", seeds=20, faults="long-stall")
+@searched("I27", seeds=20, faults="long-stall", first=34)
 @replaces(StalledLeaderPolicy, "tick")
 def transfers_to_slow_disks(original: Any) -> Any:
     """A stalled leader transfers leadership without comparing the disks."""

@@ -20,9 +20,17 @@ def watch_response_is_dropped(original: Any) -> Any:
     def write_queue(self: Outlet) -> None:
         if self._sent == 3:
             self.watches.take(1 << 20)
+            self._sent = self.watches.queue.responses
         original(self)
 
     return write_queue
+
+
+@searched("I60", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(Outlet, "_write_queue")
+def watch_stream_falls_silent(original: Any) -> Any:
+    """A watch stream drops all responses after its first few. A client that reconnects would hide that."""
+    return lambda self: self.watches.take(1 << 20) if self._sent >= 3 else original(self)
 
 
 @searched("I59", seeds=10, faults="greedy-clients", seconds=1)
