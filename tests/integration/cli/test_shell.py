@@ -26,10 +26,12 @@ Shell = Callable[..., contextlib.AbstractContextManager[Script]]
 CTRL_C, CTRL_Z = "\x03", "\x1a"
 WORKER = """
 trap 'echo stopping; sleep 0.3 && echo cleaned >>log; exit 0' TERM
-echo ready
-while :; do sleep 600 & wait; done
+sh -c 'echo ready; exec sleep 600' & wait
 """
-"""A program whose cleanup takes a while, and starts a process that must not be terminated."""
+"""A program whose cleanup takes a while, and starts a process that must not be terminated.
+
+Its child announces itself, because between fork and exec it would lose a signal to the inherited trap.
+"""
 
 
 @pytest.fixture(scope="module")

@@ -175,7 +175,7 @@ def test_the_lab_shows_an_election() -> None:
 
 
 def test_a_terminated_lock_waits_for_the_programs_of_its_script(raftkv: HostedMember, tmp_path: Path) -> None:
-    worker = f"trap 'sleep 0.5 && touch {tmp_path}/cleaned; exit' TERM; echo ready; sleep 600 & wait"
+    worker = f"trap 'sleep 0.5 && touch {tmp_path}/cleaned; exit' TERM; sh -c 'echo ready; exec sleep 600' & wait"
     arguments = ("-m", "raftctl", "--endpoints", raftkv.endpoints, *LONG_TIMEOUTS, "lock", "job", "--")
     with started_on("darwin", *arguments, "sh", "-c", 'sh -c "$0"; echo done', worker) as holder:
         read_until(holder, "^ready")
