@@ -71,6 +71,8 @@ class Account(Holder):
         """Make an unauthenticated connection a client's or a member's."""
         self.memory.unauthenticated_bytes -= self.total_bytes
         self.memory.unauthenticated_fixed_bytes -= self.fixed_bytes
+        if trust is Trust.CLIENT:
+            self.memory.buffered_bytes += self.buffered_bytes
         self.trust = trust
         self.on_request = self.on_credentials = None
 
@@ -188,7 +190,8 @@ class Account(Holder):
         if not change:
             return
         self.buffered_bytes += change
-        self.memory.buffered_bytes += change
+        if self.trust is Trust.CLIENT:
+            self.memory.buffered_bytes += change
         self.count(change)
         if not self.buffered_bytes:
             self.stalled_since = 0.0

@@ -82,7 +82,7 @@ class Evictor:
         """Free half of all buffers, beginning with those that have stood still for longest, and then the largest."""
         now, sizes = _now(), {one: size for one in self._memory.holders if (size := one.buffered()) >= IDLE_BYTES}
         if sum(sizes.values()) <= self._limits.buffers_bytes:
-            # The excess belongs to members, to evicted clients, or to events that are about to be sent.
+            # The excess belongs to evicted clients, or to events that are about to be sent.
             return
         for holder in sizes:
             holder.stalled_since = holder.stalled_since or now

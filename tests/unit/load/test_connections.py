@@ -188,3 +188,15 @@ async def test_a_client_is_not_evicted_for_buffers_that_are_not_its_own() -> Non
     member.set_input(13 * MIB)
     client.set_input(10_000)
     assert not client.closed
+
+
+async def test_no_client_is_evicted_for_the_buffers_of_unauthenticated_connections() -> None:
+    budget = new_budget()
+    client, *flood = connect(budget, Trust.CLIENT), *(connect(budget) for _ in range(5))
+    # Responses keep arriving at an evicted connection until the next iteration.
+    for one in 30 * flood:
+        one.count_output(MIB)
+    for size in (MIB // 2, MIB):
+        client.set_input(size)
+    assert all(one.closed for one in flood)
+    assert not client.closed
