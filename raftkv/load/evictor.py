@@ -32,7 +32,7 @@ class Evictor:
         self._limits = memory.limits
         self._swept_at = float("-inf")
         self._overflowed = False
-        """Whether holders have been evicted for an overflow in this iteration. Their memory is not free yet."""
+        """Whether an overflow has caused a search in this iteration. The memory of its victims is not free yet."""
         self.evictions = 0
         memory.on_shortage, memory.on_overflow = self._relieve, self._end_overflow
 

@@ -5,7 +5,8 @@
 3. Otherwise it waits for its turn (`waiting`), and may cause evictions (`evictor`).
 4. After `WAIT_SECONDS`, it is refused. Pages and responses to applied writes exceed the limits instead, one at a time.
 
-Members get memory without asking. The requests of unauthenticated connections have caps, and never borrow or wait.
+A client's requests also wait while its connection is at its cap, about half of the budget. Those of unauthenticated
+connections have lower caps, and never borrow or wait. Members get memory without asking.
 """
 
 from collections.abc import Callable
@@ -78,7 +79,7 @@ class Grant:
         account = self.account
         # A call that holds memory must not queue behind a new one, which may be waiting for that memory.
         lane = (account, "request" if self.bytes else "call")
-        wait = Wait(lane, partial(self.try_resize, size), partial(account.evict_for, size))
+        wait = Wait(lane, partial(self.try_resize, size), partial(self._evict_for, size))
         wait.uncounted_bytes = STREAM_BYTES + uncounted_bytes
         if account.trust is Trust.UNAUTHENTICATED or not await account.wait(self._priority_at(size), wait):
             raise self._refusal()
@@ -104,7 +105,15 @@ class Grant:
         if account.trust is Trust.UNAUTHENTICATED:
             is_bulk = self._priority_at(size) is Priority.BULK
             return account.is_within_caps(more) and (not is_bulk or account.memory.has_room(more))
-        return account.trust is Trust.MEMBER or self._find_room(size, in_turn=True)
+        return account.trust is Trust.MEMBER or (self._is_within_cap(size) and self._find_room(size, in_turn=True))
+
+    def _is_within_cap(self, size: int) -> bool:
+        limits, total = self.account.memory.limits, self.account.total_bytes + size - self.bytes
+        return total <= limits.one_client_bytes or total <= limits.cap_bytes(self._priority_at(size))
+
+    def _evict_for(self, size: int) -> None:
+        if self._is_within_cap(size) or size > self.account.memory.free_bytes:
+            self.account.evict_for(size)
 
     def _find_room(self, size: int, *, in_turn: bool) -> bool:
         """Apply rules 1 and 2. Unless `in_turn`, neither other calls nor the connection's share hold it back."""

@@ -161,6 +161,8 @@ class Limits:
         """Memory for the queues of watch streams on a full member."""
 
         # One client
+        self.one_client_bytes = max(budget // 2, reserve)
+        """Memory of a connection's requests and buffers, above which its bulk calls wait. Others get a little more."""
         self.others_bytes = budget // 8
         """Free memory that a connection must leave once it holds over half of what the index leaves."""
 
@@ -195,6 +197,11 @@ class Limits:
     def share_bytes(self, priority: Priority) -> int:
         """Return the loans after which a connection gets no more from a part, and which all streams may keep."""
         return self.part_bytes(priority) // 2
+
+    def cap_bytes(self, priority: Priority) -> int:
+        """Return the memory of a connection's requests and buffers, above which its calls of a priority wait."""
+        extra = self.reserve_bytes if priority is Priority.URGENT else self.part_bytes(priority)
+        return self.one_client_bytes + extra
 
     def dominates(self, size: int, index_bytes: int) -> bool:
         """Return whether `size` bytes of one connection exceed half of what the index leaves."""

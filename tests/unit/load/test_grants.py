@@ -100,6 +100,20 @@ async def test_connections_take_turns() -> None:
     assert order == [0, 3, 1, 4, 2]
 
 
+async def test_a_connection_at_its_cap_waits_without_evictions_and_can_still_renew() -> None:
+    memory = MemoryBudget(Limits(BUDGET, RESERVE))
+    memory.on_shortage = Mock()
+    account = Account(memory)
+    take_all(account, Priority.BULK)
+    assert account.total_bytes == BUDGET // 2
+    for priority in (Priority.LOCK, Priority.SMALL, Priority.PAGE, Priority.URGENT):
+        assert take_all(account, priority)
+    assert account.total_bytes == BUDGET // 2 + RESERVE
+    with pytest.raises(Overloaded):
+        await call(account, Priority.SMALL)
+    memory.on_shortage.assert_not_called()
+
+
 async def test_a_connection_borrows_half_of_a_part_and_a_bulk_call_nothing() -> None:
     memory = full_memory()
     assert not take_all(Account(memory), Priority.BULK)
@@ -111,6 +125,7 @@ async def test_a_connection_borrows_half_of_a_part_and_a_bulk_call_nothing() -> 
 async def test_the_loans_of_a_crowding_connection_leave_the_budget_to_others() -> None:
     memory = MemoryBudget(Limits(BUDGET, RESERVE))
     greedy = Account(memory)
+    ResponseGrant(greedy).resize(BUDGET // 2)
     for _ in range(3):
         take_all(greedy, Priority.SMALL)
         await call(Account(memory), Priority.SMALL)

@@ -144,7 +144,7 @@ def test_the_repeated_ranges_of_one_connection_leave_memory_to_the_others(tmp_pa
             requests = 4 * [pb.RangeRequest(**ALL, limit=100 + number) for number in range(30)]
             unread = [read(request.SerializeToString(), SECONDS) for request in requests]
             until(lambda: metric(member, "raftkv_reads_waiting_for_memory"), f"some of {len(unread)} reads wait")
-            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 96 * MIB
+            assert 48 * MIB < metric(member, "raftkv_memory_used_bytes") < 90 * MIB
             with connect(member) as other:
                 assert not next(watch_many(other, 1)).canceled
                 other.unary_unary("/etcdserverpb.KV/Put")(pb.PutRequest(key=b"k", value=bytes(MIB)).SerializeToString())

@@ -70,15 +70,15 @@ async def send_whole(wire: Wire, path: str, body: bytes) -> WireAnswer:
 async def test_requests_with_endless_bodies_count_as_streams(method: str, path: str) -> None:
     # Errors are also sent without a flow-control window.
     async with serving(INITIAL_WINDOW_SIZE=0) as (load, _, wire):
-        streams = [await begin(wire, method, path) for _ in range(74)]
+        streams = [await begin(wire, method, path) for _ in range(50)]
         await wire.until(lambda: sum(wire.answers[stream].ended for stream in streams) >= 20)
         answers = [wire.answers[stream] for stream in streams]
-        assert [answer.headers.get(":status") for answer in answers] == [None] * 54 + ["503"] * 20
-        assert (load.streams, load.memory.refused_calls) == (54, 20)
+        assert [answer.headers.get(":status") for answer in answers] == [None] * 30 + ["503"] * 20
+        assert (load.streams, load.memory.refused_calls) == (30, 20)
         await wire.reset(streams[0])
-        await until(lambda: load.streams == 53)
+        await until(lambda: load.streams == 29)
         await begin(wire, method, path)
-        await until(lambda: load.streams == 54)
+        await until(lambda: load.streams == 30)
 
 
 @pytest.mark.parametrize(("method", "path"), PATHS)

@@ -176,11 +176,11 @@ async def test_calls_that_never_end_leave_the_reserve_to_others(monkeypatch: pyt
 
 
 @pytest.mark.deadline(60)
-async def test_the_streams_of_one_connection_leave_an_eighth_of_the_budget() -> None:
+async def test_the_streams_of_one_connection_get_half_of_the_budget() -> None:
     async with serving(4 << 20) as (world, wire):
-        streams = [await wire.open(TOTAL) for _ in range(300)]
+        streams = [await wire.open(TOTAL) for _ in range(200)]
         assert (await wire.end_of(streams[-1])).status == TOO_MUCH
-        assert world.load.memory.used_bytes == pytest.approx(7 << 19, abs=STREAM_BYTES)
+        assert world.load.memory.used_bytes == pytest.approx(2 << 20, abs=STREAM_BYTES)
         assert (await at_once(wire, BLOB, message(b"1"))).messages == [b"x"]
 
 

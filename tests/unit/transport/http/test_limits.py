@@ -148,7 +148,7 @@ async def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
 @pytest.mark.parametrize("name", ["x", "grpc-timeout"])
 @pytest.mark.deadline(60)
 async def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
-    load, large = ServerLoad(MemoryBudget(Limits(80_000))), [*GET, (name, "1" * 10_000)]
+    load, large = ServerLoad(MemoryBudget(Limits(150_000))), [*GET, (name, "1" * 10_000)]
     client = Client(App(wait), load=load)
     for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
         client.send(client.headers(stream, headers))
