@@ -42,6 +42,18 @@ SMALL_PROPOSAL_BYTES = 16 << 10
 MAX_SUBMITTED_BYTES = 8 << 20
 """Upper limit on `Limits.submitted_bytes`, because the leader may have less memory than this member."""
 
+READ_AHEAD_BYTES = 1 << 20
+READ_AHEAD_MESSAGES = 1024
+"""Requests that wait for the handler of a stream, above which it is not read. One large request may exceed them."""
+MAX_UNSENT_BYTES: Final = 256 << 10
+"""Maximum bytes of a response that wait for the client. Above it, the application waits."""
+TLS_BYTES = 32 << 10
+"""Memory of a connection's TLS state, without what the client has sent in the handshake."""
+MAX_HANDSHAKES = 1024
+"""Maximum handshakes of a listener that have TLS state."""
+SILENT_SECONDS = 4.0
+"""Time for which a client must have kept the server waiting before its handshake is dropped in favour of another."""
+
 ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
 """Memory of the calls and buffers of all unauthenticated connections in a large budget."""
 ONE_UNAUTHENTICATED_BYTES: Final = 16 << 20
@@ -247,6 +259,12 @@ SLICE_COST: Final = 40_000
 
 REQUEST_COST: Final = 10
 """Cost of receiving a small request: one work unit of an HTTP/2 connection."""
+MESSAGE_COST = 20
+"""Cost of handling a message of a stream. Splitting it off and queueing it costs one unit."""
+TASK_COST: Final = 3 * REQUEST_COST
+"""Cost of starting or cancelling the task of a request."""
+ACCEPT_COST = 1000
+"""Cost of an accept. It includes the connection's first read, which follows in a later iteration."""
 PUT_COST: Final = 64
 """Cost of a put, from its proposal to its response."""
 END_COST: Final = 50
@@ -292,3 +310,22 @@ WATCH_BYTES: Final = Share(32 << 10)
 """32 MiB of watch responses. It is a separate group, so that a full queue can be sent while other streams wait."""
 JSON_EVENTS: Final = Share(35_000)
 """Conversion of 6 MiB of watch responses. With less, the gateway's watchers would fall behind the writers."""
+
+# The turn of one connection
+
+ITERATION_WORK: Final = 128
+"""Work units that a connection may use in the event-loop iteration that receives its data. A header block costs one
+unit, and one more per 64 bytes. The remaining data waits in the scheduler's group of floods."""
+BATCH_WORK: Final = FLOODS.cost // REQUEST_COST
+"""Work units of one turn in that group."""
+FIRST_READ_WORK: Final = 16
+"""Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
+get a new budget by opening a new connection."""
+MAX_PACED_REQUESTS: Final = 8
+"""Maximum streaming requests of a connection that wait for their turn. More start at once, within the work budget."""
+MAX_PACED_BYTES: Final = 4 << 10
+"""Maximum body of a request that waits for its turn."""
+ITERATION_EVENTS = 256
+"""Maximum h11 events of an HTTP/1 connection in one event-loop iteration."""
+ITERATION_BYTES = 512 << 10
+"""Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""

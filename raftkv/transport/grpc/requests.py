@@ -8,6 +8,7 @@ from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
 from raftkv.load.grants import Grant
+from raftkv.load.policy import MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
@@ -18,10 +19,6 @@ from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.stream import Stream
 
-READ_AHEAD_BYTES = 1 << 20
-READ_AHEAD_MESSAGES = 1024
-MESSAGE_COST = 20
-"""Cost of handling a message. Splitting it off and queueing it costs one unit."""
 UNCOUNTED_BYTES = 64 << 10
 """Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
 wasted work, because most are processed in the same event-loop iteration."""

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from raftkv.load.grants import ResponseGrant
+from raftkv.load.policy import MAX_UNSENT_BYTES
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, Response, frame_response
@@ -10,7 +11,7 @@ from raftkv.transport.grpc.inflight import within
 from raftkv.transport.grpc.responses import EMPTY_BODY, READ_SECONDS, START
 from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.http.asgi import Send
-from raftkv.transport.http.stream import MAX_UNSENT_BYTES, Stream
+from raftkv.transport.http.stream import Stream
 
 
 @dataclass(eq=False, repr=False)

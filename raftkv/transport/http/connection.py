@@ -15,7 +15,17 @@ from typing import Final
 
 from raftkv.load.accounts import Account, Trust
 from raftkv.load.grants import Grant
-from raftkv.load.policy import FLOODS, REQUEST_COST, STREAM_COST, Priority
+from raftkv.load.policy import (
+    BATCH_WORK,
+    FIRST_READ_WORK,
+    ITERATION_WORK,
+    MAX_PACED_BYTES,
+    MAX_PACED_REQUESTS,
+    REQUEST_COST,
+    STREAM_COST,
+    TASK_COST,
+    Priority,
+)
 from raftkv.load.scheduler import Group
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
@@ -35,20 +45,6 @@ PROGRESS_SECONDS = 1.0
 """Interval at which a member gets a WINDOW_UPDATE while its data arrives. On a slow link its pings wait behind that
 data, so it could not otherwise tell a slow connection from a dead one."""
 MAX_STREAMS: Final = (1 << 32) - 1
-ITERATION_WORK: Final = 128
-"""Work units that a connection may use in the event-loop iteration that receives its data. A header block costs one
-unit, and one more per 64 bytes. The remaining data waits in the scheduler's group of floods."""
-BATCH_WORK: Final = FLOODS.cost // REQUEST_COST
-"""Work units of one turn in that group."""
-FIRST_READ_WORK: Final = 16
-"""Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
-get a new budget by opening a new connection."""
-TASK_COST: Final = 3 * REQUEST_COST
-"""Cost of starting or cancelling the task of a request."""
-MAX_PACED_REQUESTS: Final = 8
-"""Maximum streaming requests of a connection that wait for their turn. More start at once, within the work budget."""
-MAX_PACED_BYTES: Final = 4 << 10
-"""Maximum body of a request that waits for its turn."""
 GRPC_GO_BDP_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS: Final = 0.05

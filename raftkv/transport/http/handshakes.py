@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import cast
 
 from raftkv.load.accounts import Account
+from raftkv.load.policy import MAX_HANDSHAKES, SILENT_SECONDS, TLS_BYTES
 from raftkv.load.scheduler import Group
 from raftkv.system.logs import is_logged
 from raftkv.transport.http.limits import peer_closed
@@ -26,12 +27,6 @@ from raftkv.transport.http.tls_transport import RECORD_BYTES, TlsTransport
 
 logger = logging.getLogger(__name__)
 
-MAX_HANDSHAKES = 1024
-"""Maximum handshakes of a listener that have TLS state."""
-TLS_BYTES = 32 << 10
-"""Memory of a connection's TLS state, without what the client has sent in the handshake."""
-SILENT_SECONDS = 4.0
-"""Time for which a client must have kept the server waiting before its handshake is dropped in favour of another."""
 MAX_WAITING_BYTES = 2 * RECORD_BYTES
 """Maximum received data that waits for a step. No ClientHello is that large; later in the handshake, reading pauses."""
 _RECORD_HEADER_BYTES = 5

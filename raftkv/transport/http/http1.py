@@ -11,7 +11,7 @@ import h11
 import wsproto.utilities
 
 from raftkv.load.accounts import Account
-from raftkv.load.policy import SMALL_BYTES
+from raftkv.load.policy import ITERATION_EVENTS, SMALL_BYTES
 from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
 from raftkv.transport.http.hpack import ENTRY_BYTES
 from raftkv.transport.http.limits import LingeringClose
@@ -29,8 +29,6 @@ logger = logging.getLogger(__name__)
 
 HEAD_SECONDS = 10.0
 """Maximum time to receive the request line and headers."""
-_ITERATION_EVENTS = 256
-"""Maximum h11 events of a connection in one event-loop iteration."""
 _PHRASES = {status.value: status.phrase.encode() for status in HTTPStatus}
 """Reason phrases by status. A phrase is optional, but some clients do not parse a status line without one."""
 
@@ -128,7 +126,7 @@ class Http1(asyncio.Protocol):
     def _process(self) -> None:
         self._deferred = False
         try:
-            for _ in range(_ITERATION_EVENTS):
+            for _ in range(ITERATION_EVENTS):
                 if self._closed or self._account.closed or not self._handle(self._h11.next_event()):
                     break
             else:

@@ -15,7 +15,7 @@ MAX_BLOCK_FRAMES: Final = 128
 FRAMES_PER_WORK = 2.5
 """Number of frames, of any size, that cost one work unit."""
 SETTINGS_BYTES_PER_WORK: Final = 1 << 10
-"""Bytes of a SETTINGS frame that cost one work unit (see `connection.ITERATION_WORK`)."""
+"""Bytes of a SETTINGS frame that cost one work unit (see `policy.ITERATION_WORK`)."""
 MAX_OUTPUT_BYTES: Final = 1 << 20
 """Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
 have no flow-control window and would pile up."""

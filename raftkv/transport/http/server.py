@@ -8,6 +8,7 @@ from typing import TypeAlias, cast
 
 from raftkv.load.accounts import Account
 from raftkv.load.connections import ConnectionBudget
+from raftkv.load.policy import ACCEPT_COST
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
 from raftkv.transport.http.asgi import ASGIApp, Scope
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
@@ -24,8 +25,6 @@ logger = logging.getLogger(__name__)
 
 FIRST_BYTES_SECONDS = 10.0
 """Maximum wait for each part of a client's TLS handshake, and then for its first bytes."""
-ACCEPT_COST = 1000
-"""Cost of an accept. It includes the connection's first read, which follows in a later iteration."""
 RETRY_SECONDS = 1.0
 """Pause after a failed accept, usually for lack of file descriptors."""
 HAND_OVER_PER_SECOND = 400

@@ -7,7 +7,7 @@ from collections.abc import Coroutine, MutableMapping
 from typing import Any, Final
 
 from raftkv.load.grants import Grant, ResponseGrant
-from raftkv.load.policy import CALL_BYTES
+from raftkv.load.policy import CALL_BYTES, ITERATION_BYTES, MAX_UNSENT_BYTES
 from raftkv.protocol.shared import SharedMessage
 from raftkv.transport.http import limits
 from raftkv.transport.http.asgi import BodyCallback, Headers
@@ -26,10 +26,6 @@ from raftkv.transport.http.requests import Request
 
 logger = logging.getLogger(__name__)
 
-MAX_UNSENT_BYTES: Final = 256 << 10
-"""Maximum bytes of a response that wait for the client. Above it, the application waits."""
-ITERATION_BYTES = 512 << 10
-"""Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""
 
 _JOINED_BYTES: Final = 1 << 10
 """Size below which chunks of a body are joined, because each object has an overhead that is not counted."""

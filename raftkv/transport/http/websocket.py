@@ -11,13 +11,13 @@ from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import RemoteProtocolError
 
 from raftkv.load.accounts import Account
+from raftkv.load.policy import READ_AHEAD_BYTES
 from raftkv.transport.http.asgi import ASGIApp, Scope
 
 logger = logging.getLogger(__name__)
 
 MAX_MESSAGE_BYTES = 16 << 20
 """Maximum size of a message; a larger one closes the connection."""
-_READ_AHEAD_BYTES = 1 << 20
 _FRAGMENT_OVERHEAD = 256
 """Memory overhead of a fragment and its event in bytes, which counts towards the size of its message."""
 _NORMAL, _GOING_AWAY, _TOO_BIG, _LOST = 1000, 1001, 1009, 1006
@@ -96,7 +96,7 @@ class WebSocket(asyncio.Protocol):
         """Read only while the client reads as well: otherwise the responses to pings would pile up."""
         if self._transport.is_closing():
             return
-        if self._writable.is_set() and self._unread_bytes <= _READ_AHEAD_BYTES:
+        if self._writable.is_set() and self._unread_bytes <= READ_AHEAD_BYTES:
             self._transport.resume_reading()
         else:
             self._transport.pause_reading()

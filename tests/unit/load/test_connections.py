@@ -8,9 +8,8 @@ from raftkv.load.accounts import Account, Trust
 from raftkv.load.connections import MAX_GRACE_SECONDS, ConnectionBudget
 from raftkv.load.grants import Grant
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import STALLED_SECONDS, WAITING_EIGHTHS, Limits, Priority
+from raftkv.load.policy import STALLED_SECONDS, TLS_BYTES, WAITING_EIGHTHS, Limits, Priority
 from raftkv.server.config.memory import memory_budget
-from raftkv.transport.http.handshakes import TLS_BYTES
 
 pytestmark = pytest.mark.loop("virtual")
 

@@ -228,7 +228,7 @@ async def test_a_client_has_a_limited_share_of_an_iteration() -> None:
     assert not client.transport.reading
     while not client.transport.written:
         await run_iterations(1)
-    assert chunks <= 2 * http1._ITERATION_EVENTS
+    assert chunks <= 2 * http1.ITERATION_EVENTS
     assert client.transport.reading
 
 

@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from raftkv.load.policy import ITERATION_BYTES
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.connection import (
@@ -16,7 +17,6 @@ from raftkv.transport.http.connection import (
     SECOND_BDP_PING_SECONDS,
 )
 from raftkv.transport.http.http2 import _WRITE_BYTES
-from raftkv.transport.http.stream import ITERATION_BYTES
 from tests.unit.transport.http.memory import GET, App, Client, plain, run_iterations
 
 

@@ -4,12 +4,11 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import END_COST, ENDINGS, STREAM_COST, STREAMS, Limits
+from raftkv.load.policy import END_COST, ENDINGS, MAX_PACED_BYTES, STREAM_COST, STREAMS, Limits
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.http import ServerLoad, frames
-from raftkv.transport.http.connection import MAX_PACED_BYTES
 from tests.unit.transport.http.memory import GET, POST, App, Client, run_iterations, wait
 
 pytestmark = pytest.mark.deadline(90)
