@@ -31,12 +31,14 @@ REST = Measure("rest", "% of a core", lambda result: 100 * result.cpu_seconds / 
 EVENT = Measure("fanout", "µs", lambda result: result.cpu_us)
 DELAY = Measure("fanout", "ms", lambda result: result.events.p99_ms)
 LIST = Measure("list", "ms", lambda result: result.cpu_us / 1000)
+OWN_LIST = Measure("own-list", "ms", lambda result: result.cpu_us / 1000)
 PAUSE = Measure("list", "ms", lambda result: result.writes.max_ms)
 RETURN = Measure("restart", "s", lambda result: result.cpu_seconds)
 
 ROWS = (
     ("tls", "CPU time per agent when all list at once", LIST),
     ("tls", "longest pause of another client's writes meanwhile", PAUSE),
+    ("tls", "CPU time per agent when no list is repeated", OWN_LIST),
     ("tls", "CPU time for an agent to join", JOIN),
     ("tls", "CPU time at rest, per renewal, with a TTL of {0.ttl} s", RENEWAL),
     ("tls", "CPU time per event, at {0.rate} updates/s", EVENT),

@@ -49,7 +49,7 @@ class Run:
 def modes() -> dict[str, Plan]:
     """Return the standard plan of each mode."""
     plans = (
-        Plan("tls", Workload(agents=3000), ("join", "rest", "fanout", "list")),
+        Plan("tls", Workload(agents=3000), ("join", "rest", "fanout", "list", "own-list")),
         Plan("json", Workload(agents=500, gateway=True), ("join", "fanout", "list")),
         # etcd needs so long for the logins that shorter leases may expire.
         Plan("passwords", Workload(agents=150, passwords=True, ttl=60), ("join", "restart")),

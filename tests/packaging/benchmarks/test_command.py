@@ -39,7 +39,7 @@ def test_the_fleet_workload_fills_its_table_and_plot(tmp_path: Path, capfd: pyte
     command = "-m", "benchmarks", "fleet", "--seconds=0.2", "--rest-seconds=0.1", f"--json={figures}"
     assert python(*command, "--servers=etcd,plain", "--agents=3", "--ttl=24", "--flags=--bcrypt-cost=4") == 0
     _, _, *rows = (line for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
-    assert len(rows) == 10
+    assert len(rows) == 11
     assert all(float(row.split(" | ")[3]) >= 0 for row in rows), "each row has a ratio"
     assert len(json.loads(figures.read_text())["runs"]) == 6
     assert python(*command, "--servers=etcd", "--agents=2,4", f"--sweep={plot}") == 0

@@ -28,7 +28,7 @@ from tests.support.load.tls import certificates, member_flags
 from tests.support.programs.etcd_build import build_program
 
 SOURCES = Path(__file__).with_name("fleet_client")
-STEPS = ("join", "rest", "fanout", "list", "reconnect", "restart", "rolling", "connections", "logins")
+STEPS = ("join", "rest", "fanout", "list", "own-list", "reconnect", "restart", "rolling", "connections", "logins")
 PASSWORD = "correct horse"
 PROBES_PER_SECOND = 10
 JOINING_WITH_PASSWORDS = 16
@@ -175,6 +175,7 @@ class Fleet:
             "rest": (0, lambda: time.sleep(workload.rest_seconds)),
             "fanout": (workload.rate, lambda: time.sleep(workload.seconds)),
             "list": (0, lambda: self.agents.call("list")),
+            "own-list": (0, lambda: self.agents.call("list", 1)),
             "reconnect": (1, self._kill_leader),
             "restart": (1, self._kill_all),
             "rolling": (1, self._restart_in_turn),

@@ -16,8 +16,8 @@ import (
 
 // A source reads the shared prefix, with gRPC or through the JSON gateway.
 type source interface {
-	// list returns all key-value pairs, and the revision at which they were read.
-	list(ctx context.Context) ([]*mvccpb.KeyValue, int64, error)
+	// list returns all key-value pairs, and the revision at which they were read. No limit is ever reached.
+	list(ctx context.Context, limit int64) ([]*mvccpb.KeyValue, int64, error)
 	// watch calls created and then changed for each event from the revision on, until the client gives up.
 	watch(ctx context.Context, revision int64, created func(), changed func(*mvccpb.KeyValue)) error
 }
@@ -37,15 +37,16 @@ func (f *fleet) join(count int64) any {
 			a.source = grpcSource{client}
 			a.register(client, i)
 		}
-		a.list()
+		a.list(0)
 		f.agents[i] = a
 	})
 	return nil
 }
 
 // list lets all agents at once list the shared prefix, and replace their watch with one from that revision.
-func (f *fleet) list(int64) any {
-	parallel(len(f.agents), len(f.agents), func(i int) { f.agents[i].list() })
+// If distinct is 1, each request has its own limit, so that no two can share a response.
+func (f *fleet) list(distinct int64) any {
+	parallel(len(f.agents), len(f.agents), func(i int) { f.agents[i].list(distinct * int64(keyCount+i)) })
 	return nil
 }
 
@@ -98,10 +99,10 @@ func (a *agent) register(client *clientv3.Client, number int) {
 	})
 }
 
-func (a *agent) list() {
+func (a *agent) list(limit int64) {
 	known, revision := a.version.Load(), int64(0)
 	kvs := retry("list", func(ctx context.Context) (kvs []*mvccpb.KeyValue, err error) {
-		kvs, revision, err = a.source.list(ctx)
+		kvs, revision, err = a.source.list(ctx, limit)
 		return kvs, err
 	})
 	if !slices.EqualFunc(kvs, sharedKeys[:], intact) {
@@ -160,8 +161,8 @@ func (a *agent) check(kv *mvccpb.KeyValue) {
 
 type grpcSource struct{ client *clientv3.Client }
 
-func (s grpcSource) list(ctx context.Context) ([]*mvccpb.KeyValue, int64, error) {
-	response, err := s.client.Get(ctx, sharedPrefix, clientv3.WithPrefix())
+func (s grpcSource) list(ctx context.Context, limit int64) ([]*mvccpb.KeyValue, int64, error) {
+	response, err := s.client.Get(ctx, sharedPrefix, clientv3.WithPrefix(), clientv3.WithLimit(limit))
 	if err != nil {
 		return nil, 0, err
 	}

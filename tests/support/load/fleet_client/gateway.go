@@ -60,8 +60,10 @@ func (g gateway) post(ctx context.Context, path string, message any) (io.ReadClo
 	return nil, err
 }
 
-func (g gateway) list(ctx context.Context) (kvs []*mvccpb.KeyValue, revision int64, err error) {
-	body, err := g.post(ctx, "/v3/kv/range", sharedRange())
+func (g gateway) list(ctx context.Context, limit int64) (kvs []*mvccpb.KeyValue, revision int64, err error) {
+	request := sharedRange()
+	request["limit"] = limit
+	body, err := g.post(ctx, "/v3/kv/range", request)
 	if err != nil {
 		return nil, 0, err
 	}
