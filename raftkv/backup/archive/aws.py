@@ -1,4 +1,4 @@
-"""The settings of AWS: which server to use, whom to trust, and as whom to sign (docs/guides/backup.md).
+"""The settings of AWS: which server to use, whom to trust, and as whom to sign (docs/reference/recovery.md).
 
 obstore sends the requests, but ignores profiles and many variables. So botocore, Amazon's own library, resolves the
 settings. It is large, and is not loaded if the variables simply name a server and a key.

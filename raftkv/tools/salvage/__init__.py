@@ -1,7 +1,7 @@
 """Saves what is intact in a damaged data directory as a snapshot file (`raftctl snapshot salvage`).
 
 It only reads its source. A key in the result has its latest value, or is left out and reported: it never has an older
-one. docs/guides/salvage.md describes what each kind of damage costs.
+one. docs/reference/recovery.md describes what each kind of damage costs.
 
     run          locks the source, calls the other modules, and writes the file
     quarantined  finds the log and the store among quarantined files

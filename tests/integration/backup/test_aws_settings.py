@@ -301,9 +301,9 @@ def test_every_refused_variable_is_replaced_as_advised(
     assert replaced == REFUSED.keys()
 
 
-def test_the_guide_names_every_refused_variable() -> None:
-    guide = (ROOT / "docs/guides/backup.md").read_text()
-    assert [name for name in REFUSED if f"`{name}`" not in guide] == []
+def test_the_reference_names_every_refused_variable() -> None:
+    page = (ROOT / "docs/reference/recovery.md").read_text()
+    assert [name for name in REFUSED if f"`{name}`" not in page] == []
 
 
 def test_a_ca_bundle_replaces_the_authorities_of_the_system(

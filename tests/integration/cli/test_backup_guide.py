@@ -1,4 +1,4 @@
-"""Runs the commands of docs/guides/backup.md and docs/guides/restore.md in a shell, and compares their output.
+"""Runs the commands of the pages about backups and restores in a shell, and compares their output.
 
 Times, IDs and revisions differ in each run. A value in the page's output stands for the one that was really printed,
 which then replaces it in later commands, as if the reader had copied it.
@@ -25,7 +25,9 @@ from tests.support.programs.processes import CALL_SECONDS, free_ports
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
 from tests.support.programs.s3_server import CREDENTIALS, s3_server
 
-PAGES = "".join((ROOT / "docs" / "guides" / name).read_text() for name in ("backup.md", "restore.md"))
+PAGES = "".join(
+    (ROOT / "docs" / name).read_text() for name in ("guides/backup.md", "guides/restore.md", "reference/recovery.md")
+)
 BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COPIED = r"\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9a-f]{16}\b|\b\d{10,}\b"
 COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|base backups?)\b|never verified|revision \d+ was verified at \S+"

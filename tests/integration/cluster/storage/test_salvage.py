@@ -2,11 +2,12 @@
 
 import base64
 import json
+import os
 import re
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import VALUE, damage_value, flip_bit, flush, segments, store_of
 from tests.support.builders.restoring import raftctl, restored
 from tests.support.builders.salvaging import fingerprint
+from tests.support.guides import Shell, commands
 from tests.support.membership import when_accepted
 from tests.support.programs import raftctl as programs
 from tests.support.programs.processes import Cluster, Process, cluster, wait_log
@@ -80,6 +82,27 @@ def without_early_entries(tmp_path: Path, *, auth: bool = False) -> Iterator[Pro
             client.admin.save_snapshot(tmp_path / "first.db")
     with restored(tmp_path / "second", 1, tmp_path / "first.db", auth=auth) as second:
         yield second.members[0]
+
+
+def test_the_example_of_the_guide(new_one: Cluster, tmp_path: Path) -> None:
+    new_one.start()
+    with new_one.client() as client:
+        client.put("owner", "ann")
+        client.put("currency", "EUR")
+        client.put("balance", VALUE)
+        client.admin.save_snapshot(tmp_path / "first.db")
+    # The log of a restored member has no intact copy of the value.
+    with restored(tmp_path / "damaged", 1, tmp_path / "first.db") as damaged:
+        (member,) = damaged.members
+        member.stop()
+        damage_value(member)
+        path = os.pathsep.join((os.path.dirname(sys.executable), os.defpath))
+        with closing(Shell(tmp_path, programs.environment(PATH=path))) as shell:
+            for command, printed in commands("guides/salvage.md"):
+                output = shell.run(command.replace("/var/lib/raftkv", str(member.data)))
+                assert printed is None or output == printed
+    with restored(tmp_path / "new", 1, tmp_path / "salvaged.db") as new:
+        assert contents(new) == {"owner": b"ann", "currency": b"EUR"}
 
 
 def test_nothing_is_lost_while_the_log_has_the_damaged_value(new_one: Cluster, tmp_path: Path) -> None:
