@@ -16,7 +16,7 @@ class Finding:
 
     severity: Severity
     code: str
-    """Name of the rule, for scripts. docs/guides/troubleshooting.md lists them."""
+    """Name of the rule, for scripts. docs/reference/doctor.md lists them."""
     members: list[str]
     """Names of the members concerned; empty: the whole cluster."""
     summary: str

@@ -8,8 +8,8 @@ import re
 from raftkv.tools.doctor.remedies import Remedy
 from tests.support.paths import ROOT
 
-CODES = set(re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/guides/troubleshooting.md").read_text(), re.MULTILINE))
-"""The codes of the findings that the guide lists."""
+CODES = set(re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/reference/doctor.md").read_text(), re.MULTILINE))
+"""The codes of the findings that the reference lists."""
 
 
 def followed_in(source: str) -> set[tuple[str, Remedy]]:

@@ -20,7 +20,7 @@ def test_every_remedy_is_followed_by_a_test() -> None:
 
 
 def test_every_finding_has_a_remedy_that_is_followed() -> None:
-    """test_rules.py checks that the guide lists every finding."""
+    """test_rules.py checks that the reference lists every finding."""
     assert {code for code, _ in followed()} == CODES
 
 
