@@ -1,8 +1,8 @@
 """Reads YAML as Kubernetes does, and writes it as kubectl does.
 
 Kubernetes uses go-yaml v2. Like PyYAML it follows YAML 1.1, in which a plain `no` is a boolean, but the two disagree
-about other plain scalars and about the order of keys. docs/guides/kubernetes.md lists where the output differs from
-kubectl's.
+about other plain scalars and about the order of keys. docs/reference/compatibility.md lists where the output
+differs from kubectl's.
 """
 
 import functools
