@@ -4,19 +4,18 @@ import random
 from collections.abc import Awaitable, Callable
 
 from raftkv.load.memory import MemoryBudget
-from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.raft import InstallSnapshot
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Remember
-from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import PeerTransport
 from raftkv.transport.peer import snapshot as peer_snapshot
 from raftkv.transport.peer.connection import Dialer
 
 
-class PeerNetwork:
+class PeerNetwork(PeerTransport):
     """A `Network` of streams for Raft messages and snapshots.
 
     A replica is built with the functions that send, and the network delivers to that replica. So `attach` must be
@@ -43,11 +42,9 @@ class PeerNetwork:
             snapshot_bytes_per_second: the maximum rate at which a snapshot is sent.
             memory: counts and limits the messages that wait for each peer.
         """
-        self.authenticator = identity.authenticator(membership)
-        self._dial = dial
         self._snapshot_bytes_per_second = snapshot_bytes_per_second
-        self.transport = PeerTransport(
-            self.authenticator,
+        super().__init__(
+            identity.authenticator(membership),
             on_messages=lambda *messages: self._replica.inbox.receive(*messages),
             on_unreachable=lambda peer: self._replica.inbox.unreachable(peer),
             on_connected=lambda: self._replica.components.wakeup.set(),
@@ -66,41 +63,23 @@ class PeerNetwork:
         self._replica = replica
         self._remember = remember
 
-    def start(self) -> None:
-        self.transport.start()
-
-    def is_connected(self, peer: NodeId) -> bool:
-        return self.transport.is_connected(peer)
-
-    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
-        return self.transport.announced_urls()
-
-    async def receive(self, batches: Requests, context: Context) -> bytes:
-        return await self.transport.receive(batches, context)
-
-    async def admit(self, context: Context) -> NodeId:
-        return await self.transport.admit(context)
-
-    async def close(self) -> None:
-        await self.transport.close()
-
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
         """Send a copy of the store, as `Environment.send_snapshot` does."""
 
         async def connect(on_response: Callable[[bytes], None]) -> peer_snapshot.Call:
-            url = self.transport.url(message.to)
+            url = self.url(message.to)
             if url is None:
                 raise ConnectionError(f"member {message.to:x} is not known")
-            return await peer_snapshot.open_call(self._dial, url, self.authenticator.metadata(message.to), on_response)
+            return await peer_snapshot.open_call(self.dial, url, self.authenticator.metadata(message.to), on_response)
 
         await peer_snapshot.send_snapshot(
             connect,
             message,
             copy.size_bytes,
             read,
-            transfer_id=self.transport.rng.getrandbits(64),
+            transfer_id=self.rng.getrandbits(64),
             bytes_per_second=self._snapshot_bytes_per_second,
             index_bytes=copy.index_bytes,
         )

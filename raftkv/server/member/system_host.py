@@ -36,7 +36,6 @@ from raftkv.system.clocks import BootTime, boot_time
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
-from raftkv.transport.grpc import Context
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
@@ -95,7 +94,6 @@ class SystemHost:
         self._client_port = client_port
         self._backup = backup
         self._clock = clock
-        self._collect_garbage = collect_garbage
         self._dial = dial
         self._rng = random.Random()
         self._flush_seconds = Histogram()
@@ -108,6 +106,9 @@ class SystemHost:
         self.batch_keys = BATCH_ITEMS
         self.rng: random.Random = random.SystemRandom()
         self.version = __version__
+        self.answer_relayed = client_port.answer_relayed
+        self.accept_clients = client_port.accept
+        self.collect_garbage = collect_garbage
 
     async def blocking(self, work: Callable[[], T]) -> T:
         worker = WorkerThread("open")
@@ -170,16 +171,7 @@ class SystemHost:
 
     def serve_clients(self, replica: Replica) -> None:
         assert self._network is not None, "assemble() has made the replica"
-        self._client_port.serve(replica, self._network.transport, self._log_disk.times, self._flush_seconds)
-
-    async def answer_relayed(self, request: bytes, context: Context) -> bytes:
-        return await self._client_port.answer_relayed(request, context)
-
-    async def accept_clients(self) -> None:
-        await self._client_port.accept()
-
-    def collect_garbage(self) -> None:
-        self._collect_garbage()
+        self._client_port.serve(replica, self._network, self._log_disk.times, self._flush_seconds)
 
     def _forget_network(self) -> None:
         self._network = None
@@ -189,8 +181,8 @@ class SystemHost:
         # preempted while it holds the interpreter's lock stops the event loop, and a busy machine would starve logins.
         password_threads = max(1, min(PASSWORD_THREADS, usable_cores() // 2))
         return Environment(
-            send=network.transport.send,
-            peers=PeerClient(self.caller(), network.authenticator.metadata, network.transport.url),
+            send=network.send,
+            peers=PeerClient(self.caller(), network.authenticator.metadata, network.url),
             send_snapshot=network.send_snapshot,
             wal_thread=self._thread("wal"),
             flush_thread=self._timed_thread("flush", self._flush_seconds),
@@ -204,8 +196,8 @@ class SystemHost:
             memory=self._memory,
             scheduler=self._client_port.scheduler,
             volume=self.volume,
-            is_connected=network.transport.is_connected,
-            set_addresses=network.transport.update,
+            is_connected=network.is_connected,
+            set_addresses=network.update,
         )
 
     def _thread(self, name: str) -> Blocking:
