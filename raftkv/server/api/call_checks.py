@@ -43,8 +43,9 @@ def check_learner_support(path: str, request: bytes = b"") -> None:
         raise errors.NotSupportedForLearner
 
 
-async def _once_confirmed(fail_closed: FailClosed, call: Callable[[], Awaitable[Response]]) -> Response:
-    await fail_closed.confirm()
+async def call_after(before: Callable[[], Awaitable[None]], call: Callable[[], Awaitable[Response]]) -> Response:
+    """Await `before`, then start a unary call. Streams use `respond_after`."""
+    await before()
     return await call()
 
 
@@ -85,7 +86,7 @@ def with_call_checks(
             if awaits_quorum(path, request, context):
                 return with_quorum(leadership, partial(unary, request, context))
         if fail_closed is not None and fail_closed.must_wait(context):
-            return _once_confirmed(fail_closed, partial(unary, request, context))
+            return call_after(fail_closed.confirm, partial(unary, request, context))
         if auth.enabled and restricted:
             return call_authorized(replica, rule, handler, request, context)
         response: Awaitable[Response] = handler(request, context)

@@ -13,14 +13,14 @@ from raftkv.load.accounts import Account
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.call_checks import AUTHENTICATE
+from raftkv.server.api.call_checks import AUTHENTICATE, call_after
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
 from raftkv.server.member.states import CurrentState, State
-from raftkv.transport.grpc import App, Context, Kind, Method, Response, respond_after
+from raftkv.transport.grpc import App, Context, Kind, Method, respond_after
 from raftkv.transport.grpc.timing import with_timing
 from raftkv.transport.http import ServerLoad
 
@@ -174,20 +174,13 @@ class ClientGate:
             before = partial(self._wait, path, context)
         context.waits = True
         if kind is Kind.UNARY:
-            return self._unary_after(before, path, request, context)
+            return call_after(before, lambda: self._handlers[path](request, context))
         return respond_after(before, lambda: self._handlers[path](request, context))
 
     def _renews_elsewhere(self, path: str, context: Context) -> bool:
         """Return whether this member has lost its leader, and the client of a renewal can try another member."""
         has_leader = self._replica is not None and bool(self._replica.status.leader)
         return path == KEEP_ALIVE and not has_leader and resumes_streams(context)
-
-    async def _unary_after(
-        self, before: Callable[[], Awaitable[None]], path: str, request: bytes, context: Context
-    ) -> Response:
-        await before()
-        response: Response = await self._handlers[path](request, context)
-        return response
 
     def _refusal(self, path: str, request: Any, context: Context) -> Refusal | None:
         """Return the refusal of a call whose client will repeat it on another member."""

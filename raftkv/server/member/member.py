@@ -9,9 +9,8 @@ import contextlib
 import logging
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
 
 from raftkv.load.connections import ConnectionBudget
 from raftkv.replica.replica import Replica
@@ -45,6 +44,16 @@ def check_config(config: Config) -> None:
         make_tokens(config)
     except ValueError as error:
         raise StartError(str(error)) from error
+
+
+async def _first_of(*waits: Awaitable[object]) -> None:
+    """Wait until one of them ends. Coroutines are cancelled afterwards, but futures and tasks continue."""
+    futures = [asyncio.ensure_future(one) for one in waits]
+    try:
+        await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in set(futures).difference(waits):
+            task.cancel()
 
 
 class MemberServer:
@@ -107,14 +116,10 @@ class MemberServer:
         """Wait until a condition on `activity` or `is_ready` holds. Only one task may wait at a time."""
         while not condition():
             self._current.changed.clear()
-            waits: list[asyncio.Task[bool]] = [asyncio.create_task(self._current.changed.wait())]
+            waits: list[Awaitable[bool]] = [self._current.changed.wait()]
             if self._running and self._lifecycle.replica:
-                waits.append(asyncio.create_task(self.replica.until(condition, lazy=True)))
-            try:
-                await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for wait in waits:
-                    wait.cancel()
+                waits.append(self.replica.until(condition, lazy=True))
+            await _first_of(*waits)
 
     @property
     def identity(self) -> Identity:
@@ -148,11 +153,7 @@ class MemberServer:
             lifecycle = await self._acquire()
             living = asyncio.ensure_future(lifecycle.live())
             self._running = lifecycle, living
-            started = asyncio.ensure_future(lifecycle.started.wait())
-            try:
-                await asyncio.wait([living, started], return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                started.cancel()
+            await _first_of(lifecycle.started.wait(), living)
             if not lifecycle.started.is_set():
                 raise living.result()
         except OSError as error:
@@ -238,12 +239,8 @@ class MemberServer:
     async def wait_dispensable(self) -> None:
         """Wait until the cluster can spare this member, and no other one restarts. It must be stopped then."""
         if self.state in (State.CATCHING_UP, State.SERVING) and self.replica.components.availability.outage is None:
-            waiting = asyncio.ensure_future(self.replica.components.rolling_restart.wait_until_dispensable())
-            ends: list[asyncio.Future[Any]] = [waiting, self.replica.fail_stop.failed]
-            try:
-                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                waiting.cancel()
+            restart = self.replica.components.rolling_restart
+            await _first_of(restart.wait_until_dispensable(), self.replica.fail_stop.failed)
 
     async def wait_removed(self) -> None:
         """Wait until this member has been removed from its cluster; it should be stopped then."""
