@@ -1,12 +1,18 @@
 """The unary calls that a replica answers for other members. `raftkv.transport.peer.client` makes them."""
 
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from google.protobuf.message import Message
+
 from raftkv import errors
 from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
-from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.peer import PeerAuthenticator, paths
+
+M = TypeVar("M", bound=Message)
 
 
 def absent_methods() -> dict[str, Method]:
@@ -41,29 +47,20 @@ def absent_methods() -> dict[str, Method]:
 def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str, Method]:
     """Return the methods of a replica by path."""
 
-    def as_leader(context: Context) -> ReplicaApi:
-        authenticator.sender(context)
-        return replica.api
+    def answering(kind: type[M], answer: Callable[[M], Awaitable[Message]]) -> Method:
+        async def handle(request: bytes, context: Context) -> bytes:
+            authenticator.sender(context)
+            return (await answer(decode(kind, request))).SerializeToString()
 
-    async def lease_renew(request: bytes, context: Context) -> bytes:
-        leases, wanted = as_leader(context).leases, decode(peer_pb2.LeaseRenewRequest, request)
-        ttls = await leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
-        return peer_pb2.LeaseRenewResponse(ttls=ttls).SerializeToString()
+        return Method.unary(handle)
 
-    async def check_renewal(request: bytes, context: Context) -> bytes:
-        access = as_leader(context).renewal_access
-        return (await access.answer(decode(peer_pb2.RenewalCheck, request))).SerializeToString()
+    async def lease_renew(wanted: peer_pb2.LeaseRenewRequest) -> Message:
+        ttls = await replica.api.leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
+        return peer_pb2.LeaseRenewResponse(ttls=ttls)
 
     async def lease_time_to_live(request: bytes, context: Context) -> bytes:
-        return await as_leader(context).leases.time_to_live_here(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
-
-    async def change_members(request: bytes, context: Context) -> bytes:
-        changes = as_leader(context).member_changes
-        return (await changes.answer(decode(peer_pb2.MemberChange, request))).SerializeToString()
-
-    async def reconcile(request: bytes, context: Context) -> bytes:
-        reconciler = as_leader(context).reconciler
-        return (await reconciler.answer(decode(members_pb2.ReconcileRequest, request))).SerializeToString()
+        authenticator.sender(context)
+        return await replica.api.leases.time_to_live_here(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
 
     async def probe(request: bytes, context: Context) -> bytes:
         sender, prober = authenticator.sender(context, or_itself=True), replica.components.prober
@@ -72,11 +69,6 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
     async def describe_restart(request: bytes, context: Context) -> bytes:
         authenticator.sender(context)
         return (await replica.components.rolling_restart.answer()).SerializeToString()
-
-    async def hash_state(request: bytes, context: Context) -> bytes:
-        authenticator.sender(context)
-        index = decode(peer_pb2.StateHashRequest, request).index
-        return (await replica.components.repairs.hash_at(index)).SerializeToString()
 
     async def send_store(request: bytes, context: Context) -> bytes:
         sender = authenticator.sender(context)
@@ -93,14 +85,14 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
         return replica.components.archive_source.answer().SerializeToString()
 
     return {
-        paths.LEASE_RENEW: Method.unary(lease_renew),
-        paths.CHECK_RENEWAL: Method.unary(check_renewal),
+        paths.LEASE_RENEW: answering(peer_pb2.LeaseRenewRequest, lease_renew),
+        paths.CHECK_RENEWAL: answering(peer_pb2.RenewalCheck, replica.api.renewal_access.answer),
         paths.LEASE_TIME_TO_LIVE: Method.unary(lease_time_to_live),
-        paths.CHANGE_MEMBERS: Method.unary(change_members),
-        paths.RECONCILE: Method.unary(reconcile),
+        paths.CHANGE_MEMBERS: answering(peer_pb2.MemberChange, replica.api.member_changes.answer),
+        paths.RECONCILE: answering(members_pb2.ReconcileRequest, replica.api.reconciler.answer),
         paths.PROBE: Method.unary(probe),
         paths.DESCRIBE_RESTART: Method.unary(describe_restart),
-        paths.HASH_STATE: Method.unary(hash_state),
+        paths.HASH_STATE: answering(peer_pb2.StateHashRequest, lambda at: replica.components.repairs.hash_at(at.index)),
         paths.SEND_STORE: Method.unary(send_store),
         paths.READ_VALUE: Method.unary(read_value),
         paths.DESCRIBE_ARCHIVER: Method.unary(describe_archiver),
