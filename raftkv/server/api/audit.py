@@ -6,8 +6,7 @@ without any permission, are short and rationed, unless they record a change.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from functools import partial
+from collections.abc import AsyncIterator
 from itertools import islice
 from typing import Any
 
@@ -81,17 +80,10 @@ def record_writes(log: AuditLog, common: Fields, txn: bytes) -> None:
 
 def with_client_audit(log: AuditLog, replica: ReplicaApi, methods: dict[str, Method]) -> dict[str, Method]:
     """Return the client port's methods by path, with the interceptor of `with_audit`."""
-    revision, source = lambda: replica.state.store.revision, partial(rationed_source, replica)
-    return {path: with_audit(path, method, log, revision, source) for path, method in methods.items()}
+    return {path: with_audit(path, method, log, replica) for path, method in methods.items()}
 
 
-def with_audit(
-    path: str,
-    method: Method,
-    log: AuditLog,
-    revision: Callable[[], int],
-    source: Callable[[Context, str], str] = lambda context, logged_in: "",
-) -> Method:
+def with_audit(path: str, method: Method, log: AuditLog, replica: ReplicaApi) -> Method:
     """Return the method with an interceptor that writes its calls to the audit log, if the method is audited.
 
     Calls raise AUDIT_LOG_FAILING while the log accepts no lines.
@@ -100,12 +92,12 @@ def with_audit(
         path: the gRPC path, `/SERVICE/METHOD`.
         method: the method to wrap.
         log: receives the lines.
-        revision: returns the current revision of the store, which is recorded for streams.
-        source: `rationed_source` for this replica.
+        replica: provides the users, and the revision that is recorded for streams.
     """
     if not path.startswith(AUDITED):
         return method
     handler = method.handler
+    state = replica.state
 
     def check_log() -> None:
         if not log.admits():
@@ -114,7 +106,7 @@ def with_audit(
     def write(context: Context, request: bytes, **outcome: object) -> None:
         ok = outcome.get("code") == "OK"
         logged_in = rpc_pb2.AuthenticateRequest.FromString(request).name if ok and path == AUTHENTICATE else ""
-        rationed = "" if ok and context.writes else source(context, logged_in)
+        rationed = "" if ok and context.writes else rationed_source(replica, context, logged_in)
         record_call(log, path, context, request, outcome, source=rationed)
 
     async def unary(request: bytes, context: Context) -> Response:
@@ -132,7 +124,7 @@ def with_audit(
 
     async def stream(request: Any, context: Context, recorded: bytes) -> AsyncIterator[Any]:
         check_log()
-        write(context, recorded, stage="begin", revision=revision())
+        write(context, recorded, stage="begin", revision=state.store.revision)
         code = Code.INTERNAL
         try:
             responses = handler(request, context)
@@ -163,7 +155,8 @@ def with_audit(
                 check_log()
             if lease is not None and len(renewed) < _MAX_REMEMBERED_LEASES:
                 renewed.add(lease)
-            write(context, request.SerializeToString(), stage="message", revision=revision(), code=GO_NAMES[code])
+            encoded = request.SerializeToString()
+            write(context, encoded, stage="message", revision=state.store.revision, code=GO_NAMES[code])
 
         context.observe_requests(on_request)
         return stream(requests, context, b"")

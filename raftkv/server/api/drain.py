@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import lru_cache, partial
 from typing import NoReturn
 
@@ -54,7 +54,7 @@ class ClientDrain:
         self._outage: Outage | None = None
         self._logged = False
         self._changed = asyncio.Event()
-        self._returns = lru_cache(REMEMBERED_CALLS)(_new_counter)
+        self._returns = lru_cache(REMEMBERED_CALLS)(lambda call: itertools.count())
 
     def begin(self, cause: Outage | str, *, quietly: bool = False) -> None:
         """Begin to drain clients, or change the cause: an outage, or the reason why the member serves no data.
@@ -197,7 +197,3 @@ def _is_own_client(context: Context) -> bool:
 def _is_go_client(context: Context) -> bool:
     # The interceptor that repeats calls also adds the version, so a program with plain grpc-go does not match.
     return "client-api-version" in context.metadata and "grpc-go/" in str(context.metadata.get("user-agent"))
-
-
-def _new_counter(call: int) -> Iterator[int]:
-    return itertools.count()

@@ -110,8 +110,7 @@ class ElectionService:
         prefix = decode(pb.LeaderRequest, request).name + b"/"
         replica = self._replica
         await replica.consensus.linearizable()
-        with lock_queue.without_codes():
-            await lock_queue.check_read(replica, prefix, context)
+        await lock_queue.check_read(replica, prefix, context)
         kv, revision = await lock_queue.oldest_key(replica, prefix)
         if kv is None:
             raise lock_queue.error_without_code(NO_LEADER)
@@ -126,8 +125,7 @@ class ElectionService:
         replica = self._replica
         end_without_leader(replica, context)
         await replica.consensus.linearizable()
-        with lock_queue.without_codes():
-            await lock_queue.check_read(replica, prefix, context)
+        await lock_queue.check_read(replica, prefix, context)
         election = self._observed.setdefault(prefix, _Observed(replica, prefix))
         sent = (b"", 0)
         while True:

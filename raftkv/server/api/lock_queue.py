@@ -134,8 +134,9 @@ class QueuePlace:
         """
         lease_id = self.lease_id or self._replica.leases.unused_id()
         self.key = self._prefix + b"%x" % lease_id
-        with without_codes():
-            await self._check_permissions()
+        # Refuse the caller before anything is proposed, so that no lease is left behind.
+        await check_read(self._replica, self._prefix, self._context)
+        self._check_write()
         if not self.lease_id:
             grant = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=SESSION_TTL_SECONDS).SerializeToString()
             await LeaseService(self._replica).lease_grant(grant, self._context)
@@ -157,16 +158,11 @@ class QueuePlace:
             raise
         return self._entered(chunks)
 
-    async def _check_permissions(self) -> None:
-        """Refuse the caller before anything is proposed, so that no lease is left behind."""
-        await check_read(self._replica, self._prefix, self._context)
-        self._check_write()
-
     def _check_write(self) -> None:
         """Check that the user may write the key now, however old its token is."""
         auth, user = self._replica.state.auth, access.caller(self._context).user
         if auth.enabled and not auth.user_permissions(user).may_write(interval(self.key, b"")):
-            raise errors.PermissionDenied
+            raise error_without_code(errors.PermissionDenied.TEXT)
 
     def _entered(self, chunks: list[bytes]) -> rpc_pb2.TxnResponse:
         response = rpc_pb2.TxnResponse.FromString(b"".join(chunks))
@@ -208,8 +204,7 @@ class QueuePlace:
         if waited:
             await self._replica.consensus.linearizable()
             recheck_read(self._replica, self._prefix, self._context)
-            with without_codes():
-                self._check_write()
+            self._check_write()
         # Report the current revision, even if we did not wait: the previous holder may have released the lock after we
         # joined the queue.
         self.revision = self._replica.state.store.revision
@@ -253,13 +248,12 @@ async def check_read(replica: ReplicaApi, prefix: bytes, context: Context) -> No
     """Check that the caller may read all keys under a prefix that ends in a slash.
 
     Raises:
-        UserEmpty: the caller has not authenticated.
-        AuthOldRevision: users or roles have changed since the caller authenticated.
-        PermissionDenied: the user does not exist, or may not read these keys.
+        StatusError: UNKNOWN, if the caller lacks current credentials, or may not read these keys.
     """
     if replica.state.auth.enabled:
-        await replica.consensus.linearizable()
-        replica.state.auth.check_read(access.caller(context), _below(prefix))
+        with without_codes():
+            await replica.consensus.linearizable()
+            replica.state.auth.check_read(access.caller(context), _below(prefix))
 
 
 def recheck_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:

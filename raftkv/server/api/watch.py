@@ -181,9 +181,9 @@ class _Stream:
                 else:
                     code = refusal.code
                     self._watches.reject(cancel_reason(code, refusal.message))
-                self._record(request, code)
+                self._context.report_request(request, code)
             elif kind == "cancel_request":
-                self._record(request, Code.OK)
+                self._context.report_request(request, Code.OK)
                 if request.cancel_request.watch_id in self._watches.watchers:
                     self.uncanceled -= 1
                 self._watches.cancel(request.cancel_request.watch_id)
@@ -211,13 +211,10 @@ class _Stream:
             await self.account.wait_until(memory.has_room, 1, _TOO_MANY_WATCHERS)
         may_end = not self._watches.watchers or resumes_streams(self._context)
         if may_end and not hub.admit_watcher():
-            self._record(request, Code.UNAVAILABLE)
+            self._context.report_request(request, Code.UNAVAILABLE)
             raise Overloaded(_TOO_MANY_WATCHERS)
         self._waited_in_vain = hub.memory.watchers_full
         return True
-
-    def _record(self, request: rpc_pb2.WatchRequest, code: Code) -> None:
-        self._context.report_request(request, code)
 
     async def _refusal(self, request: rpc_pb2.WatchCreateRequest) -> errors.EtcdError | None:
         """Return why the caller may not watch this range, or None if it may.

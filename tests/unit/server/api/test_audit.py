@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import audit
 from raftkv.server.api.audit import AUDIT_LOG_FAILING, with_audit
 from raftkv.server.api.audit_log import AuditLog
@@ -63,7 +65,8 @@ def context(deadline: float | None = None) -> Context:
 
 
 def wrapped(path: str, method: Method, log: Log) -> Callable[..., Any]:
-    return with_audit(path, method, cast(AuditLog, log), lambda: 7).handler
+    state = SimpleNamespace(store=SimpleNamespace(revision=7), auth=SimpleNamespace(enabled=False))
+    return with_audit(path, method, cast(AuditLog, log), cast(ReplicaApi, SimpleNamespace(state=state))).handler
 
 
 @pytest.mark.parametrize(
