@@ -27,11 +27,7 @@ _ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", keys_only=True, serializable=True)
 class HealthChecks:
     """Runs the checks of one member and counts the results."""
 
-    def __init__(
-        self,
-        replica: Callable[[], ReplicaApi | None],
-        absence: Callable[[], str] = lambda: "this member has not started yet",
-    ) -> None:
+    def __init__(self, replica: Callable[[], ReplicaApi | None], absence: Callable[[], str]) -> None:
         """`replica` returns None while the member serves no data, and `absence` then says why.
 
         The member is then alive, because a restart would not help, but not ready.

@@ -63,8 +63,6 @@ def parse_first_value(body: bytes) -> Any:
         return ()
     try:
         return _decoder.raw_decode(text, start)[0]
-    except InvalidJson:
-        raise
     except json.JSONDecodeError as error:
         raise InvalidJson(f"invalid JSON: {error}") from error
     except RecursionError as error:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cache
-from itertools import chain
+from itertools import accumulate, chain
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.core import Metric
@@ -391,9 +391,7 @@ def histogram(name: str, text: str, value: Histogram | LabelledHistograms) -> st
     """Return a metric for one histogram, or for several labelled ones."""
     samples: list[tuple[str, Labels, float]] = []
     for labels, one in [({}, value)] if isinstance(value, Histogram) else value:
-        count = 0
-        for bound, more in zip((*one.bounds, float("inf")), one.counts, strict=True):
-            count += more
+        for bound, count in zip((*one.bounds, float("inf")), accumulate(one.counts), strict=True):
             samples.append((f"{name}_bucket", {**labels, "le": _number(bound)}, count))
         samples += [(f"{name}_count", labels, count), (f"{name}_sum", labels, one.total)]
     return _family(name, "histogram", text, samples)

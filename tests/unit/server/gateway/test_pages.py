@@ -35,7 +35,7 @@ class Site:
     def __init__(self, *, debug: bool = False, origins: tuple[str, ...] = ("*",)) -> None:
         self.server = HealthReplica()
         self.alarms = self.server.active_alarms
-        self.checks = HealthChecks(lambda: self.server)  # type: ignore[arg-type,return-value]
+        self.checks = HealthChecks(lambda: self.server, lambda: "this member has not started yet")  # type: ignore[arg-type,return-value]
         self.client = Router(
             client_pages(self.checks, lambda: b"metrics\n", debug=debug), gateway=self._gateway, origins=origins
         )
