@@ -6,6 +6,7 @@ from enum import IntEnum
 from functools import lru_cache
 from typing import Final
 
+from raftkv.protocol.wire import varint
 from raftkv.transport.http.asgi import Headers
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -121,10 +122,5 @@ def _string(data: bytes) -> bytes:
     size = len(data)
     if size < 127:
         return bytes((size,)) + data
-    size -= 127
-    prefix = bytearray(b"\x7f")
-    while size >= 128:
-        prefix.append(size & 0x7F | 0x80)
-        size >>= 7
-    prefix.append(size)
-    return bytes(prefix) + data
+    # The rest of an HPACK integer has the same encoding as a varint of protobuf.
+    return b"\x7f" + varint(size - 127) + data

@@ -144,14 +144,14 @@ class Handshakes:
             logger.debug("a TLS handshake failed: %s", error)
 
     def _fill_slots(self) -> None:
-        while self._ready and (len(self._slots) < MAX_HANDSHAKES or self._drop_first(self._silent_in_slot)):
+        while self._ready and (len(self._slots) < MAX_HANDSHAKES or self._drop_silent()):
             handshake = next(iter(self._ready))
             del self._ready[handshake]
             self._slots.add(handshake)
             self._group.run(handshake.step)
 
-    def _drop_first(self, silent: "dict[Handshake, float]") -> bool:
-        handshake = _first_silent_for(SILENT_SECONDS, silent)
+    def _drop_silent(self) -> bool:
+        handshake = _first_silent_for(SILENT_SECONDS, self._silent_in_slot)
         if handshake is None:
             return False
         if is_logged(self._dropped):

@@ -75,14 +75,9 @@ class PingLimiter:
 
         `activity` must change whenever the connection has started a request or sent data.
         """
-        if not self._interval:
-            return False
-        if activity != self._activity:
-            self._activity, self._strikes = activity, 0
-        elif now - self._last < _PING_TOLERANCE * self._interval:
-            self._strikes += 1
-        else:
-            self._strikes = 0
+        is_early = activity == self._activity and now - self._last < _PING_TOLERANCE * self._interval
+        self._strikes = self._strikes + 1 if is_early else 0
+        self._activity = activity
         self._last = now
         return self._strikes > PING_STRIKES
 

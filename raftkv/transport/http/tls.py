@@ -237,6 +237,7 @@ class ListenerTls:
         self._current = self._load()
         self._revocations = revocations or (None if tls.revoked is None else Revocations(tls.revoked))
         self.untrusted = tls.untrusted
+        self.requires_certificate = tls.requires_certificate
 
     def _load(self) -> ssl.SSLContext:
         tls = self._tls
@@ -264,11 +265,6 @@ class ListenerTls:
                 self._stamps, self._failure = found, None
                 logger.info("reloaded the TLS files %s", ", ".join(map(str, self._files)))
         return self._current
-
-    @property
-    def requires_certificate(self) -> bool:
-        """Whether clients must present a certificate."""
-        return self._tls.requires_certificate
 
     def authenticate(self, transport: asyncio.Transport) -> str:
         """Return the user named by the client's certificate, or an empty string. Call it after the handshake.
