@@ -7,14 +7,17 @@ member does.
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
 from raftkv.raft import NodeId
+from raftkv.replica.members.standing import Fact
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.replica.state.membership import Membership
+from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import Identity
+from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.start.directory import Storage
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
@@ -36,6 +39,21 @@ Remember = Callable[[NodeId], Awaitable[None]]
 Raises:
     StatusError: the disk fails.
 """
+
+
+class OpenData(NamedTuple):
+    """The data of a member, ready for a replica."""
+
+    identity: Identity
+    wal: Wal
+    contents: WalContents
+    """What the log held when it was opened."""
+    store: Store
+    membership: Membership
+    known_peers: KnownPeers
+    data_dir: DataDir
+    facts: list[Fact]
+    """What the marker files say about other histories."""
 
 
 class Listening(Protocol):
@@ -113,23 +131,8 @@ class Host(Storage, Protocol):
     async def look_up(self, name: str) -> list[str]:
         """Return the addresses of a host name. Raise OSError if it has none."""
 
-    def assemble(
-        self,
-        identity: Identity,
-        wal: Wal,
-        contents: WalContents,
-        store: Store,
-        membership: Membership,
-    ) -> tuple[Replica, Network]:
-        """Build a replica with `raftkv.server.assembly.assemble`, and its network. Neither has been started.
-
-        Args:
-            identity: the IDs of the cluster and of this member.
-            wal: the log, open for writing.
-            contents: what the log held when it was opened.
-            store: the open store.
-            membership: the members recorded in `store`.
-        """
+    def assemble(self, data: OpenData) -> tuple[Replica, Network]:
+        """Build a replica with `raftkv.server.assembly.assemble`, and its network. Neither has been started."""
 
     def serve_clients(self, replica: Replica) -> None:
         """Let the replica answer on the client port, as far as the member's state allows."""

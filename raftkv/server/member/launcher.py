@@ -1,39 +1,16 @@
 """Starting a replica with the open data of a member."""
 
 import asyncio
-from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.raft import NodeId
-from raftkv.replica.members.standing import Fact
 from raftkv.replica.replica import Replica
-from raftkv.replica.state.membership import Membership
-from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.identity import Identity
-from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.member.first_election import hold_first_election
-from raftkv.server.member.host import Host
+from raftkv.server.member.host import Host, OpenData
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.yielding import Yielding
 from raftkv.server.recovery.witnesses import Witnesses, needs_witnesses
-from raftkv.store.mvcc import Store
-from raftkv.store.wal import Wal, WalContents
-
-
-class OpenData(NamedTuple):
-    """The data of a member, ready for a replica."""
-
-    identity: Identity
-    wal: Wal
-    contents: WalContents
-    """What the log held when it was opened."""
-    store: Store
-    membership: Membership
-    known_peers: KnownPeers
-    data_dir: DataDir
-    facts: list[Fact]
-    """What the marker files say about other histories."""
 
 
 async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: PeerPort) -> Replica:
@@ -45,7 +22,7 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
         scope: stops the replica when it ends.
         peer_port: passes the calls of other members to it.
     """
-    replica, network = host.assemble(data.identity, data.wal, data.contents, data.store, data.membership)
+    replica, network = host.assemble(data)
     started = asyncio.Event()
     search: asyncio.Task[None] | None = None
 

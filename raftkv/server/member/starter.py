@@ -22,8 +22,7 @@ from raftkv.server.datadir.host_names import with_listed_urls
 from raftkv.server.datadir.identity import DataLost, Identity, derived_identity, ignored_settings
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import Quarantine
-from raftkv.server.member.host import Host
-from raftkv.server.member.launcher import OpenData
+from raftkv.server.member.host import Host, OpenData
 from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State

@@ -17,20 +17,16 @@ from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
 from raftkv.replica.runtime.protocols import Volume
-from raftkv.replica.state.membership import Membership
 from raftkv.server.assembly import assemble, replica_options
 from raftkv.server.config import Config
 from raftkv.server.datadir.data_dir import member_directory
-from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.volume import DataVolume
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
-from raftkv.server.member.host import Network
+from raftkv.server.member.host import Network, OpenData
 from raftkv.server.member.peer_network import PeerNetwork
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
-from raftkv.store.mvcc import Store
-from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.clocks import BootTime, boot_time
 from raftkv.system.disk import Disk, OsDisk
@@ -136,27 +132,12 @@ class SystemHost:
     async def look_up(self, name: str) -> list[str]:
         return await look_up(name)
 
-    def assemble(
-        self,
-        identity: Identity,
-        wal: Wal,
-        contents: WalContents,
-        store: Store,
-        membership: Membership,
-    ) -> tuple[Replica, Network]:
-        """Build a replica with real threads and sockets, and attach the continuous backup to it.
-
-        Args:
-            identity: the IDs of the cluster and of this member.
-            wal: the log, open for writing.
-            contents: what the log held when it was opened.
-            store: the open store.
-            membership: the members recorded in `store`.
-        """
+    def assemble(self, data: OpenData) -> tuple[Replica, Network]:
+        """Build a replica with real threads and sockets, and attach the continuous backup to it."""
         config, rate = self._config, self._config.snapshot_send_bytes_per_second
         network = self._network = PeerNetwork(
-            identity,
-            membership,
+            data.identity,
+            data.membership,
             dial=self._dial,
             rng=self._rng,
             snapshot_bytes_per_second=rate,
@@ -164,7 +145,8 @@ class SystemHost:
         )
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
-        replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
+        environment = self._environment(network)
+        replica = assemble(data.identity, data.wal, data.contents, data.store, data.membership, environment, options)
         # Attach the archiver here, so that it is closed after the replica, and its last upload has every applied entry.
         self._backup.attach(replica, self._thread)
         return replica, network

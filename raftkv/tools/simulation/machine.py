@@ -34,7 +34,7 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
-from raftkv.server.member.host import Network
+from raftkv.server.member.host import Network, OpenData
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.starter import Refused
 from raftkv.server.member.states import State
@@ -43,7 +43,6 @@ from raftkv.server.recovery.rejoin import RejoinRefused
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.server.start.cases import Case
 from raftkv.store.engine import StoreDamaged
-from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents, WalError
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.calls import SimulatedCaller
@@ -469,17 +468,11 @@ class Process(SimulatedHost):
     def caller(self) -> CallUrl:
         return self.machine.call_url(self._caller)
 
-    def assemble(
-        self,
-        identity: Identity,
-        wal: Wal,
-        contents: WalContents,
-        store: Store,
-        membership: Membership,
-    ) -> tuple[Replica, Network]:
+    def assemble(self, data: OpenData) -> tuple[Replica, Network]:
+        identity, contents, membership = data.identity, data.contents, data.membership
         config, drawn = self._config, self.machine.options
         self.identity = identity
-        self.wal = ObservedWal(wal, contents)
+        self.wal = ObservedWal(data.wal, contents)
         self.transport = SimulatedTransport(
             self.number,
             identity.authenticator(membership),
@@ -509,7 +502,7 @@ class Process(SimulatedHost):
             fetches_entries=drawn.fetches_entries,
         )
         environment = self._environment()
-        replica = assemble(identity, self.wal, contents, store, membership, environment, options, raft_config)
+        replica = assemble(identity, self.wal, contents, data.store, membership, environment, options, raft_config)
         self.replica, self.has_chosen_to_leave = replica, False
         self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
         replica.components.availability.subscribe(self._outage_changed)
