@@ -6,21 +6,18 @@ log.
 
 import asyncio
 import logging
-from collections.abc import Coroutine
 from dataclasses import replace
 from functools import partial
 
-from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, HardState, RaftConfig, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import CATCH_UP_ENTRIES, Environment, ReplicaOptions
-from raftkv.replica.members.replacement import ReplacementRefused, has_healthy_majority
+from raftkv.replica.members.replacement import has_healthy_majority
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership, added_voter
 from raftkv.replica.state.state_machine import applied_position
-from raftkv.server.api.messages import decode
 from raftkv.server.config import Config
 from raftkv.server.datadir.identity import Identity
 from raftkv.store import cluster_version
@@ -151,46 +148,6 @@ def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
 def _above_base(number: int) -> int:
     """Return a cluster version as messages carry it: 0 stands for the base version."""
     return 0 if number == cluster_version.BASE_VERSION else number
-
-
-async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) -> bytes:
-    """Handle `REJOIN`: give a new ID to a caller that has lost its data, or respond with the reason for refusing.
-
-    Raises:
-        ClusterIDMismatch: the caller belongs to another cluster or history.
-        NotLeader: this member does not lead.
-        Timeout: the outcome is unknown.
-    """
-    wanted = decode(peer_pb2.RejoinRequest, request)
-    if not identity.authenticator(replica.state.membership).is_own(wanted.cluster_id, wanted.history):
-        raise errors.ClusterIDMismatch
-    try:
-        member = await replica.api.member_changes.replace(wanted)
-    except ReplacementRefused as refused:
-        return peer_pb2.RejoinResponse(outcome=refused.outcome, reason=str(refused)).SerializeToString()
-    return peer_pb2.RejoinResponse(
-        outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(replica)
-    ).SerializeToString()
-
-
-def watch_for_damage(
-    config: Config, replica: Replica, *, stay_seconds: float = 0.0
-) -> list[Coroutine[None, None, None]]:
-    """Return the coroutines that scrub the store, compare it with other members, and stop the replica for a repair.
-
-    During the first `stay_seconds`, the replica keeps running if it can serve despite the damage.
-    """
-    components = replica.components
-    return [
-        components.consistency_checker.follow(),
-        components.consistency_checker.run(
-            at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds
-        ),
-        components.scrubber.run(
-            interval_seconds=config.scrub_interval_seconds, bytes_per_second=config.scrub_bytes_per_second
-        ),
-        components.repairs.leave_when_damaged(stay_seconds),
-    ]
 
 
 async def _agree_on_history(replica: Replica) -> None:

@@ -30,10 +30,8 @@ def own_files(config: Config, port: Port) -> tuple[Path, Path]:
 
 def listener_tls(config: Config, port: Port, url: str) -> Tls | None:
     """Return the TLS rules of a listener, or None for an http URL."""
-    return _rules(config, port) if is_https(url) else None
-
-
-def _rules(config: Config, port: Port) -> Tls:
+    if not is_https(url):
+        return None
     own = own_files(config, port)
     if port == "client":
         return Tls(

@@ -18,7 +18,7 @@ from raftkv.raft import ConflictingHistories, LostEntries
 from raftkv.replica.persistence.compaction import AutoCompactor
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.failures import Removed, StateDiffers, explain_conflict
-from raftkv.server.assembly import confirm_cluster_versions, publish, replica_options, watch_for_damage
+from raftkv.server.assembly import confirm_cluster_versions, publish, replica_options
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import disk_error
 from raftkv.server.datadir.identity import Identity
@@ -235,8 +235,13 @@ class MemberLifecycle:
         task(self._end_if_removed(replica))
         if config.auto_rejoin:
             task(self._notice_removal(replica))
-        for work in watch_for_damage(config, replica, stay_seconds=stay_seconds):
-            task(work)
+        checker, scrubber = replica.components.consistency_checker, replica.components.scrubber
+        task(checker.follow())
+        task(checker.run(at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds))
+        task(
+            scrubber.run(interval_seconds=config.scrub_interval_seconds, bytes_per_second=config.scrub_bytes_per_second)
+        )
+        task(replica.components.repairs.leave_when_damaged(stay_seconds))
         task(api.member_changes.promote_learners())
 
     async def _start_timers(self, replica: Replica) -> None:

@@ -6,13 +6,15 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from raftkv import errors
 from raftkv.load.accounts import Trust
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
+from raftkv.replica.members.replacement import ReplacementRefused
 from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
-from raftkv.server.assembly import answer_rejoin, known_members
+from raftkv.server.assembly import known_members
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
@@ -81,8 +83,23 @@ class ReplicaCalls(NamedTuple):
         return peer_pb2.Acquaintance(members=membership.members, changed_at=membership.changed_at).SerializeToString()
 
     async def rejoin(self, request: bytes, context: Context) -> bytes:
-        """Replace a member that has lost its data."""
-        return await answer_rejoin(self.identity, self.replica, request)
+        """Give a new ID to a caller that has lost its data, or respond with the reason for refusing.
+
+        Raises:
+            ClusterIDMismatch: the caller belongs to another cluster or history.
+            NotLeader: this member does not lead.
+            Timeout: the outcome is unknown.
+        """
+        wanted = decode(peer_pb2.RejoinRequest, request)
+        if not self.identity.authenticator(self.replica.state.membership).is_own(wanted.cluster_id, wanted.history):
+            raise errors.ClusterIDMismatch
+        try:
+            member = await self.replica.api.member_changes.replace(wanted)
+        except ReplacementRefused as refused:
+            return peer_pb2.RejoinResponse(outcome=refused.outcome, reason=str(refused)).SerializeToString()
+        return peer_pb2.RejoinResponse(
+            outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(self.replica)
+        ).SerializeToString()
 
     async def relay(self, request: bytes, context: Context) -> Response:
         """Answer a client of another member."""

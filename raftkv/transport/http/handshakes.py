@@ -71,9 +71,6 @@ class Handshakes:
         self._timer: asyncio.TimerHandle | None = None
         self._dropped = self._untrusted = 0
 
-    def __len__(self) -> int:
-        return len(self._all)
-
     def has_room(self) -> bool:
         """Return whether another handshake may begin, because none waits for a slot."""
         return not self._ready
