@@ -17,26 +17,21 @@ from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
 from raftkv.replica.runtime.protocols import Volume
-from raftkv.replica.state.membership import Membership
 from raftkv.server.assembly import assemble, replica_options
 from raftkv.server.config import Config
 from raftkv.server.datadir.data_dir import member_directory
-from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.volume import DataVolume
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
-from raftkv.server.member.host import Network
+from raftkv.server.member.host import Network, OpenData
 from raftkv.server.member.peer_network import PeerNetwork
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
-from raftkv.store.mvcc import Store
-from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.clocks import BootTime, boot_time
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import usable_cores
-from raftkv.transport.grpc import Context
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
@@ -95,7 +90,6 @@ class SystemHost:
         self._client_port = client_port
         self._backup = backup
         self._clock = clock
-        self._collect_garbage = collect_garbage
         self._dial = dial
         self._rng = random.Random()
         self._flush_seconds = Histogram()
@@ -108,6 +102,9 @@ class SystemHost:
         self.batch_keys = BATCH_ITEMS
         self.rng: random.Random = random.SystemRandom()
         self.version = __version__
+        self.answer_relayed = client_port.answer_relayed
+        self.accept_clients = client_port.accept
+        self.collect_garbage = collect_garbage
 
     async def blocking(self, work: Callable[[], T]) -> T:
         worker = WorkerThread("open")
@@ -135,27 +132,12 @@ class SystemHost:
     async def look_up(self, name: str) -> list[str]:
         return await look_up(name)
 
-    def assemble(
-        self,
-        identity: Identity,
-        wal: Wal,
-        contents: WalContents,
-        store: Store,
-        membership: Membership,
-    ) -> tuple[Replica, Network]:
-        """Build a replica with real threads and sockets, and attach the continuous backup to it.
-
-        Args:
-            identity: the IDs of the cluster and of this member.
-            wal: the log, open for writing.
-            contents: what the log held when it was opened.
-            store: the open store.
-            membership: the members recorded in `store`.
-        """
+    def assemble(self, data: OpenData) -> tuple[Replica, Network]:
+        """Build a replica with real threads and sockets, and attach the continuous backup to it."""
         config, rate = self._config, self._config.snapshot_send_bytes_per_second
         network = self._network = PeerNetwork(
-            identity,
-            membership,
+            data.identity,
+            data.membership,
             dial=self._dial,
             rng=self._rng,
             snapshot_bytes_per_second=rate,
@@ -163,23 +145,15 @@ class SystemHost:
         )
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
-        replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
+        environment = self._environment(network)
+        replica = assemble(data.identity, data.wal, data.contents, data.store, data.membership, environment, options)
         # Attach the archiver here, so that it is closed after the replica, and its last upload has every applied entry.
         self._backup.attach(replica, self._thread)
         return replica, network
 
     def serve_clients(self, replica: Replica) -> None:
         assert self._network is not None, "assemble() has made the replica"
-        self._client_port.serve(replica, self._network.transport, self._log_disk.times, self._flush_seconds)
-
-    async def answer_relayed(self, request: bytes, context: Context) -> bytes:
-        return await self._client_port.answer_relayed(request, context)
-
-    async def accept_clients(self) -> None:
-        await self._client_port.accept()
-
-    def collect_garbage(self) -> None:
-        self._collect_garbage()
+        self._client_port.serve(replica, self._network, self._log_disk.times, self._flush_seconds)
 
     def _forget_network(self) -> None:
         self._network = None
@@ -189,8 +163,8 @@ class SystemHost:
         # preempted while it holds the interpreter's lock stops the event loop, and a busy machine would starve logins.
         password_threads = max(1, min(PASSWORD_THREADS, usable_cores() // 2))
         return Environment(
-            send=network.transport.send,
-            peers=PeerClient(self.caller(), network.authenticator.metadata, network.transport.url),
+            send=network.send,
+            peers=PeerClient(self.caller(), network.authenticator.metadata, network.url),
             send_snapshot=network.send_snapshot,
             wal_thread=self._thread("wal"),
             flush_thread=self._timed_thread("flush", self._flush_seconds),
@@ -204,8 +178,8 @@ class SystemHost:
             memory=self._memory,
             scheduler=self._client_port.scheduler,
             volume=self.volume,
-            is_connected=network.transport.is_connected,
-            set_addresses=network.transport.update,
+            is_connected=network.is_connected,
+            set_addresses=network.update,
         )
 
     def _thread(self, name: str) -> Blocking:

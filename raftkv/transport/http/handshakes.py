@@ -66,9 +66,6 @@ class Handshakes:
         self._timer: asyncio.TimerHandle | None = None
         self._dropped = self._untrusted = 0
 
-    def __len__(self) -> int:
-        return len(self._all)
-
     def has_room(self) -> bool:
         """Return whether another handshake may begin, because none waits for a slot."""
         return not self._ready
@@ -139,14 +136,14 @@ class Handshakes:
             logger.debug("a TLS handshake failed: %s", error)
 
     def _fill_slots(self) -> None:
-        while self._ready and (len(self._slots) < MAX_HANDSHAKES or self._drop_first(self._silent_in_slot)):
+        while self._ready and (len(self._slots) < MAX_HANDSHAKES or self._drop_silent()):
             handshake = next(iter(self._ready))
             del self._ready[handshake]
             self._slots.add(handshake)
             self._group.run(handshake.step)
 
-    def _drop_first(self, silent: "dict[Handshake, float]") -> bool:
-        handshake = _first_silent_for(SILENT_SECONDS, silent)
+    def _drop_silent(self) -> bool:
+        handshake = _first_silent_for(SILENT_SECONDS, self._silent_in_slot)
         if handshake is None:
             return False
         if is_logged(self._dropped):
