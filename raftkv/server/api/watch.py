@@ -172,9 +172,9 @@ class _Stream:
                     # Permissions may have changed during the wait, and `WatchAccess` sees only existing watchers.
                     refusal = await self._refusal(request.create_request)
                 if refusal is None:
-                    grant = self._access.grant(self._user, watched_interval(request.create_request))
+                    permit = self._access.permit(self._user, watched_interval(request.create_request))
                     code = self._watches.create(
-                        request.create_request, connection_bytes=self.account.watcher_bytes, grant=grant
+                        request.create_request, connection_bytes=self.account.watcher_bytes, permit=permit
                     )
                     if request.create_request.progress_notify:
                         self._progress.add(self._watches)

@@ -13,68 +13,68 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.mvcc.interval import EVERYTHING, Interval
 from raftkv.store.watch import WatchHub
 from raftkv.store.watch.hub import WATCHER_COST
-from raftkv.store.watch.stream import Grant, Watcher, cancel_reason
+from raftkv.store.watch.stream import ReadPermit, Watcher, cancel_reason
 
 RANGE_COST = 64
 """Cost of checking a range, which may have to merge the roles of its user."""
 
 
 class WatchAccess:
-    """The grants of all clients' watchers.
+    """The permits of all clients' watchers.
 
     Invariants:
-    1. A user may read the range of each of its grants that has no `recheck`.
-    2. A chore will visit each grant that has a `recheck`.
+    1. A user may read the range of each of its permits that has no `recheck`.
+    2. A chore will visit each permit that has a `recheck`.
     """
 
     def __init__(self, auth: AuthStore, hub: WatchHub) -> None:
         self._auth = auth
         self._hub = hub
-        self._grants: dict[str, dict[Interval, Grant]] = {}
+        self._permits: dict[str, dict[Interval, ReadPermit]] = {}
         auth.subscribe(self._revoked)
 
-    def grant(self, user: str, span: Interval) -> Grant:
-        """Return the grant for a watcher of an interval, which the user must be allowed to read now."""
+    def permit(self, user: str, span: Interval) -> ReadPermit:
+        """Return the permit for a watcher of an interval, which the user must be allowed to read now."""
         permitted: Interval = (EVERYTHING, None)
         if self._auth.enabled and not (permissions := self._auth.user_permissions(user)).root:
             permitted = permissions.read.around(span[0])
-        grants = self._grants.setdefault(user, {})
-        if permitted not in grants:
-            grants[permitted] = Grant()
-        return grants[permitted]
+        permits = self._permits.setdefault(user, {})
+        if permitted not in permits:
+            permits[permitted] = ReadPermit()
+        return permits[permitted]
 
     def _revoked(self, users: Collection[str] | None) -> None:
         if not self._auth.enabled:
             return
-        doubted: list[tuple[str, Interval, Grant]] = []
-        for user in list(filter(self._grants.__contains__, self._grants if users is None else users)):
+        doubted: list[tuple[str, Interval, ReadPermit]] = []
+        for user in list(filter(self._permits.__contains__, self._permits if users is None else users)):
             # A new user of the same name must not inherit the watchers of a deleted one.
             deleted = bool(user) and not self._auth.has_user(user)
             recheck = _deny if deleted else partial(self._recheck, user)
-            for permitted, grant in (self._grants.pop(user) if deleted else self._grants[user]).items():
-                if grant.recheck is None:
-                    doubted.append((user, permitted, grant))
-                grant.recheck = recheck
+            for permitted, permit in (self._permits.pop(user) if deleted else self._permits[user]).items():
+                if permit.recheck is None:
+                    doubted.append((user, permitted, permit))
+                permit.recheck = recheck
         self._hub.start_chore(step for doubt in doubted for step in self._settle(*doubt))
 
-    def _settle(self, user: str, permitted: Interval, grant: Grant) -> Iterator[int]:
-        """Check the watchers of a grant until none is left, or its whole range turns out to be permitted."""
+    def _settle(self, user: str, permitted: Interval, permit: ReadPermit) -> Iterator[int]:
+        """Check the watchers of a permit until none is left, or its whole range turns out to be permitted."""
         yield RANGE_COST
-        while grant.watchers:
-            if grant.recheck is not _deny and self._refusal(user, permitted) is None:
-                grant.recheck = None
+        while permit.watchers:
+            if permit.recheck is not _deny and self._refusal(user, permitted) is None:
+                permit.recheck = None
                 return
-            watcher, _ = grant.watchers.popitem()
+            watcher, _ = permit.watchers.popitem()
             watcher.stream.may_receive(watcher)
             yield WATCHER_COST
-        if grant.recheck is not _deny:
-            del self._grants[user][permitted]
+        if permit.recheck is not _deny:
+            del self._permits[user][permitted]
 
     def _recheck(self, user: str, watcher: Watcher) -> bool:
         error = self._refusal(user, watcher.span)
         if error is not None:
             return _deny(watcher, error)
-        watcher.rely_on(self.grant(user, watcher.span))
+        watcher.rely_on(self.permit(user, watcher.span))
         return True
 
     def _refusal(self, user: str, span: Interval) -> type[errors.EtcdError] | None:

@@ -35,7 +35,7 @@ def cancel_reason(code: Code, message: str) -> str:
 TOO_MANY: Final = cancel_reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory: raise the memory limit")
 
 
-class Grant:
+class ReadPermit:
     """The watchers that rely on one permission to read."""
 
     def __init__(self) -> None:
@@ -49,13 +49,13 @@ class Watcher:
 
     __slots__ = (
         "fragment",
-        "grant",
         "group",
         "history_end",
         "id",
         "next_lookup",
         "next_revision",
         "options",
+        "permit",
         "progress_notify",
         "quiet",
         "span",
@@ -82,15 +82,15 @@ class Watcher:
         self.start_revision = request.start_revision
         self.history_end = 0
         """The store's revision at its creation. The events up to it are history, and may share a response."""
-        self.grant: Grant | None = None
+        self.permit: ReadPermit | None = None
 
-    def rely_on(self, grant: Grant | None) -> None:
-        """Move the watcher to another grant, or to none."""
-        if self.grant is not None:
-            self.grant.watchers.pop(self, None)
-        self.grant = grant
-        if grant is not None:
-            grant.watchers[self] = None
+    def rely_on(self, permit: ReadPermit | None) -> None:
+        """Move the watcher to another permit, or to none."""
+        if self.permit is not None:
+            self.permit.watchers.pop(self, None)
+        self.permit = permit
+        if permit is not None:
+            permit.watchers[self] = None
 
     @property
     def held_bytes(self) -> int:
@@ -165,7 +165,7 @@ class WatchStream:
         *,
         bounded: bool = True,
         connection_bytes: int = 0,
-        grant: Grant | None = None,
+        permit: ReadPermit | None = None,
     ) -> Code:
         """Create a watcher and return the status. If it is rejected, queue a response with the reason.
 
@@ -173,7 +173,7 @@ class WatchStream:
             request: the client's request.
             bounded: whether it is rejected if there is no free memory, or if its connection crowds out others.
             connection_bytes: the memory of all watchers of the client's connection.
-            grant: the permission that the watcher relies on; None: it needs none.
+            permit: the permission that the watcher relies on; None: it needs none.
         """
         code, reason = self._check(request, bounded, connection_bytes)
         if code is not Code.OK:
@@ -181,7 +181,7 @@ class WatchStream:
             return code
         watch_id = request.watch_id or next(filterfalse(self.watchers.__contains__, self._ids))
         watcher = Watcher(self, watch_id, request)
-        watcher.rely_on(grant)
+        watcher.rely_on(permit)
         self.watchers[watcher.id] = watcher
         self._count(watcher.held_bytes)
         self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
@@ -271,7 +271,7 @@ class WatchStream:
 
     def may_receive(self, watcher: Watcher) -> bool:
         """Return whether a watcher may still receive events. Cancel it if it has lost its permission."""
-        recheck = None if watcher.grant is None else watcher.grant.recheck
+        recheck = None if watcher.permit is None else watcher.permit.recheck
         return not self.closed and (recheck is None or recheck(watcher))
 
     def send(self, watcher: Watcher, batch: EventBatch) -> None:

@@ -45,7 +45,7 @@ class Tenants(WatchedStore):
     def watch(self, key: bytes, count: int = 1, start: int = 0, user: str = "ann") -> WatchStream:
         stream, request = self.hub.open(lambda: None), watching(key, start=start)
         for _ in range(count):
-            stream.create(request, grant=self.access.grant(user, watched_interval(request)))
+            stream.create(request, permit=self.access.permit(user, watched_interval(request)))
         return stream
 
 
