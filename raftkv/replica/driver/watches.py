@@ -32,14 +32,6 @@ PARK_AFTER_SECONDS: Final = 0.1
 """Time after which a `sync` is parked, if it waits for the disk or the applier waits for it."""
 
 
-class _Turn(enum.Enum):
-    """The kind of task that keeps the applier waiting."""
-
-    IDLE = enum.auto()
-    NOTIFY = enum.auto()
-    SYNC = enum.auto()
-
-
 class _NextSync(enum.Enum):
     """The state of the next `sync`, which is the parked one if there is any."""
 
@@ -52,10 +44,9 @@ class Watches:
     """Decides when the hub's tasks run, and when the applier must wait for them.
 
     Invariants:
-    1. `_task` is None exactly if `_turn` is IDLE.
-    2. At most one `sync` exists: it is either `_task` or `_parked`.
-    3. `_next_sync` is WAITS_FOR_DISK exactly while a thread reads for `_parked`.
-    4. While the applier waits, a `sync` starts only directly after a `notify`.
+    1. At most one `sync` exists: it is either `_task` or `_parked`.
+    2. `_next_sync` is WAITS_FOR_DISK exactly while a thread reads for `_parked`.
+    3. While the applier waits, a `sync` starts only directly after a `notify`.
     """
 
     def __init__(
@@ -77,9 +68,10 @@ class Watches:
         self._fail_stop = fail_stop
         self._budget = budget
         self._fan_out = FanOut(hub, fail_stop, budget)
-        self._turn = _Turn.IDLE
         self._task: Task[None] | None = None
         """The task that has the turn. Callbacks check it, because their own task may have been parked or abandoned."""
+        self._is_notify = False
+        """Whether `_task` is a `notify`, and not a `sync`."""
         self._next_sync = _NextSync.NOT_REQUESTED
         self._parked: Task[None] | None = None
         self._park_at = 0.0
@@ -100,8 +92,8 @@ class Watches:
 
     def notify(self, *, overloaded: bool) -> None:
         """Start `WatchHub.notify` for the entries that were just applied. Do not call this while `busy`."""
-        assert self._turn is _Turn.IDLE, "entries were applied out of turn"
-        self._start_turn(_Turn.NOTIFY, self._hub.notify(overloaded=overloaded))
+        assert not self.busy, "entries were applied out of turn"
+        self._start_turn(self._hub.notify(overloaded=overloaded), is_notify=True)
 
     def store_replaced(self) -> None:
         """Abandon all tasks, because a snapshot has replaced the store that they read, and inform the hub."""
@@ -116,14 +108,14 @@ class Watches:
 
     # Turns
 
-    def _start_turn(self, turn: _Turn, task: Task[None]) -> None:
-        self._turn, self._task = turn, task
+    def _start_turn(self, task: Task[None], *, is_notify: bool) -> None:
+        self._task, self._is_notify = task, is_notify
         self._continue(task)
 
     def _continue(self, task: Task[None]) -> None:
         if task is not self._task:
             return
-        if self._turn is _Turn.NOTIFY:
+        if self._is_notify:
             self._advance_notify(task)
         elif self._resume_applier is not None and self._loop.time() >= self._park_at:
             self._park(task, _NextSync.WAITS_FOR_TURN)
@@ -131,7 +123,7 @@ class Watches:
             self._advance_sync(task)
 
     def _end_turn(self) -> None:
-        self._turn, self._task = _Turn.IDLE, None
+        self._task = None
         if self._resume_applier is not None:
             self._loop.call_soon(self._fail_stop.run, self._run_applier)
         elif self._hub.can_sync:
@@ -163,7 +155,7 @@ class Watches:
     def _request_sync(self) -> None:
         if self._next_sync is _NextSync.WAITS_FOR_DISK:
             return
-        if self._turn is _Turn.IDLE and self._resume_applier is None:
+        if not self.busy and self._resume_applier is None:
             self._start_sync()
         else:
             self._next_sync = _NextSync.WAITS_FOR_TURN
@@ -172,7 +164,7 @@ class Watches:
         task = self._parked or self._hub.sync()
         self._parked, self._next_sync = None, _NextSync.NOT_REQUESTED
         self._park_at = self._loop.time() + PARK_AFTER_SECONDS
-        self._start_turn(_Turn.SYNC, task)
+        self._start_turn(task, is_notify=False)
 
     def _advance_sync(self, task: Task[None]) -> None:
         left, job = advance(task, self._budget)

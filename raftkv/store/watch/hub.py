@@ -137,6 +137,7 @@ class WatchHub(StreamHub):
         """Number of events sent to streams that are closed."""
         self.rejected = 0
         """Number of watchers rejected for lack of memory."""
+        self._rng = rng
         self._index: WatcherIndex[Watcher] = WatcherIndex(rng)
         self._backlogs: dict[tuple[Interval, int], Backlog[Watcher]] = {}
         """Backlogs by interval and options, in the order of their turns."""
@@ -255,7 +256,7 @@ class WatchHub(StreamHub):
             self._backlogs.popitem()[1].close()
         for watcher in self._index.all_watchers():
             self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
-        self._index.clear()
+        self._index = WatcherIndex(self._rng)
         self.revision, self._position = self._store.revision, self._store.position
         self._count_revisions(late=True)
 

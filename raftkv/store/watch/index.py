@@ -98,12 +98,6 @@ class WatcherIndex(Generic[T]):
             found += [self._unbounded[first] for first in self._unbounded.irange(None, key)]
         return found
 
-    def clear(self) -> None:
-        """Remove all watchers."""
-        self._groups, self._keys, self._prefixes = {}, {}, {}
-        self._unbounded.clear()
-        self._tree.clear()
-
     def all_watchers(self) -> list[T]:
         """Return all watchers as a new list."""
         groups = self._groups.values()
@@ -158,10 +152,6 @@ class IntervalTree(Generic[T]):
         self._root = _join(low, high)
         if removed is None:
             raise KeyError((first, end))
-
-    def clear(self) -> None:
-        """Remove all intervals."""
-        self._root = None
 
     def containing(self, key: bytes) -> list[T]:
         """Return the values of all intervals that contain the key."""
