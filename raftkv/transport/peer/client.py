@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
+from google.protobuf.message import Message as ProtobufMessage
 
 from raftkv import errors
 from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
@@ -61,54 +62,48 @@ class PeerClient:
         self, url: str, request: peer_pb2.DescribeRequest | None = None, *, timeout: float
     ) -> peer_pb2.Description:
         """Return what the process at a URL knows. It may belong to any cluster."""
-        encoded = b"" if request is None else request.SerializeToString()
-        return await self._call(NOBODY, paths.DESCRIBE, encoded, peer_pb2.Description.FromString, timeout, url)
+        return await self._call(NOBODY, paths.DESCRIBE, request, peer_pb2.Description.FromString, timeout, url)
 
     async def rejoin(self, url: str, request: peer_pb2.RejoinRequest, *, timeout: float) -> peer_pb2.RejoinResponse:
         """Ask the leader for a new ID, for a member that has lost its data."""
-        encoded = request.SerializeToString()
-        return await self._call(NOBODY, paths.REJOIN, encoded, peer_pb2.RejoinResponse.FromString, timeout, url)
+        return await self._call(NOBODY, paths.REJOIN, request, peer_pb2.RejoinResponse.FromString, timeout, url)
 
     # Calls to the leader
 
     async def has_healthy_majority(self, peer: NodeId, *, timeout: float) -> bool:
         """Return whether a member leads, and a healthy majority of the voters holds every committed entry."""
-        answer = await self._call(peer, paths.DESCRIBE, b"", peer_pb2.Description.FromString, timeout)
+        answer = await self._call(peer, paths.DESCRIBE, None, peer_pb2.Description.FromString, timeout)
         return answer.known.healthy_majority
 
     async def change_members(
         self, peer: NodeId, request: peer_pb2.MemberChange, *, timeout: float
     ) -> peer_pb2.MemberChanged:
         """Add, remove, update or promote a member."""
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.CHANGE_MEMBERS, encoded, peer_pb2.MemberChanged.FromString, timeout)
+        return await self._call(peer, paths.CHANGE_MEMBERS, request, peer_pb2.MemberChanged.FromString, timeout)
 
     async def reconcile(
         self, peer: NodeId, request: members_pb2.ReconcileRequest, *, timeout: float
     ) -> peer_pb2.Reconciled:
         """Take the members one step towards a list."""
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.RECONCILE, encoded, peer_pb2.Reconciled.FromString, timeout)
+        return await self._call(peer, paths.RECONCILE, request, peer_pb2.Reconciled.FromString, timeout)
 
     async def lease_renew(
         self, peer: NodeId, request: peer_pb2.LeaseRenewRequest, *, timeout: float
     ) -> peer_pb2.LeaseRenewResponse:
         """Renew leases."""
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.LEASE_RENEW, encoded, peer_pb2.LeaseRenewResponse.FromString, timeout)
+        return await self._call(peer, paths.LEASE_RENEW, request, peer_pb2.LeaseRenewResponse.FromString, timeout)
 
     async def check_renewal(
         self, peer: NodeId, request: peer_pb2.RenewalCheck, *, timeout: float
     ) -> peer_pb2.RenewalVerdict:
         """Return whether a client may renew a lease."""
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.CHECK_RENEWAL, encoded, peer_pb2.RenewalVerdict.FromString, timeout)
+        return await self._call(peer, paths.CHECK_RENEWAL, request, peer_pb2.RenewalVerdict.FromString, timeout)
 
     async def lease_time_to_live(
         self, peer: NodeId, request: rpc_pb2.LeaseTimeToLiveRequest, *, timeout: float
     ) -> bytes:
         """Return a LeaseTimeToLiveResponse without its header. It stays encoded, because it may list a million keys."""
-        return await self._call(peer, paths.LEASE_TIME_TO_LIVE, request.SerializeToString(), bytes, timeout)
+        return await self._call(peer, paths.LEASE_TIME_TO_LIVE, request, bytes, timeout)
 
     # Calls to any member
 
@@ -123,8 +118,7 @@ class PeerClient:
             timeout: the time limit (seconds).
             url: where to call the member; by default, at its known URL.
         """
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.INTRODUCE, encoded, peer_pb2.Acquaintance.FromString, timeout, url)
+        return await self._call(peer, paths.INTRODUCE, request, peer_pb2.Acquaintance.FromString, timeout, url)
 
     async def probe(
         self, peer: NodeId, request: peer_pb2.ProbeRequest, *, timeout: float, url: str
@@ -137,24 +131,21 @@ class PeerClient:
             timeout: the time limit (seconds).
             url: where to call the member.
         """
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.PROBE, encoded, peer_pb2.ProbeResponse.FromString, timeout, url)
+        return await self._call(peer, paths.PROBE, request, peer_pb2.ProbeResponse.FromString, timeout, url)
 
     async def describe_restart(self, peer: NodeId, *, timeout: float) -> peer_pb2.RestartState:
         """Return whether a member serves, and whether it is about to restart."""
-        return await self._call(peer, paths.DESCRIBE_RESTART, b"", peer_pb2.RestartState.FromString, timeout)
+        return await self._call(peer, paths.DESCRIBE_RESTART, None, peer_pb2.RestartState.FromString, timeout)
 
     async def relay(self, peer: NodeId, request: peer_pb2.RelayedCall, *, timeout: float) -> peer_pb2.RelayedAnswer:
         """Let a member answer the call of a client."""
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.RELAY, encoded, peer_pb2.RelayedAnswer.FromString, timeout)
+        return await self._call(peer, paths.RELAY, request, peer_pb2.RelayedAnswer.FromString, timeout)
 
     async def hash_state(
         self, peer: NodeId, request: peer_pb2.StateHashRequest, *, timeout: float
     ) -> peer_pb2.StateHash:
         """Return the hash of a member's replicated state at a state check."""
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.HASH_STATE, encoded, peer_pb2.StateHash.FromString, timeout)
+        return await self._call(peer, paths.HASH_STATE, request, peer_pb2.StateHash.FromString, timeout)
 
     async def send_store(
         self, peer: NodeId, request: peer_pb2.StoreRequest, *, timeout: float, url: str | None = None
@@ -167,13 +158,11 @@ class PeerClient:
             timeout: the time limit (seconds).
             url: where to call the member; by default, at its known URL.
         """
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.SEND_STORE, encoded, peer_pb2.ConfirmedStore.FromString, timeout, url)
+        return await self._call(peer, paths.SEND_STORE, request, peer_pb2.ConfirmedStore.FromString, timeout, url)
 
     async def read_value(self, peer: NodeId, request: peer_pb2.ValueRequest, *, timeout: float) -> peer_pb2.StoredValue:
         """Return one value of a member's store."""
-        encoded = request.SerializeToString()
-        return await self._call(peer, paths.READ_VALUE, encoded, peer_pb2.StoredValue.FromString, timeout)
+        return await self._call(peer, paths.READ_VALUE, request, peer_pb2.StoredValue.FromString, timeout)
 
     async def vote(
         self, peer: NodeId, answers: Sequence[Message], *, timeout: float, url: str | None = None
@@ -186,18 +175,18 @@ class PeerClient:
             timeout: the time limit (seconds).
             url: where to call the member; by default, at its known URL.
         """
-        encoded = b"".join(map(codec.encode_framed, answers))
-        return await self._call(peer, paths.VOTE, encoded, codec.decode_batch, timeout, url)
+        request = peer_pb2.MessageBatch(messages=map(codec.encode, answers))
+        return await self._call(peer, paths.VOTE, request, codec.decode_batch, timeout, url)
 
     async def describe_archiver(self, peer: NodeId, *, timeout: float) -> peer_pb2.ArchiverDescription:
         """Return a member's clock and backup settings."""
-        return await self._call(peer, paths.DESCRIBE_ARCHIVER, b"", peer_pb2.ArchiverDescription.FromString, timeout)
+        return await self._call(peer, paths.DESCRIBE_ARCHIVER, None, peer_pb2.ArchiverDescription.FromString, timeout)
 
     async def _call(
         self,
         peer: NodeId,
         path: str,
-        request: bytes,
+        request: ProtobufMessage | None,
         decode: Callable[[bytes], T],
         timeout: float,
         url: str | None = None,
@@ -206,8 +195,9 @@ class PeerClient:
         if url is None:
             raise NoAnswer(f"the URL of member {peer:x} is not known")
         metadata = () if peer == NOBODY else self._metadata(peer)
+        encoded = b"" if request is None else request.SerializeToString()
         try:
-            return decode(await self._call_url(url, path, request, metadata, timeout=timeout))
+            return decode(await self._call_url(url, path, encoded, metadata, timeout=timeout))
         except StatusError as error:
             if (error.code, error.message) == (Code.FAILED_PRECONDITION, errors.NotLeader.TEXT):
                 raise errors.NotLeader from error

@@ -85,7 +85,6 @@ class _Caller:
     """The sender of an incoming stream."""
 
     member: NodeId
-    address: str
     announced: Announcement
     history: str
     bulk: bool
@@ -336,7 +335,7 @@ class PeerTransport:
             # Bitnami's scripts look for this phrase of etcd as proof of membership. It is logged for incoming streams,
             # because an outgoing one may still be refused after it has connected.
             logger.info("established TCP streaming connection with remote peer %x", sender)
-        caller = _Caller(sender, context.peer, announcement(context), claimed_history(context), bulk)
+        caller = _Caller(sender, announcement(context), claimed_history(context), bulk)
         reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, caller, context)))
         self._incoming[reader] = caller
         self._route_responses()
@@ -349,7 +348,7 @@ class PeerTransport:
             await asyncio.wait((reader,))
             if not reader.cancelled():
                 reader.result()
-            self.authenticator.check_history(caller.history, sender, caller.address)
+            self.authenticator.check_history(caller.history, sender, context.peer)
             self._check_not_removed(sender)
         finally:
             del self._incoming[reader]
@@ -375,7 +374,7 @@ class PeerTransport:
                 reader.cancel()
 
     def _take_batch(self, batch: bytes, caller: _Caller, context: Context) -> None:
-        sender, address = caller.member, caller.address
+        sender, address = caller.member, context.peer
         self.received_bytes[sender] += len(batch)
         try:
             if not is_agreed(caller.history):
