@@ -110,10 +110,7 @@ class OutgoingSnapshots:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self._in_thread(lambda: None)
-
-    def _in_thread(self, work: Callable[[], T]) -> "asyncio.Future[T]":
-        return in_thread(self._thread, work)
+        await in_thread(self._thread, lambda: None)
 
     def send(self, message: InstallSnapshot) -> None:
         """Send the store to a peer, unless a transfer is in progress. The outcome is reported to Raft."""
@@ -164,7 +161,7 @@ class OutgoingSnapshots:
         peer = message.to
         copy = StoreCopy(self._store.backend, quota.index_bytes(self._store))
         try:
-            metadata = await self._in_thread(copy.metadata)
+            metadata = await in_thread(self._thread, copy.metadata)
             if metadata.index < message.metadata.index:
                 raise OSError(f"the store holds {metadata.index}, less than {message.metadata.index}")
             message = InstallSnapshot(message.sender, peer, message.term, metadata)
@@ -177,7 +174,7 @@ class OutgoingSnapshots:
     async def _read(self, copy: StoreCopy, offset: int, length: int) -> bytes:
         while True:
             try:
-                return await self._in_thread(partial(copy.read, offset, length))
+                return await in_thread(self._thread, partial(copy.read, offset, length))
             except StoreDamaged:
                 if copy.missing is None:
                     raise
@@ -225,13 +222,13 @@ class IncomingSnapshots:
             memory: counts the index of the new store, which is loaded beside the old one.
             reconnect_seconds: the time for which a partial snapshot is kept after its connection has broken.
         """
-        self._memory = memory or MemoryBudget()
+        self.memory = memory or MemoryBudget()
         self._accept = accept
-        self._install = install
-        self._space = space
-        self._purpose = purpose
-        self._thread = thread
-        self._fail = fail
+        self.install = install
+        self.space = space
+        self.purpose = purpose
+        self.thread = thread
+        self.fail = fail
         self._idle = asyncio.Event()
         """Set unless a snapshot is being received or installed."""
         self._idle.set()
@@ -250,18 +247,7 @@ class IncomingSnapshots:
         receiver = self._accept(message)
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
         self._idle.clear()
-        times = self.received[message.sender]
-        return IncomingSnapshot(
-            receiver,
-            times,
-            install=self._install,
-            space=self._space,
-            purpose=self._purpose,
-            thread=self._thread,
-            fail=self._fail,
-            memory=self._memory,
-            on_end=self._idle.set,
-        )
+        return IncomingSnapshot(self, receiver, self._idle.set)
 
     async def wait_idle(self) -> None:
         """Wait until no transfer is changing the store's directory."""
@@ -276,47 +262,18 @@ class IncomingSnapshots:
 class IncomingSnapshot:
     """A snapshot that is being received."""
 
-    def __init__(
-        self,
-        receiver: SnapshotReceiver,
-        times: TransferTimings,
-        *,
-        install: Install,
-        space: DiskSpace,
-        purpose: str,
-        thread: Blocking,
-        fail: Fail,
-        memory: MemoryBudget,
-        on_end: Callable[[], None],
-    ) -> None:
-        """Record the start of the transfer.
-
-        Args:
-            receiver: writes the snapshot to disk.
-            times: the metrics of the transfers from this sender.
-            install: installs a complete snapshot, and returns False if it is not needed.
-            space: checks that the snapshot fits on the disk.
-            purpose: the purpose under which `space` reports what is missing.
-            thread: runs the methods of `receiver`.
-            fail: stops the member if it cannot read the format of the snapshot.
-            memory: counts the index of the new store.
-            on_end: called once the snapshot has been installed or discarded.
-        """
+    def __init__(self, owner: IncomingSnapshots, receiver: SnapshotReceiver, on_end: Callable[[], None]) -> None:
+        """Record the start of the transfer. `on_end` is called once the snapshot has been installed or discarded."""
+        self._owner = owner
         self._receiver = receiver
-        self._times = times
-        self._space = space
-        self._purpose = purpose
+        self._times = owner.received[receiver.message.sender]
         self._size_bytes = 0
         self._filled_disk = False
-        self._install = install
-        self._thread = thread
-        self._fail = fail
         self._on_end = on_end
-        self._max_index_bytes = memory.limits.max_index_bytes
-        self._index = Holding(memory)
+        self._index = Holding(owner.memory)
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
-        times.began()
+        self._times.began()
         self._ending: asyncio.Task[None] | None = None
 
     async def reserve(self, size_bytes: int, index_bytes: int) -> None:
@@ -326,10 +283,11 @@ class IncomingSnapshot:
             StatusError: it does not fit.
         """
         self._size_bytes = size_bytes
-        if not await self._space.make_room(self._purpose, size_bytes):
-            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._space.problem(self._purpose)}")
+        space, purpose = self._owner.space, self._owner.purpose
+        if not await space.make_room(purpose, size_bytes):
+            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {space.problem(purpose)}")
         # Count the index now, so that clients have given way by the time it is loaded.
-        self._index.resize(min(index_bytes, self._max_index_bytes))
+        self._index.resize(min(index_bytes, self._owner.memory.limits.max_index_bytes))
 
     async def write(self, data: bytes) -> None:
         """Write the next bytes.
@@ -341,7 +299,7 @@ class IncomingSnapshot:
 
     def _write(self, data: bytes) -> None:
         self._receiver.write(data)
-        self._space.check_reserve()
+        self._owner.space.check_reserve()
 
     async def finish(self) -> None:
         """Complete and install the snapshot. This continues even if the call that brought it is cancelled.
@@ -360,8 +318,8 @@ class IncomingSnapshot:
             loaded = await self._in_thread(self._receiver.keep)
             # If this raises, the log may have recorded the snapshot already. The next start will complete or undo the
             # installation.
-            if not await self._install(self._receiver.message, loaded):
-                await in_thread(self._thread, loaded.store.backend.remove)
+            if not await self._owner.install(self._receiver.message, loaded):
+                await in_thread(self._owner.thread, loaded.store.backend.remove)
                 raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member does not need the snapshot")
             ok = True
         finally:
@@ -375,19 +333,19 @@ class IncomingSnapshot:
     async def _end(self, *, ok: bool) -> None:
         self._times.ended(self._loop.time() - self._started, ok=ok)
         try:
-            await in_thread(self._thread, self._receiver.discard)
+            await in_thread(self._owner.thread, self._receiver.discard)
             if self._filled_disk:
-                await self._space.make_room(self._purpose, self._size_bytes)
+                await self._owner.space.make_room(self._owner.purpose, self._size_bytes)
         finally:
             self._index.resize(0)
             self._on_end()
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         try:
-            return await in_thread(self._thread, work)
+            return await in_thread(self._owner.thread, work)
         except (OSError, ValueError, StoreDamaged, UnsupportedFormat) as error:
             logger.error("cannot install a snapshot: %s", error)
             self._filled_disk = isinstance(error, OSError) and error.errno == errno.ENOSPC
             if isinstance(error, UnsupportedFormat):
-                self._fail(error)
+                self._owner.fail(error)
             raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot install the snapshot: {error}") from error
