@@ -151,7 +151,7 @@ class Applier:
             self._continuing = False
 
     def _run(self, job: Job, failures: int) -> None:
-        self._run_job(job, lambda: self._fail_stop.run(lambda: self._ran(job, failures)))
+        self._run_job(job, lambda: self._fail_stop.run(self._ran, job, failures))
 
     def _ran(self, job: Job, failures: int) -> None:
         """Continue after a job, or retry it if it is a read whose error may be transient.
@@ -160,7 +160,7 @@ class Applier:
         """
         error = job.error if isinstance(job, ColdRead) else None
         if error is not None and error.may_be_transient and failures < len(REREAD_SECONDS):
-            self._loop.call_later(REREAD_SECONDS[failures], self._fail_stop.run, lambda: self._run(job, failures + 1))
+            self._loop.call_later(REREAD_SECONDS[failures], self._fail_stop.run, self._run, job, failures + 1)
         else:
             self._continue()
 

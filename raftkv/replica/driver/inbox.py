@@ -5,7 +5,7 @@ the member.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from raftkv import errors
 from raftkv.load.memory import Holding, MemoryBudget
@@ -122,14 +122,10 @@ class Inbox:
         Raises:
             Stopped: this member has failed or is closed.
         """
-        self._fail_stop.run(self._step_snapshot, message)
+        self._pass_on(lambda: self._node.step(message))
         if self._fail_stop.stopped:
             raise errors.Stopped
         return self._node.installing
-
-    def _step_snapshot(self, message: InstallSnapshot) -> None:
-        self._node.step(message)
-        self._wakeup.set()
 
     def unreachable(self, peer: NodeId) -> None:
         """Report that messages to a peer are being lost."""
@@ -138,16 +134,12 @@ class Inbox:
 
     def down(self, peer: NodeId) -> None:
         """Report that a peer's stream has closed and that it refuses a new connection."""
-        self._fail_stop.run(self._report_down, peer)
-
-    def _report_down(self, peer: NodeId) -> None:
-        self._node.report_down(peer)
-        self._wakeup.set()
+        self._pass_on(lambda: self._node.report_down(peer))
 
     def snapshot_sent(self, peer: NodeId, ok: bool) -> None:
         """Report how the transfer of a snapshot to a peer ended."""
-        self._fail_stop.run(self._report_snapshot, peer, ok)
+        self._pass_on(lambda: self._node.report_snapshot(peer, ok=ok))
 
-    def _report_snapshot(self, peer: NodeId, ok: bool) -> None:
-        self._node.report_snapshot(peer, ok=ok)
-        self._wakeup.set()
+    def _pass_on(self, step: Callable[[], None]) -> None:
+        self._fail_stop.run(step)
+        self._fail_stop.run(self._wakeup.set)

@@ -97,9 +97,7 @@ class StalledLeaderPolicy:
         ranked = [
             (self._attempts.count(peer), follower.stalled_recently, -follower.match, follower.disk_ticks, peer)
             for peer, follower in faster.items()
-            if peer in self._node.conf_state.voters
-            and follower.match >= self._probe_index
-            and (long or not follower.stalled_recently)
+            if follower.match >= self._probe_index and (long or not follower.stalled_recently)
         ]
         return min(ranked)[-1] if ranked else 0
 

@@ -109,7 +109,7 @@ class LeaseManager:
         self._call_seconds = 2 * election_seconds
         self._loop = asyncio.get_running_loop()
         # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
-        self.min_ttl_seconds = -int(-1.5 * self._election_seconds // 1)
+        self.min_ttl_seconds = math.ceil(1.5 * election_seconds)
         self._renewals = RenewalBatcher(self._ask_leader, lambda: len(store))
         self._collect_until = -math.inf
         """Loop time (seconds) until which a periodic renewal can expect others to follow."""

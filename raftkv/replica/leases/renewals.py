@@ -6,6 +6,7 @@ checkpoint or is expiring. Those renewals move to a second queue, whose batches 
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final, Protocol
 
@@ -43,7 +44,7 @@ class RenewalBatcher:
         self._count_leases = count_leases
         self._loop = asyncio.get_running_loop()
         self._collected: Batch = {}
-        self._new = _BatchQueue(self._renew)
+        self._new = _BatchQueue(partial(self._ask, wait_for_log=False))
         self._deferred = _BatchQueue(self._renew_through_log)
 
     def add(self, lease_id: int, on_deferred: Callable[[], None] | None, *, collect: bool) -> "asyncio.Future[int]":
@@ -88,9 +89,6 @@ class RenewalBatcher:
             # This queue hardly moves during a stall, so cancelled renewals would pile up in it.
             future.add_done_callback(self._deferred.discard)
             on_deferred()
-
-    async def _renew(self, batch: Batch) -> None:
-        await self._ask(batch, wait_for_log=False)
 
     async def _renew_through_log(self, batch: Batch) -> None:
         try:

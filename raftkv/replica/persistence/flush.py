@@ -155,7 +155,7 @@ class Flusher:
             if full and current:
                 logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())
                 self._wake(errors.NoSpace)
-                self._loop.call_later(FULL_SECONDS, self._retry, applied, backend, flush)
+                self._loop.call_later(FULL_SECONDS, self._fail_stop.run, self._attempt, applied, backend, flush)
                 return
             self.busy = False
             self.completed += 1
@@ -166,10 +166,6 @@ class Flusher:
 
         self._disk.flush_began(flush.size_bytes)
         self._jobs.run(self._flush_thread, write, written)
-
-    def _retry(self, applied: int, backend: Backend, flush: Flush) -> None:
-        if not self._fail_stop.stopped:
-            self._attempt(applied, backend, flush)
 
     def _end_write(self) -> None:
         self._writing = False

@@ -15,6 +15,7 @@ from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import View
 from raftkv.store.mvcc import EtcdHash, HistoryHash, hash_as_etcd, hash_history
+from raftkv.system.histogram import Histogram
 
 T = TypeVar("T")
 
@@ -53,7 +54,7 @@ class Maintenance:
         self._reclaimer = reclaimer
         self._until = until
         self._fail_stop = fail_stop
-        self._wait_for_compaction = wait_for_compaction
+        self.wait_for_compaction = wait_for_compaction
         self._jobs = jobs
         self._thread = thread
         self._timings = timings
@@ -63,13 +64,9 @@ class Maintenance:
         """Run blocking work in the background thread, as `BackgroundJobs.in_thread` does."""
         return self._jobs.in_thread(self._thread, work)
 
-    async def wait_for_compaction(self) -> None:
-        """Wait until the current compaction has removed everything."""
-        await self._wait_for_compaction()
-
     async def defragment(self) -> tuple[int, int]:
         """Defragment the store, as `Reclaimer.defragment` does."""
-        await self._wait_for_compaction()
+        await self.wait_for_compaction()
         return await self._reclaimer.defragment()
 
     async def settled_view(self) -> View:
@@ -90,7 +87,7 @@ class Maintenance:
             return taken.done() or self._fail_stop.stopped
 
         while True:
-            await self._wait_for_compaction()
+            await self.wait_for_compaction()
             taken: asyncio.Future[View | None] = asyncio.get_running_loop().create_future()
             self._state.between_entries(partial(take, taken))
             await self._until(partial(has_ended, taken))
@@ -99,15 +96,6 @@ class Maintenance:
             if (view := taken.result()) is not None:
                 return view
             await asyncio.sleep(0)
-
-    async def _read_view(self, read: Callable[[View], T]) -> T:
-        view = await self.settled_view()
-
-        def work() -> T:
-            with closing(view):
-                return read(view)
-
-        return await self.in_thread(work)
 
     def backed_up(self, seconds: float) -> None:
         """Record how long a complete backup took."""
@@ -121,11 +109,7 @@ class Maintenance:
             FutureRev: the revision has not been applied here.
             Stopped: this member has failed or is closed.
         """
-        self._store.check_revision(revision)
-        started = self._clock()
-        found = await self._read_view(lambda view: hash_history(view, revision))
-        (self._timings.hash_kv if revision else self._timings.hash).observe(self._clock() - started)
-        return found
+        return await self._hash(hash_history, revision, self._timings.hash_kv if revision else self._timings.hash)
 
     async def etcd_hash(self, revision: int) -> EtcdHash:
         """Hash the history up to a revision as etcd does, with the errors of `hash`.
@@ -133,8 +117,17 @@ class Maintenance:
         Raises:
             StoreDamaged: a value cannot be read, or fails its checksum.
         """
+        return await self._hash(hash_as_etcd, revision, self._timings.hash_kv)
+
+    async def _hash(self, compute: Callable[[View, int], T], revision: int, seconds: Histogram) -> T:
         self._store.check_revision(revision)
         started = self._clock()
-        found = await self._read_view(lambda view: hash_as_etcd(view, revision))
-        self._timings.hash_kv.observe(self._clock() - started)
+        view = await self.settled_view()
+
+        def work() -> T:
+            with closing(view):
+                return compute(view, revision)
+
+        found = await self.in_thread(work)
+        seconds.observe(self._clock() - started)
         return found

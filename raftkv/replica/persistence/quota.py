@@ -161,7 +161,7 @@ class Quota:
         full = not space.check_entries(is_voter=node.id in node.conf_state.voters)
         shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
         self._disk.room_bytes = space.room_bytes
-        self._disk.report(full=full, damaged=damaged, shortage=shortage, has_capacity=not full)
+        self._disk.report(full=full, damaged=damaged, shortage=shortage)
 
     def _measure_index(self, *, reclaiming: bool) -> None:
         self.index_bytes = self._memory.index_bytes = index_bytes(self._store)

@@ -194,14 +194,12 @@ class KeyReader:
     def _read_task(self, request: Read, caller: Caller | None, requested: float) -> Task[Response]:
         response = ChunkedMessage(self._status.header())
         started, ok = self._clock(), False
-        user = (caller or NOBODY) if self._auth.enabled else None
         try:
             if isinstance(request, rpc_pb2.RangeRequest):
-                if user is not None:
-                    self._authorizer.check_range(user, request)
+                self._authorize(request, caller)
                 yield from self._store.read_range(request, response)
             else:
-                permitted = None if user is None else self._authorizer.check_txn(user, request)
+                permitted = self._authorizer.check_txn(caller or NOBODY, request) if self._auth.enabled else None
                 yield from TxnExecutor(self._store).read(request, response, permitted)
             ok = True
         finally:

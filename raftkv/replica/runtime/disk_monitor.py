@@ -25,7 +25,8 @@ class WriteTimer:
     """Times one kind of write, of which at most one is in progress."""
 
     def __init__(self) -> None:
-        self._writing = False
+        self.writing = False
+        """Whether a write is in progress."""
         self._allowed = self._elapsed = 0
         self.last_ticks = 0
         """Ticks by which the last completed write was late."""
@@ -33,12 +34,12 @@ class WriteTimer:
 
     def begin(self, allowed_ticks: int = 0) -> None:
         """Record the start of a write that is late after `allowed_ticks`."""
-        self._writing, self._allowed, self._elapsed = True, allowed_ticks, 0
+        self.writing, self._allowed, self._elapsed = True, allowed_ticks, 0
 
     def end(self) -> None:
         """Record the end of the write."""
         self.last_ticks, self.ticks_since_last = self.current_ticks, 0
-        self._writing = False
+        self.writing = False
 
     def tick(self) -> None:
         """Advance time by one tick."""
@@ -46,14 +47,9 @@ class WriteTimer:
         self.ticks_since_last += 1
 
     @property
-    def writing(self) -> bool:
-        """Whether a write is in progress."""
-        return self._writing
-
-    @property
     def current_ticks(self) -> int:
         """Ticks by which the write in progress is late; 0 if there is none."""
-        return max(0, self._elapsed - self._allowed) if self._writing else 0
+        return max(0, self._elapsed - self._allowed) if self.writing else 0
 
     def recent_ticks(self, within_ticks: int) -> int:
         """Return the longer delay of the write in progress and of the last one, if that ended `within_ticks` ago."""
@@ -83,16 +79,15 @@ class DiskMonitor:
         self.shortage = ""
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
-    def report(self, *, full: bool, damaged: bool, shortage: str, has_capacity: bool) -> None:
+    def report(self, *, full: bool, damaged: bool, shortage: str) -> None:
         """Record the other problems of the storage.
 
         Args:
             full: whether the disk is full.
             damaged: whether the store is damaged.
             shortage: why the disk has no room to catch up with the leader; empty if it has.
-            has_capacity: whether the disk has been measured, and is not full.
         """
-        self._full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, has_capacity
+        self._full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, not full
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""

@@ -5,6 +5,7 @@ alike.
 """
 
 from collections.abc import Iterable, Sequence
+from copy import deepcopy
 from dataclasses import asdict
 
 from raftkv import errors
@@ -78,7 +79,7 @@ def replicated_meta(key: bytes, value: bytes) -> bytes:
 
 def _in_order(members: Iterable[rpc_pb2.Member]) -> list[rpc_pb2.Member]:
     """Sort members and their peer URLs. Each initial member takes their order from its own --initial-cluster."""
-    copies = sorted(map(_copy, members), key=lambda member: member.ID)
+    copies = sorted(map(deepcopy, members), key=lambda member: member.ID)
     for member in copies:
         member.peerURLs.sort()
     return copies
@@ -139,11 +140,11 @@ class Membership:
 
         A member that joins later also gets the current members (`introduced`), because one of them may be the leader.
         """
-        self.initial_members = _unnamed(initial_members)
+        self.initial_members = tuple(rpc_pb2.Member(ID=one.ID, peerURLs=one.peerURLs) for one in initial_members)
         self._introduced = tuple(
             rpc_pb2.Member(ID=member.ID, peerURLs=member.peerURLs, isLearner=member.isLearner) for member in introduced
         )
-        self._members = {member.ID: _copy(member) for member in self.initial_members}
+        self._members = {member.ID: deepcopy(member) for member in self.initial_members}
         self.removed = set()
         self.lineages = {}
         self.changed_at = 0
@@ -332,7 +333,7 @@ class Membership:
         self.check_urls(member.peerURLs)
         add = self.conf_state.add_learner if member.isLearner else self.conf_state.add_voter
         conf_state = add(member.ID)
-        self._members[member.ID] = _copy(member)
+        self._members[member.ID] = deepcopy(member)
         return conf_state
 
     def _remove(self, member: NodeId) -> ConfState:
@@ -382,21 +383,10 @@ class Membership:
         return self.conf_state
 
     def _stay_alone(self, member: rpc_pb2.Member) -> ConfState:
-        own = self._members.get(member.ID) or _copy(member)
+        own = self._members.get(member.ID) or deepcopy(member)
         self._make_voter(own)
         self.lineages = {own.ID: self.lineages[own.ID]} if own.ID in self.lineages else {}
         self.removed.update(other for other in self._members if other != own.ID)
         self.removed.discard(own.ID)
         self._members = {own.ID: own}
         return ConfState(voters=(own.ID,))
-
-
-def _copy(member: rpc_pb2.Member) -> rpc_pb2.Member:
-    copied = rpc_pb2.Member()
-    copied.CopyFrom(member)
-    return copied
-
-
-def _unnamed(members: Iterable[rpc_pb2.Member]) -> tuple[rpc_pb2.Member, ...]:
-    """Return members without the names and client URLs they published."""
-    return tuple(rpc_pb2.Member(ID=member.ID, peerURLs=member.peerURLs) for member in members)

@@ -122,7 +122,7 @@ def test_stalled_disks_are_no_outage_if_no_member_is_better_off(size: int, stall
 def test_a_lack_of_room_is_an_outage_if_the_others_are_a_quorum(size: int, changes: list[object]) -> None:
     world = ObservedMembers(size)
     for shortage in ("no room for a snapshot", ""):
-        world.disks[2].report(full=False, damaged=False, shortage=shortage, has_capacity=True)
+        world.disks[2].report(full=False, damaged=False, shortage=shortage)
         world.run(1)
     assert world.changes == changes
 
