@@ -118,7 +118,8 @@ class Authorizer:
 def _write_in_steps(permissions: Permissions, keys: Iterable[bytes]) -> Task[None]:
     unchecked = iter(keys)
     while some := list(islice(unchecked, _KEYS_PER_UNIT * BATCH_ITEMS)):
-        _write_all(permissions, some)
+        if not permissions.write.covers_keys(some):
+            raise errors.PermissionDenied
         yield len(some) // _KEYS_PER_UNIT
 
 
@@ -141,9 +142,4 @@ def _read(permissions: Permissions, key: bytes, range_end: bytes = b"") -> None:
 
 def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> None:
     if not permissions.may_write(interval(key, range_end)):
-        raise errors.PermissionDenied
-
-
-def _write_all(permissions: Permissions, keys: Iterable[bytes]) -> None:
-    if not permissions.write.covers_keys(keys):
         raise errors.PermissionDenied

@@ -11,6 +11,7 @@ root fail this way only if the calling user itself has changed.
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterable, Sequence
+from operator import attrgetter
 from typing import NamedTuple
 
 from raftkv import errors
@@ -25,6 +26,8 @@ _REVISION = b"revision"
 _USER = b"user/"
 _ROLE = b"role/"
 _NUMBER = struct.Struct(">Q")
+_key = attrgetter("key")
+_bounds = attrgetter("key", "range_end")
 
 RevocationListener = Callable[[Collection[str] | None], None]
 """Called with the users that may have lost a permission to read, or with None if any caller may have."""
@@ -489,11 +492,3 @@ def _without(role: auth_pb2.Role, key: bytes, range_end: bytes) -> tuple[auth_pb
         if granted[place].range_end == range_end:
             del granted[place]
     return copy, len(granted) < len(role.keyPermission)
-
-
-def _key(permission: auth_pb2.Permission) -> bytes:
-    return permission.key
-
-
-def _bounds(permission: auth_pb2.Permission) -> tuple[bytes, bytes]:
-    return permission.key, permission.range_end

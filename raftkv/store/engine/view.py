@@ -5,7 +5,6 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import compress
-from operator import not_
 from typing import Any, Final
 
 from raftkv.store.engine.segment_file import Source, little_endian, read_values, rows_of
@@ -67,11 +66,6 @@ class View(Tables):
         for segment, wanted in self._between(first, end):
             fields = _select(wanted, segment.mod_revision, segment.sub_revision, segment.keys, segment.size)
             yield from zip(*fields, strict=True)
-
-    def changes(self, first: int = 0, end: int = _NO_END) -> Iterator[tuple[int, bytes, bool]]:
-        """Iterate over main revision and key of the records, and whether each is a deletion. Nothing is read."""
-        for segment, wanted in self._between(first, end):
-            yield from zip(*_select(wanted, segment.mod_revision, segment.keys, map(not_, segment.size)), strict=True)
 
     def digest(self, end: int = _NO_END) -> bytes:
         """Return a SHA-256 over the revisions and checksums of the records. Nothing is read.

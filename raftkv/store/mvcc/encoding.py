@@ -56,7 +56,7 @@ def encode_tombstone(key: bytes, mod: int) -> bytes:
 
 def decode_kv(encoded_kv: bytes) -> kv_pb2.KeyValue:
     """Decode a KeyValue."""
-    return kv_pb2.KeyValue.FromString(encoded_kv[_after_varint(encoded_kv, 1) :])
+    return kv_pb2.KeyValue.FromString(kv_body(encoded_kv))
 
 
 def decode_kvs(encoded_kvs: list[bytes]) -> list[kv_pb2.KeyValue]:
@@ -64,7 +64,9 @@ def decode_kvs(encoded_kvs: list[bytes]) -> list[kv_pb2.KeyValue]:
     return rpc_pb2.RangeResponse.FromString(b"".join(encoded_kvs)).kvs[:]
 
 
-def _after_varint(data: bytes, offset: int) -> int:
-    while data[offset] > 127:
-        offset += 1
-    return offset + 1
+def kv_body(encoded_kv: bytes) -> bytes:
+    """Return an encoded KeyValue without its tag and length."""
+    last = 1
+    while encoded_kv[last] > 127:
+        last += 1
+    return encoded_kv[last + 1 :]

@@ -16,7 +16,7 @@ import google_crc32c
 from raftkv import errors
 from raftkv.protocol.wire import bytes_field, varint
 from raftkv.store.engine import Record, View
-from raftkv.store.mvcc.encoding import KV, KV_KEY
+from raftkv.store.mvcc.encoding import KV, KV_KEY, kv_body
 from raftkv.store.mvcc.keyspace import KEPT_PREVIOUS_CHANGES
 from raftkv.store.mvcc.records import stored_bump, stored_compaction, stored_revision
 
@@ -81,11 +81,7 @@ def _etcd_items(records: Iterable[Record]) -> Iterator[tuple[bytes, bytes]]:
     for main, sub, key, value in records:
         revision = _ETCD_KEY.pack(main, b"_", sub)
         if value:
-            # Skip the tag and the length.
-            start = 2
-            while value[start - 1] > 127:
-                start += 1
-            yield revision, value[start:]
+            yield revision, kv_body(value)
         else:
             yield revision + b"t", bytes_field(KV_KEY, key)
 
@@ -127,7 +123,7 @@ def hash_as_etcd(view: View, revision: int = 0) -> EtcdHash:
 def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Record]:
     """Return the versions up to the compacted revision that etcd's hash at revision `last` includes."""
     is_current_then = _kept_by_etcd(view)
-    exists = {key: not deleted for _, key, deleted in view.changes(compacted + 1, last + 1)}
+    exists = {key: size > 0 for _, _, key, size in view.sizes(compacted + 1, last + 1)}
     """Whether a key exists at `last`, for each key that has changed since the compacted revision."""
     current_then = (
         key for main, sub, key, size in view.sizes(0, compacted + 1) if size and is_current_then(main, sub, key)

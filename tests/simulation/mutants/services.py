@@ -58,7 +58,7 @@ def compaction_drops_deletions(original: Any) -> Any:
 
     def init(self: HistoryBatch, store: Any, first: int, *arguments: Any) -> None:
         if first == store.compacted_revision < store.revision:
-            first += any(deleted for _, _, deleted in store.backend.view().changes(first, first + 1))
+            first += any(not size for *_, size in store.backend.view().sizes(first, first + 1))
         original(self, store, first, *arguments)
 
     return init

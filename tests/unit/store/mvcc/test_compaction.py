@@ -76,7 +76,7 @@ def test_changes_between_compaction_steps_lose_no_readable_revision(seed: int, t
         pass
     for revision in range(store.compacted_revision, store.revision + 1):
         assert pb.RangeResponse.FromString(at(store, revision)) == pb.RangeResponse.FromString(known[revision])
-    revisions = [revision for revision, _, _ in store.view().changes()]
+    revisions = [revision for revision, *_ in store.view().sizes()]
     assert sum(revision < store.compacted_revision for revision in revisions) <= 12, (
         "each key has at most one version before the compacted revision"
     )

@@ -208,7 +208,7 @@ def test_a_deletion_at_the_compacted_revision_is_delivered(world: WatchedStore) 
         assert (event.type, event.prev_kv.value) == (event.DELETE, b"last")
     world.put(b"k")
     world.compact(4)
-    assert [revision for revision, _, _ in world.store.view().changes()] == [4]
+    assert [revision for revision, *_ in world.store.view().sizes()] == [4]
 
 
 def test_no_event_is_repeated_during_a_flush(world: WatchedStore) -> None:
