@@ -251,29 +251,24 @@ class _Runtime(NamedTuple):
 def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOptions) -> _Runtime:
     """Build `runtime/`, which all other components share."""
     fail_stop = FailStop(node.id)
-    wakeup = Wakeup(fail_stop)
     jobs = BackgroundJobs(fail_stop)
     read_job = partial(jobs.run, environment.read_threads)
-    timings = Timings()
-    slow_requests = SlowRequestLog(environment.clock, options.slow_request_seconds)
     index_limit = environment.memory.limits.max_index_bytes if environment.memory.limits.limited else 0
-    disk = DiskMonitor(
-        election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
-    )
-    scheduler = ReadScheduler(options.read_budget, read_job, environment.memory, environment.scheduler)
     return _Runtime(
-        node,
-        environment,
-        options,
-        fail_stop,
-        wakeup,
-        Conditions(),
-        jobs,
-        read_job,
-        timings,
-        slow_requests,
-        disk,
-        scheduler,
+        node=node,
+        environment=environment,
+        options=options,
+        fail_stop=fail_stop,
+        wakeup=Wakeup(fail_stop),
+        conditions=Conditions(),
+        jobs=jobs,
+        read_job=read_job,
+        timings=Timings(),
+        slow_requests=SlowRequestLog(environment.clock, options.slow_request_seconds),
+        disk=DiskMonitor(
+            election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
+        ),
+        scheduler=ReadScheduler(options.read_budget, read_job, environment.memory, environment.scheduler),
     )
 
 
