@@ -30,7 +30,7 @@ from raftkv.transport.grpc.framing import decode
 COPIES: Final = 2
 """Number of times that a waiting proposal is in memory, besides its request: encoded and decoded."""
 PROBE_SECONDS: Final = 1.0
-"""Interval at which one proposal is submitted beyond that limit. If the earlier ones were lost, its result shows it."""
+"""Interval at which one proposal is submitted while `throttled`. If the earlier ones were lost, its result shows it."""
 URGENT_OPERATION: Final = "lease_checkpoints"
 """The operation that overtakes all others in the queue and is never throttled, because renewals wait for it."""
 
