@@ -237,6 +237,8 @@ def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[st
         raise ConfigError(f"{what} must be a mapping of settings, such as `name: n1`")
     for key_node, value in node.value:
         key, source = key_node.value, f"{file}, line {key_node.start_mark.line + 1}"
+        if key_node.id != "scalar":
+            raise ConfigError(f"{source}: a key must be the name of a setting, as in `name: n1`")
         if value.tag == _YAML + "null" or not value.value:
             continue
         if key in etcd_flags.SECTIONS and not section:
