@@ -273,6 +273,11 @@ class Connection(StreamOwner):
             self._deferred = deferred
             self._update_reading()
 
+    def resume_writing(self) -> None:
+        if self._output_full:
+            self._start_frame_timer()
+        super().resume_writing()
+
     def _start_frame_timer(self) -> None:
         if self._frame_timer is None:
             self._incomplete = self._complete_reads, self._block_stream

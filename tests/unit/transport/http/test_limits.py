@@ -14,7 +14,7 @@ from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
 from raftkv.transport.http import limits as http_limits
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http1 import Http1
-from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
+from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES, MAX_OUTPUT_BYTES
 from raftkv.transport.http.requests import MAX_CACHE_BYTES
 from tests.unit.transport.http.memory import GET, App, Client, Transport, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (
@@ -67,6 +67,20 @@ async def test_an_incomplete_frame_times_out(begun: bytes, more: bytes, monkeypa
         assert not idling.done()
         idle.shutdown(socket.SHUT_WR)
         assert b"not completed in time" not in await idling
+
+
+@pytest.mark.loop("virtual")
+async def test_an_incomplete_frame_times_out_once_reading_has_resumed(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = Client(App())
+    monkeypatch.setattr(client.transport, "get_write_buffer_size", lambda: 2 * MAX_OUTPUT_BYTES)
+    client.connection.pause_writing()
+    client.send(ping(), ping()[:-1])
+    await asyncio.sleep(2 * http_limits.FRAME_SECONDS)
+    assert not client.connection.closed
+    monkeypatch.undo()
+    client.connection.resume_writing()
+    await asyncio.sleep(2 * http_limits.FRAME_SECONDS)
+    assert b"not completed in time" in client.transport.written
 
 
 @pytest.mark.deadline(60)
