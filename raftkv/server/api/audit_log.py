@@ -202,18 +202,18 @@ class AuditLog:
         self._retry = None
         self._writing = True
         self._idle.clear()
-        lines, self._waiting = self._waiting, []
+        lines = self._waiting.copy()
         self._run(lambda: self._file.append(b"".join(some.encode() for some in lines)), partial(self._written, lines))
 
     def _written(self, lines: list[_Lines], error: BaseException | None) -> None:
         self._writing = False
         if error is not None:
-            self._waiting = lines + self._waiting
             if not self._failing:
                 self._failing = True
                 logger.error("cannot write the audit log, refusing calls until it works again: %s", error)
             self._retry = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._write)
             return
+        del self._waiting[: len(lines)]
         self._waiting_bytes -= sum(some.size_bytes for some in lines)
         if self._failing:
             self._failing = False
@@ -228,6 +228,9 @@ class AuditLog:
         if self._summary is not None:
             self._summary.cancel()
             self._summarize()
+        if refused := self._refused:
+            self._refused = 0
+            self.add({"event": "gap", "refused": refused})
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(AUDIT_CLOSE_SECONDS):
                 await self._idle.wait()

@@ -186,3 +186,16 @@ async def test_lines_that_cannot_be_written_at_exit_go_to_the_log_of_the_member(
     await log.close()
     file.close()
     assert 'missing from the audit log: {"ts":"1970-01-01T00:00:00.000000Z","n":1}' in caplog.text
+
+
+async def test_a_write_that_hangs_at_exit_is_reported_with_the_calls_that_it_kept_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(audit_log, "AUDIT_CLOSE_SECONDS", 0.01)
+    file = RotatingFile(str(tmp_path / "a"), max_bytes=1000, backups=1)
+    log = AuditLog(file, Thread().run, max_waiting_bytes=1, clock=lambda: 0.0)
+    log.add({"n": 1})
+    assert not log.admits()
+    await log.close()
+    file.close()
+    assert [text.partition('Z",')[2] for text in caplog.messages] == ['"n":1}', '"event":"gap","refused":1}']
