@@ -21,14 +21,17 @@ from raftkv.embed._settings import IDENTITY, NAME, peer_urls
 from raftkv.supervision import daemon
 from raftkv.supervision.notifications import Subscription
 from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
-from raftkv.system import files, sockets
+from raftkv.system import files
 from raftkv.system.clocks import real_monotonic
+from raftkv.system.short_paths import ShortPath
 from raftkv.system.timeouts import STOP_SECONDS
 
 _POLL_SECONDS = 0.2
 """Time between two checks of the supervisor and the log, while there is no connection to the supervisor."""
 _IDLE_SECONDS = 10.0
 """Longest time between two checks otherwise. It matters only if the supervisor is frozen."""
+_LINK_SECONDS = 1.0
+"""The same if the client connects through a link, whose deletion nothing reports."""
 _WAITING_POLL_SECONDS = 0.02
 """Time between two checks while the application waits, and between a notification and its check."""
 _RETRY_SECONDS = 1.0
@@ -62,7 +65,7 @@ class Attachment:
         self,
         directory: RunDirectory,
         launch: Launch | None,
-        socket: sockets.ShortPath,
+        socket: ShortPath,
         listed_urls: ListedUrls,
         *,
         quorum: bool,
@@ -314,8 +317,10 @@ class Attachment:
                 self._recorded = Launch.read(self._directory.launch) or self._recorded
                 self._working = Launch.read(self._directory.working) or self._working
                 self._ensure_supervisor()
+                if self._socket.is_link:
+                    self._socket.repair()
                 if self._relay() and is_subscribed and not self._closing.is_set():
-                    self._subscription.wait(_IDLE_SECONDS)
+                    self._subscription.wait(_LINK_SECONDS if self._socket.is_link else _IDLE_SECONDS)
                     # A dying supervisor may lose its connections a moment before its lock.
                     pause = _WAITING_POLL_SECONDS
             except Exception as error:
@@ -343,7 +348,7 @@ class Attachment:
                     (launch or self._launch).write(directory.launch)
                     if self._working is not None and len(peer_urls(self._working)) > 1:
                         self._working.write(directory.working)
-                self._socket.reopen()
+                self._socket.repair()
                 self._release()
                 self._take_lock()
 

@@ -15,7 +15,8 @@ from raftkv.embed._attachment import Attachment, EmbedError
 from raftkv.embed._log import logger
 from raftkv.embed._settings import PeerTls, RemoteClients, peer_urls, plan, read_folder
 from raftkv.supervision.run_directory import Launch, RunDirectory
-from raftkv.system import platforms, sockets
+from raftkv.system import platforms
+from raftkv.system.short_paths import ShortPath
 
 # `raftkv.client` loads a client at its first use, and a process needs only one of the two.
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ class EmbeddedMember:
     - `SettingsConflict`: another process is attached under another name or cluster token, or the settings would cut
       the member off from its cluster, as adding `tls` in one step would.
     - `TimeoutError`: the member is not ready after `timeout` seconds.
-    - `OSError`: the data directory cannot be written.
+    - `OSError`: the data directory cannot be written, or its path is long and there is no safe place for a link to it.
     """
 
     def __init__(
@@ -220,19 +221,19 @@ class EmbeddedMember:
     async def __aexit__(self, *_: object) -> None:
         await self._async_exit.aclose()
 
-    def _prepare(self) -> sockets.ShortPath:
+    def _prepare(self) -> ShortPath:
         """Create the run directory, and return the path of the member's socket."""
         directory = RunDirectory.of(self._data_dir)
         if not self._is_guest():
             if self._is_relative and not self._data_dir.exists():
                 logger.warning("creating a new store in %s, because data_dir is relative", self._data_dir)
             directory.create()
-        return sockets.ShortPath(str(directory.socket))
+        return ShortPath(str(directory.socket))
 
     def _is_guest(self) -> bool:
         return self._attach_only or RunDirectory.of(self._data_dir).other_owner() is not None
 
-    def _attach(self, socket: sockets.ShortPath) -> Attachment:
+    def _attach(self, socket: ShortPath) -> Attachment:
         directory = RunDirectory.of(self._data_dir)
         launch = None if self._is_guest() else self._launch
         return Attachment(
@@ -245,7 +246,7 @@ class EmbeddedMember:
             return None
         try:
             with (
-                sockets.ShortPath(str(directory.socket)) as path,
+                ShortPath(str(directory.socket)) as path,
                 raftkv.client.Client(_endpoint(path), **self._client_options) as client,
             ):
                 members = client.admin.members(timeout=_LIST_SECONDS)

@@ -15,7 +15,7 @@ from raftkv.server.config import Config, ConfigError, flag_types
 from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, named_flags, parse
 from raftkv.server.config.settings import check_first_start
 from raftkv.supervision.run_directory import Launch, RunDirectory
-from raftkv.system import processes, sockets
+from raftkv.system import processes
 
 File = str | os.PathLike[str]
 
@@ -250,11 +250,10 @@ def _listen_url(own_url: str) -> str:
 
 def _client_urls(data_dir: Path, port: int | None) -> list[str]:
     socket = RunDirectory.of(data_dir).socket
-    if (excess := sockets.excess_path_bytes(str(socket))) or "," in str(socket):
-        problem = f"is {excess} bytes too long" if excess else "has a comma"
+    if "," in str(socket):
         raise ValueError(
-            f"data_dir {data_dir} {problem} for the address of a Unix socket: pass another path, such as that of a "
-            "symbolic link to it"
+            f"data_dir {data_dir} has a comma, which would split the URL of its socket: pass another path, such as "
+            "that of a symbolic link to it"
         )
     if port is not None and not 0 < port < 1 << 16:
         raise ValueError(f"client_port={port}: pass a port from 1 to 65535, or None")

@@ -12,6 +12,7 @@ import threading
 from pathlib import Path
 
 from raftkv.system import signals, sockets
+from raftkv.system.short_paths import ShortPath
 
 MAX_SUBSCRIBERS = 128
 """Number of connections at which the supervisor stops listening, because it needs descriptors to restart the member."""
@@ -31,7 +32,7 @@ class Subscribers:
         signals.wake_through(self._signals_writer)
         self._listener = socket.socket(sockets.unix_family())
         self._listener.setblocking(False)
-        with contextlib.suppress(OSError), sockets.ShortPath(str(path)) as short:
+        with contextlib.suppress(OSError), ShortPath(str(path)) as short:
             path.unlink(missing_ok=True)
             self._listener.bind(short)
             self._listener.listen()
@@ -95,7 +96,7 @@ class Subscription:
             self._connection = socket.socket(sockets.unix_family())
             try:
                 self._connection.setblocking(False)
-                with sockets.ShortPath(str(self._path)) as short:
+                with ShortPath(str(self._path)) as short:
                     self._connection.connect(short)
             except OSError:
                 self.close()

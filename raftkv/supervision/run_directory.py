@@ -25,6 +25,7 @@ from pathlib import Path
 from raftkv.supervision.program import Program
 from raftkv.system import files, idle, processes, sockets
 from raftkv.system.clocks import boot_time
+from raftkv.system.short_paths import ShortPath
 
 _PROBE_SECONDS = 2.0
 """Timeout of a request for the member's state."""
@@ -87,7 +88,7 @@ class RunDirectory:
         self.socket = path / "client.sock"
         """The member's client port."""
         self.notifications = path / "notify.sock"
-        """The supervisor's socket. Its name is no longer than that of `socket`, whose length is checked."""
+        """The supervisor's socket."""
         self.log = path / "log"
         """The output of the member and of its supervisor."""
         self.log_offset = path / "log-offset"
@@ -193,7 +194,7 @@ class _UnixConnection(http.client.HTTPConnection):
     def connect(self) -> None:
         self.sock = socket.socket(sockets.unix_family())
         self.sock.settimeout(_PROBE_SECONDS)
-        with sockets.ShortPath(self._path) as path:
+        with ShortPath(self._path) as path:
             self.sock.connect(path)
 
 

@@ -5,6 +5,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `platforms`: which parts of raftkv run on this system.
 - `files`: syncing, allocating, reading and locking files.
 - `sockets`: socket options, Unix sockets and port reservation.
+- `short_paths`: paths that fit into the address of a Unix socket.
 - `signals`: signal numbers and handlers.
 - `processes`: fork hooks, child processes and thread names.
 - `process_tree`: a command and its descendants.

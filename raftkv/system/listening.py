@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from raftkv.system import files, sockets
+from raftkv.system.short_paths import ShortPath
 
 _DEAD_PEER_SECONDS = 60
 _BACKLOG = 65_535
@@ -43,7 +44,7 @@ def listen_unix(path: str) -> socket.socket:
     """
     # Without the lock, two members that start at once could both find a dead socket, and one remove the other's. Only
     # its owner may read the lock file, because everyone who can read the file could hold the lock.
-    with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock, sockets.ShortPath(path) as short:
+    with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock, ShortPath(path) as short:
         try:
             files.lock(lock.fileno())
         except BlockingIOError:

@@ -19,8 +19,6 @@ _CLOSED_STATES = (7, 8)
 """Linux's numbers of the TCP states CLOSE and CLOSE_WAIT: the peer reset the connection or closed its half."""
 _RESERVABLE_PORTS = range(13_000, 22_000)
 """Ports that neither the kernel nor `raftkv cluster` chooses by itself."""
-_MAX_PATH_BYTES = 103
-"""Longest path in the address of a Unix socket on macOS. Linux allows 107 bytes."""
 _NO_UNIX_SOCKETS = "Unix sockets are not available on Windows: use HOST:PORT"
 _SOCK_DIAG, _BY_FAMILY = 4, 20
 _DIAG_REQUEST = struct.Struct("=IHHII BBBBI")
@@ -34,42 +32,6 @@ def unix_family() -> socket.AddressFamily:
         raise OSError(errno.EAFNOSUPPORT, _NO_UNIX_SOCKETS)
     else:
         return socket.AF_UNIX
-
-
-def excess_path_bytes(path: str) -> int:
-    """Return the number of bytes by which the path of a Unix socket is too long, even with `ShortPath`."""
-    return 0 if sys.platform == "linux" else max(0, len(os.fsencode(path)) - _MAX_PATH_BYTES)
-
-
-class ShortPath:
-    """A context manager that gives a path of a Unix socket that fits into an address, for this process and its forks.
-
-    On Linux, a long path is replaced by one through a descriptor of its directory, which must exist. It is valid until
-    the block ends, even if this object is garbage collected. Other systems get the path unchanged.
-    """
-
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._directory: int | None = None
-
-    def __enter__(self) -> str:
-        if sys.platform == "linux" and len(os.fsencode(self._path)) > _MAX_PATH_BYTES:
-            directory, name = os.path.split(self._path)
-            self._directory = os.open(directory or ".", os.O_PATH)
-            return f"/proc/self/fd/{self._directory}/{name}"
-        return self._path
-
-    def reopen(self) -> None:
-        """Let the short path lead into a directory that has replaced the original one."""
-        if sys.platform == "linux" and self._directory is not None:
-            current = os.open(os.path.dirname(self._path) or ".", os.O_PATH)
-            os.dup2(current, self._directory, inheritable=False)
-            os.close(current)
-
-    def __exit__(self, *_: object) -> None:
-        if self._directory is not None:
-            directory, self._directory = self._directory, None
-            os.close(directory)
 
 
 async def open_unix_connection(path: str) -> "tuple[asyncio.StreamReader, asyncio.StreamWriter]":

@@ -1,4 +1,3 @@
-import sys
 from pathlib import Path
 
 import pytest
@@ -110,9 +109,3 @@ def test_the_spelling_of_settings_does_not_matter():
 def test_an_invalid_setting_is_refused_before_anything_starts(options, message):
     with pytest.raises((ValueError, TypeError), match=message):
         EmbeddedMember(**{"name": "a", "data_dir": "/data"} | options)
-
-
-def test_a_long_path_is_refused_on_macos(monkeypatch):
-    monkeypatch.setattr(sys, "platform", "darwin")
-    with pytest.raises(ValueError, match="2 bytes too long"):
-        EmbeddedMember("a", "/" + "d" * 86)
