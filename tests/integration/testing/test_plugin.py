@@ -34,7 +34,9 @@ def run_pytest(directory: Path, code: str, *wrapper: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize(("page", "tests"), [("docs/README.md", 1), ("docs/guides/testing.md", 12)])
+@pytest.mark.parametrize(
+    ("page", "tests"), [("docs/README.md", 1), ("docs/guides/testing.md", 8), ("docs/reference/testing.md", 4)]
+)
 def test_the_examples_pass(page: str, tests: int, tmp_path: Path) -> None:
     blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
     output = run_pytest(tmp_path, "\n".join(block for block in blocks if "def test_" in block))
