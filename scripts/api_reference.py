@@ -11,6 +11,7 @@ import importlib
 import inspect
 import itertools
 import re
+import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
@@ -52,7 +53,13 @@ def main() -> int:
     public |= {f"Client.{name}" for name in dir(client.Client) if not name.startswith("_")}
     if public - placed:
         sys.exit(f"add {', '.join(sorted(public - placed))} to docs/reference/client-api.md")
-    return max([write_or_check(page, _PART.sub(_part, page.read_text())) for page in sorted(PAGES.glob("*-api.md"))])
+    return max([write_or_check(page, _updated(page)) for page in sorted(PAGES.glob("*-api.md"))])
+
+
+def _updated(page: Path) -> str:
+    """Return the new text of a page, with its examples in the format that `make lint` demands."""
+    ruff = [sys.executable, "-m", "ruff", "format", "--stdin-filename", str(page)]
+    return subprocess.check_output(ruff, input=_PART.sub(_part, page.read_text()), encoding="utf-8")
 
 
 def _part(marker: re.Match[str]) -> str:
@@ -153,7 +160,8 @@ def _markdown(docstring: str) -> str:
             items = re.sub(r"^(\w[\w., ]*):", r"- `\1`:", textwrap.dedent(rest), flags=re.MULTILINE)
             blocks.append(f"{heading.replace('Args', 'Arguments')}\n\n{items}")
         elif heading == "Example:" or heading.startswith("    "):
-            blocks.append(f"```text\n{textwrap.dedent(block.removeprefix('Example:')).strip()}\n```")
+            language = "python" if heading == "Example:" else "text"
+            blocks.append(f"```{language}\n{textwrap.dedent(block.removeprefix('Example:')).strip()}\n```")
         else:
             blocks.append(block)
     return "\n\n".join(blocks)

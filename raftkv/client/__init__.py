@@ -5,6 +5,8 @@ Import all classes from this package. Its public modules are:
 - `codecs`: conversions between values and stored bytes.
 - `errors`: the errors of the client, and what each says about the outcome of a request.
 - `rpcs`: the RPCs of etcd, for raw calls.
+
+In the examples, `client` is a client of an empty store, and the comment after a `print` is its output.
 """
 
 # The private modules:

@@ -16,7 +16,14 @@ Metadata = tuple[tuple[str, str], ...]
 
 @dataclass(frozen=True)
 class Rpc(Generic[Q, A]):
-    """A gRPC method, the classes of its messages, and how the client calls it."""
+    """A gRPC method, the classes of its messages, and how the client calls it.
+
+    Example:
+        from raftkv.client.rpcs import Rpc
+        from raftkv.pb.rpc_pb2 import StatusRequest, StatusResponse
+        status = Rpc("/etcdserverpb.Maintenance/Status", StatusRequest, StatusResponse, repeatable=True)
+        print(client.call(status, StatusRequest()).header.revision)  # 1
+    """
 
     path: str
     request: type[Q]
@@ -27,7 +34,12 @@ class Rpc(Generic[Q, A]):
     """Whether a member without a leader should refuse the request immediately, instead of waiting for an election."""
 
     def metadata(self, token: str) -> Metadata:
-        """Return the metadata of a request with this authentication token, which may be empty."""
+        """Return the metadata of a request with this authentication token, which may be empty.
+
+        Example:
+            from raftkv.client import rpcs
+            print(dict(rpcs.PUT.metadata("abc"))["token"])  # abc
+        """
         leader = (("hasleader", "true"),) if self.leader else ()
         return (*leader, ("token", token)) if token else leader
 
@@ -42,6 +54,12 @@ def etcd_rpc(
         request, response: the classes of its messages.
         repeatable: whether a request without a response may be sent again.
         leader: whether a member without a leader should refuse the request immediately.
+
+    Example:
+        from raftkv.client import rpcs
+        from raftkv.pb.rpc_pb2 import StatusRequest, StatusResponse
+        status = rpcs.etcd_rpc("Maintenance/Status", StatusRequest, StatusResponse, repeatable=True)
+        print(client.call(status, StatusRequest()).header.revision)  # 1
     """
     return Rpc(f"/etcdserverpb.{method}", request, response, repeatable, leader)
 
@@ -111,12 +129,26 @@ ROLE_REVOKE_PERMISSION = etcd_rpc(
 
 
 def range_rpc(request: pb.RangeRequest) -> Rpc[pb.RangeRequest, pb.RangeResponse]:
-    """Return the RPC for a Range request: a serializable read needs no leader."""
+    """Return the RPC for a Range request: a serializable read needs no leader.
+
+    Example:
+        from raftkv.client import rpcs
+        from raftkv.pb.rpc_pb2 import RangeRequest
+        request = RangeRequest(key=b"colour", serializable=True)
+        print(client.call(rpcs.range_rpc(request), request).count)  # 0
+    """
     return SERIALIZABLE_RANGE if request.serializable else RANGE
 
 
 def txn_rpc(request: pb.TxnRequest) -> Rpc[pb.TxnRequest, pb.TxnResponse]:
-    """Return the RPC for a Txn request: a transaction that only reads may be repeated."""
+    """Return the RPC for a Txn request: a transaction that only reads may be repeated.
+
+    Example:
+        from raftkv.client import rpcs
+        from raftkv.pb.rpc_pb2 import TxnRequest
+        request = TxnRequest(success=[{"request_range": {"key": b"colour"}}])
+        print(client.call(rpcs.txn_rpc(request), request).succeeded)  # True
+    """
     return REPEATABLE_TXN if _reads_only(request) else TXN
 
 

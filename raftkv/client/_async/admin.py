@@ -35,6 +35,9 @@ class AsyncAdmin:
         """Return the members, as known to the member that responds or, if `linearizable`, to the cluster.
 
         etcd RPC: `Cluster.MemberList`.
+
+        Example:
+            urls = {member.name: member.client_urls for member in await client.admin.members()}
         """
         rpc = rpcs.LINEARIZABLE_MEMBER_LIST if linearizable else rpcs.MEMBER_LIST
         response = await self._call(rpc, pb.MemberListRequest(linearizable=linearizable), timeout)
@@ -54,6 +57,10 @@ class AsyncAdmin:
             TooManyLearners: the cluster has as many learners as `--max-learners` allows.
             MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
             Unhealthy: too few voters are reachable to make the change safely.
+
+        Example:
+            new = await client.admin.add_member(["http://127.0.0.1:12380"], learner=True)
+            print(new.is_learner)  # True
         """
         request = pb.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner)
         return Member.of((await self._call(rpcs.MEMBER_ADD, request, timeout)).member)
@@ -67,6 +74,10 @@ class AsyncAdmin:
             MemberNotFound: no member has this ID.
             MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
             Unhealthy: too few voters are reachable to make the change safely.
+
+        Example:
+            new = await client.admin.add_member(["http://127.0.0.1:12380"], learner=True)
+            await client.admin.remove_member(new.id)
         """
         await self._call(rpcs.MEMBER_REMOVE, pb.MemberRemoveRequest(ID=member_id), timeout)
 
@@ -81,6 +92,10 @@ class AsyncAdmin:
             MemberNotFound: no member has this ID.
             MemberBadURLs: the URLs are missing or malformed.
             PeerURLExist: another member has one of the URLs.
+
+        Example:
+            new = await client.admin.add_member(["http://127.0.0.1:12380"], learner=True)
+            await client.admin.update_member(new.id, ["http://127.0.0.1:12381"])
         """
         await self._call(rpcs.MEMBER_UPDATE, pb.MemberUpdateRequest(ID=member_id, peerURLs=_urls(peer_urls)), timeout)
 
@@ -95,6 +110,10 @@ class AsyncAdmin:
             MemberNotLearner: it is already a voter.
             MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
             Unhealthy: too few voters are reachable to make the change safely.
+
+        Example:
+            learners = [one for one in await client.admin.members() if one.is_learner]
+            await client.admin.promote_member(learners[0].id)
         """
         await self._call(rpcs.MEMBER_PROMOTE, pb.MemberPromoteRequest(ID=member_id), timeout)
 
@@ -107,6 +126,11 @@ class AsyncAdmin:
             NotLeader: the leader is not among the endpoints of the client.
             BadLeaderTransferee: no voter has this ID.
             TimeoutLeaderTransfer: the member was not elected in time.
+
+        Example:
+            status = await client.admin.status()
+            followers = [one for one in await client.admin.members() if one.id != status.leader_id]
+            await client.admin.move_leader(followers[0].id)
         """
         await self._call(rpcs.MOVE_LEADER, pb.MoveLeaderRequest(targetID=member_id), timeout)
 
@@ -114,6 +138,10 @@ class AsyncAdmin:
         """Return the state of a member.
 
         etcd RPC: `Maintenance.Status`.
+
+        Example:
+            status = await client.admin.status()
+            print(status.is_leader, status.revision)  # True 1
         """
         return Status.of(await self._call(rpcs.STATUS, pb.StatusRequest(), timeout, endpoint))
 
@@ -121,6 +149,9 @@ class AsyncAdmin:
         """Return the seconds that a linearizable read takes. A read without permission counts as healthy.
 
         etcd RPC: `KV.Range`.
+
+        Example:
+            seconds = {one: await client.admin.health(one) for one in client.endpoints}
         """
         started = time.monotonic()
         with contextlib.suppress(errors.PermissionDenied):
@@ -135,6 +166,10 @@ class AsyncAdmin:
         Raises:
             Compacted: `revision` has been compacted.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            revision = await client.put("colour", "red")
+            await client.admin.compact(revision)
         """
         request = pb.CompactionRequest(revision=not_negative("revision", revision), physical=physical)
         await self._call(rpcs.COMPACT, request, timeout)
@@ -148,6 +183,11 @@ class AsyncAdmin:
 
         Raises:
             NoSpace: the disk has no room to rewrite the store.
+
+        Example:
+            status = await client.admin.status()
+            await client.admin.compact(status.revision, physical=True)
+            await client.admin.defragment()
         """
         seconds = math.inf if timeout is None else timeout
         for target in [endpoint] if endpoint else self._session.connections.rotation.targets:
@@ -158,6 +198,9 @@ class AsyncAdmin:
         """Return the active alarms.
 
         etcd RPC: `Maintenance.Alarm`.
+
+        Example:
+            print(await client.admin.alarms())  # []
         """
         response = await self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)
         return [Alarm.of(alarm) for alarm in response.alarms]
@@ -166,6 +209,11 @@ class AsyncAdmin:
         """Activate an alarm for a member. NOSPACE refuses writes that need space, and CORRUPT refuses all writes.
 
         etcd RPC: `Maintenance.Alarm`.
+
+        Example:
+            status = await client.admin.status()
+            await client.admin.raise_alarm(status.member_id, "NOSPACE")
+            print([alarm.kind for alarm in await client.admin.disarm()])  # ['NOSPACE']
         """
         await self._call(rpcs.ALARM, pb.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm=kind), timeout)
 
@@ -173,6 +221,11 @@ class AsyncAdmin:
         """Deactivate all alarms, and return them. `timeout` applies to each request.
 
         etcd RPC: `Maintenance.Alarm`.
+
+        Example:
+            status = await client.admin.status()
+            await client.admin.raise_alarm(status.member_id, "NOSPACE")
+            print([alarm.kind for alarm in await client.admin.disarm()])  # ['NOSPACE']
         """
         alarms = (await self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)).alarms
         for alarm in alarms:
@@ -190,6 +243,11 @@ class AsyncAdmin:
         Raises:
             Compacted: `revision` has been compacted.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            revision = await client.put("colour", "red")
+            found = [await client.admin.hash_keys(one, revision=revision) for one in client.endpoints]
+            print(len({one.hash for one in found}))  # 1
         """
         response = await self._call(rpcs.HASH_KV, pb.HashKVRequest(revision=revision), timeout, endpoint)
         return KeyHash(response.hash, response.hash_revision or response.header.revision, response.compact_revision)
@@ -198,6 +256,9 @@ class AsyncAdmin:
         """Return a 32-bit hash of a member's store. raftkv and etcd compute it differently.
 
         etcd RPC: `Maintenance.Hash`.
+
+        Example:
+            hashes = {one: await client.admin.hash_store(one) for one in client.endpoints}
         """
         return (await self._call(rpcs.HASH, pb.HashRequest(), timeout, endpoint)).hash
 
@@ -209,6 +270,12 @@ class AsyncAdmin:
         Raises:
             WrongDowngradeVersionFormat: `version` is not a version number.
             InvalidDowngradeTargetVersion: the cluster cannot be downgraded to it. raftkv refuses every version.
+
+        Example:
+            try:
+                await client.admin.downgrade("3.6.0", validate_only=True)
+            except Refused:
+                print("not possible")  # not possible
         """
         request = pb.DowngradeRequest(action="VALIDATE" if validate_only else "ENABLE", version=version)
         return (await self._call(rpcs.DOWNGRADE, request, timeout)).version
@@ -220,6 +287,12 @@ class AsyncAdmin:
 
         Raises:
             NoInflightDowngrade: no downgrade is in progress.
+
+        Example:
+            try:
+                await client.admin.cancel_downgrade()
+            except Refused:
+                print("nothing to cancel")  # nothing to cancel
         """
         await self._call(rpcs.DOWNGRADE, pb.DowngradeRequest(action="CANCEL"), timeout)
 
@@ -244,6 +317,10 @@ class AsyncAdmin:
         Raises:
             Unavailable: the transfer broke off, or the snapshot does not match its checksum.
             OSError: the file cannot be written.
+
+        Example:
+            snapshot = await client.admin.save_snapshot("backup.db")
+            print(snapshot.size > 0)  # True
         """
         if not isinstance(path, str | os.PathLike):
             return await self._receive(path, endpoint, progress, timeout)

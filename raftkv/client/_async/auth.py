@@ -24,6 +24,11 @@ class AsyncAuth:
 
         Raises:
             RootUserNotExist, RootRoleNotExist: there is no user `root` with the role `root`.
+
+        Example:
+            await client.auth.add_user("root", "secret")
+            await client.auth.grant_role("root", "root")
+            await client.auth.enable()
         """
         await self._call(rpcs.AUTH_ENABLE, pb.AuthEnableRequest(), timeout)
 
@@ -31,6 +36,13 @@ class AsyncAuth:
         """Allow all requests without authentication.
 
         etcd RPC: `Auth.AuthDisable`.
+
+        Example:
+            await client.auth.add_user("root", "secret")
+            await client.auth.grant_role("root", "root")
+            await client.auth.enable()
+            async with AsyncClient(user="root", password="secret") as root:
+                await root.auth.disable(timeout=60)
         """
         await self._call(rpcs.AUTH_DISABLE, pb.AuthDisableRequest(), timeout)
 
@@ -38,6 +50,10 @@ class AsyncAuth:
         """Return whether authentication is required.
 
         etcd RPC: `Auth.AuthStatus`.
+
+        Example:
+            status = await client.auth.status()
+            print(status.enabled)  # False
         """
         response = await self._call(rpcs.AUTH_STATUS, pb.AuthStatusRequest(), timeout)
         return AuthStatus(response.enabled, response.authRevision)
@@ -51,6 +67,12 @@ class AsyncAuth:
             AuthFailed: the user or the password is wrong.
             AuthNotEnabled: authentication is disabled.
             NoPasswordUser: the user has no password.
+
+        Example:
+            await client.auth.add_user("root", "secret")
+            await client.auth.grant_role("root", "root")
+            await client.auth.enable()
+            token = await client.auth.authenticate("root", "secret")
         """
         return (
             await self._call(rpcs.AUTHENTICATE, pb.AuthenticateRequest(name=user, password=password), timeout)
@@ -60,6 +82,10 @@ class AsyncAuth:
         """Return the names of all users.
 
         etcd RPC: `Auth.UserList`.
+
+        Example:
+            await client.auth.add_user("ann", "secret")
+            print(await client.auth.users())  # ['ann']
         """
         return list((await self._call(rpcs.USER_LIST, pb.AuthUserListRequest(), timeout)).users)
 
@@ -72,6 +98,10 @@ class AsyncAuth:
             UserAlreadyExist: the name is taken.
             UserEmpty: the name is empty.
             Refused: the password is too long for bcrypt.
+
+        Example:
+            await client.auth.add_user("ann", "secret")
+            print(await client.auth.users())  # ['ann']
         """
         options = auth_pb2.UserAddOptions(no_password=password is None)
         await self._call(rpcs.USER_ADD, pb.AuthUserAddRequest(name=user, password=password, options=options), timeout)
@@ -84,6 +114,11 @@ class AsyncAuth:
         Raises:
             UserNotFound: the user does not exist.
             InvalidAuthMgmt: the user is `root`, and authentication is enabled.
+
+        Example:
+            await client.auth.add_user("ann", "secret")
+            await client.auth.delete_user("ann")
+            print(await client.auth.users())  # []
         """
         await self._call(rpcs.USER_DELETE, pb.AuthUserDeleteRequest(name=user), timeout)
 
@@ -95,6 +130,10 @@ class AsyncAuth:
         Raises:
             UserNotFound: the user does not exist.
             Refused: the password is too long for bcrypt.
+
+        Example:
+            await client.auth.add_user("ann", "secret")
+            await client.auth.change_password("ann", "correct horse")
         """
         request = pb.AuthUserChangePasswordRequest(name=user, password=password)
         await self._call(rpcs.USER_CHANGE_PASSWORD, request, timeout)
@@ -106,6 +145,11 @@ class AsyncAuth:
 
         Raises:
             UserNotFound: the user does not exist.
+
+        Example:
+            await client.auth.add_user("ann", "secret")
+            await client.auth.grant_role("ann", "root")
+            print(await client.auth.user_roles("ann"))  # ['root']
         """
         return list((await self._call(rpcs.USER_GET, pb.AuthUserGetRequest(name=user), timeout)).roles)
 
@@ -117,6 +161,11 @@ class AsyncAuth:
         Raises:
             UserNotFound: the user does not exist.
             RoleNotFound: the role does not exist.
+
+        Example:
+            await client.auth.add_user("ann", "secret")
+            await client.auth.grant_role("ann", "root")
+            print(await client.auth.user_roles("ann"))  # ['root']
         """
         await self._call(rpcs.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=user, role=role), timeout)
 
@@ -129,6 +178,12 @@ class AsyncAuth:
             UserNotFound: the user does not exist.
             RoleNotGranted: the user does not have the role.
             InvalidAuthMgmt: the user and the role are `root`, and authentication is enabled.
+
+        Example:
+            await client.auth.add_user("ann", "secret")
+            await client.auth.grant_role("ann", "root")
+            await client.auth.revoke_role("ann", "root")
+            print(await client.auth.user_roles("ann"))  # []
         """
         await self._call(rpcs.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name=user, role=role), timeout)
 
@@ -136,6 +191,10 @@ class AsyncAuth:
         """Return the names of all roles.
 
         etcd RPC: `Auth.RoleList`.
+
+        Example:
+            await client.auth.add_role("shop")
+            print(await client.auth.roles())  # ['shop']
         """
         return list((await self._call(rpcs.ROLE_LIST, pb.AuthRoleListRequest(), timeout)).roles)
 
@@ -147,6 +206,10 @@ class AsyncAuth:
         Raises:
             RoleAlreadyExist: the name is taken.
             RoleEmpty: the name is empty.
+
+        Example:
+            await client.auth.add_role("shop")
+            print(await client.auth.roles())  # ['shop']
         """
         await self._call(rpcs.ROLE_ADD, pb.AuthRoleAddRequest(name=role), timeout)
 
@@ -158,6 +221,11 @@ class AsyncAuth:
         Raises:
             RoleNotFound: the role does not exist.
             InvalidAuthMgmt: the role is `root`, and authentication is enabled.
+
+        Example:
+            await client.auth.add_role("shop")
+            await client.auth.delete_role("shop")
+            print(await client.auth.roles())  # []
         """
         await self._call(rpcs.ROLE_DELETE, pb.AuthRoleDeleteRequest(role=role), timeout)
 
@@ -168,6 +236,11 @@ class AsyncAuth:
 
         Raises:
             RoleNotFound: the role does not exist.
+
+        Example:
+            await client.auth.add_role("shop")
+            await client.auth.grant_permission("shop", "read", "prices")
+            print([(one.access, one.key) for one in await client.auth.permissions("shop")])  # [('read', 'prices')]
         """
         response = await self._call(rpcs.ROLE_GET, pb.AuthRoleGetRequest(role=role), timeout)
         return [Permission.of(permission) for permission in response.perm]
@@ -197,6 +270,10 @@ class AsyncAuth:
         Raises:
             RoleNotFound: the role does not exist.
             InvalidAuthMgmt: the key or the range is empty.
+
+        Example:
+            await client.auth.add_role("shop")
+            await client.auth.grant_permission("shop", "readwrite", prefix="shop/")
         """
         if access not in get_args(Access):
             raise ValueError(f"access must be read, write or readwrite, not {access!r}")
@@ -228,6 +305,12 @@ class AsyncAuth:
         Raises:
             RoleNotFound: the role does not exist.
             PermissionNotGranted: the role has no permission for exactly this range.
+
+        Example:
+            await client.auth.add_role("shop")
+            await client.auth.grant_permission("shop", "read", prefix="shop/")
+            await client.auth.revoke_permission("shop", prefix="shop/")
+            print(await client.auth.permissions("shop"))  # []
         """
         first, range_end = key_range(key, end, prefix)
         request = pb.AuthRoleRevokePermissionRequest(role=role, key=first, range_end=range_end)

@@ -38,6 +38,10 @@ class AsyncClient(AsyncNamespace[bytes]):
     - Limits: `RequestTooLarge`, `RequestTooManyRequests`.
     - State of the member: `NoLeader`, `LeaderChanged`, `Stopped`, `NotSupportedForLearner`, `Corrupt`.
     - The server's own time limit: `Timeout`, `TimeoutDueToLeaderFail`, `TimeoutDueToConnectionLost`.
+
+    Example:
+        async with AsyncClient(timeout=60) as client:
+            await client.put("greeting", "hello")
     """
 
     def __init__(
@@ -117,6 +121,12 @@ class AsyncClient(AsyncNamespace[bytes]):
         """Close the connections. Calls and waits in progress raise an error, and so do later ones.
 
         Leases and locks count as lost. They are not revoked, because another task may still rely on them.
+
+        Example:
+            try:
+                await client.put("greeting", "hello")
+            finally:
+                await client.close()
         """
         await self._session.close()
 
@@ -132,6 +142,12 @@ class AsyncClient(AsyncNamespace[bytes]):
         Raises:
             TypeError: the RPC takes another message.
             EtcdError: any error of that RPC.
+
+        Example:
+            from raftkv.client import rpcs
+            from raftkv.pb.rpc_pb2 import RangeRequest
+            response = await client.call(rpcs.RANGE, RangeRequest(key=b"a", range_end=b"z", count_only=True))
+            print(response.count)  # 0
         """
         return await self._session.connections.call(rpc, _checked(rpc, request), timeout, endpoint)
 
@@ -149,6 +165,11 @@ class AsyncClient(AsyncNamespace[bytes]):
         Raises:
             TypeError: the RPC takes another message.
             EtcdError: any error of that RPC.
+
+        Example:
+            from raftkv.client import rpcs
+            from raftkv.pb.rpc_pb2 import SnapshotRequest
+            chunks = [response.blob async for response in client.call_stream(rpcs.SNAPSHOT, SnapshotRequest())]
         """
         responses = self._session.connections.call_stream(rpc, _checked(rpc, request), timeout, endpoint)
         async with contextlib.aclosing(responses):

@@ -174,6 +174,11 @@ class AsyncHolder(Generic[V]):
 
         Raises:
             Lost: it has ended, by a loss or a release.
+
+        Example:
+            async with client.lock("nightly") as held:
+                for step in ("export", "upload"):
+                    held.check()  # Stop before the next step if the lock is lost.
         """
         if self.lost:
             raise self._lost_error()
@@ -193,6 +198,10 @@ class AsyncHolder(Generic[V]):
         This watches the key, so it also notices immediately if someone deletes the key or revokes the lease.
 
         etcd RPC: `Watch.Watch`.
+
+        Example:
+            async with client.lock("nightly") as held:
+                print(await held.wait_lost(timeout=0.1))  # False
         """
         deadline = Deadline(timeout)
         with contextlib.suppress(Lost, Closed):
@@ -211,6 +220,13 @@ class AsyncHolder(Generic[V]):
         """End the acquisition, unless it has ended. If this raises an error, it ends when the lease expires.
 
         etcd RPC: `Lease.LeaseRevoke`.
+
+        Example:
+            held = await client.lock("nightly").acquire(timeout=60)
+            try:
+                await client.put("report", "done", fence=held)
+            finally:
+                await held.release()
         """
         if not self._released:
             try:

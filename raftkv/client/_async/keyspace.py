@@ -69,6 +69,11 @@ class AsyncKeyspace(Generic[V]):
         """Name one key, [key, end), or all keys with a prefix, for a transaction that another namespace runs.
 
         This sends no request. The result has the prefix and the codec of this namespace, but not its connections.
+
+        Example:
+            stock = client.namespace("stock/", codec=codecs.INTEGER)
+            await client.txn(then=[Put("order", "pear"), Put(stock.key("pear"), 9)])
+            print([key async for key in client.keys()])  # ['order', 'stock/pear']
         """
         self._scope.key_range(key, end, prefix)
         return BoundKey(key, end, prefix, scope=self._scope)
@@ -91,6 +96,12 @@ class AsyncKeyspace(Generic[V]):
             FutureRev: `revision` is above the current revision.
             EmptyKey: a key is empty.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            await client.put("colour", "red")
+            item = await client.get("colour")
+            print(item.value, item.version)  # b'red' 1
+            print(await client.get("size"))  # None
         """
         request = rpc_pb2.RangeRequest(key=self._scope.key(key))
         return self._scope.first(await self._read(request, revision, serializable, timeout))
@@ -128,6 +139,12 @@ class AsyncKeyspace(Generic[V]):
             FutureRev: `revision` is above the current revision.
             EmptyKey: a key is empty.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            await client.put("fruit/pear", "ripe")
+            await client.put("fruit/plum", "green")
+            first = await client.range(prefix="fruit/", limit=1)
+            print([item.key for item in first], first.count)  # ['fruit/pear'] 2
         """
         operation = GetRange(key, end, prefix=prefix, limit=limit, sort_by=sort_by, descending=descending)
         request = operation.request(self._scope)
@@ -147,6 +164,10 @@ class AsyncKeyspace(Generic[V]):
         Raises:
             Compacted: `revision` has been compacted.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            await client.put("fruit/pear", "ripe")
+            print(await client.count("fruit/"))  # 1
         """
         if self._scope.hides_recipes:
             return len([None async for _ in self.keys(prefix, revision=revision, timeout=timeout)])
@@ -165,6 +186,11 @@ class AsyncKeyspace(Generic[V]):
             Compacted: that revision was compacted before the last page was read.
             FutureRev: `revision` is above the current revision.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            await client.put("fruit/pear", "ripe")
+            async for item in client.scan("fruit/"):
+                print(item.key, item.value)  # fruit/pear b'ripe'
         """
         async for _, page in self._pages(GetRange(prefix=prefix).request(self._scope), revision, timeout):
             for kv in self._scope.visible(page):
@@ -180,6 +206,10 @@ class AsyncKeyspace(Generic[V]):
         Raises:
             Compacted: the revision was compacted before the last page was read.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            await client.put("fruit/pear", "ripe")
+            print([key async for key in client.keys("fruit/")])  # ['fruit/pear']
         """
         request = GetRange(prefix=prefix).request(self._scope)
         request.keys_only = True
@@ -216,6 +246,11 @@ class AsyncKeyspace(Generic[V]):
             FutureRev: `revision` is above the current revision.
             EmptyKey: a key is empty.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            await client.put("fruit/pear", "ripe")
+            async for page in client.pages(prefix="fruit/"):
+                print([item.key for item in page])  # ['fruit/pear']
         """
         async for read, page in self._pages(GetRange(key, end, prefix=prefix).request(self._scope), revision, timeout):
             yield self._scope.range(page, read)
@@ -253,6 +288,11 @@ class AsyncKeyspace(Generic[V]):
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
             DecodeError: there is a conflict, and the codec does not accept the current value.
+
+        Example:
+            revision = await client.put("colour", "red")
+            await client.put("colour", "blue", if_revision=revision)
+            await client.put("session/42", "ann", ttl=60)
         """
         if ttl is not None:
             own = await self._own_lease(ttl, key, value, lease, timeout)
@@ -294,6 +334,10 @@ class AsyncKeyspace(Generic[V]):
             Lost: `fence` is no longer held.
             DecodeError: there is a conflict, and the codec does not accept the current value.
             TypeError: `if_revision` is combined with a range.
+
+        Example:
+            await client.put("fruit/pear", "ripe")
+            print(await client.delete(prefix="fruit/"))  # 1
         """
         delete = Delete(key, end=end, prefix=prefix)
         if if_revision is None and fence is None:
@@ -332,6 +376,10 @@ class AsyncKeyspace(Generic[V]):
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            print(await client.create("owner", "ann"))  # True
+            print(await client.create("owner", "bob"))  # False
         """
         if ttl is not None:
             own = await self._own_lease(ttl, key, value, lease, timeout)
@@ -370,6 +418,11 @@ class AsyncKeyspace(Generic[V]):
             EmptyKey: a key is empty.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            await client.put("door", b"open")
+            print(await client.compare_and_swap("door", b"open", b"shut"))  # True
+            print(await client.compare_and_swap("door", b"open", b"ajar"))  # False
         """
         put = Put(key, value, keep_lease=True)
         return (await self.txn(when=[Key(key).value == expected], then=[put], fence=fence, timeout=timeout)).succeeded
@@ -403,6 +456,10 @@ class AsyncKeyspace(Generic[V]):
             DecodeError: the codec does not accept a stored value.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            visits = client.namespace("visits/", codec=codecs.INTEGER)
+            print(await visits.update("home", lambda count: count + 1, default=0))  # 1
         """
         deadline = Deadline(timeout)
         for attempt in itertools.count():
@@ -459,6 +516,10 @@ class AsyncKeyspace(Generic[V]):
             LeaseLost: the lease is known to be lost, so nothing was sent.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            result = await client.txn(when=[Key("owner").missing], then=[Put("owner", "ann")], otherwise=[Get("owner")])
+            print(result.succeeded)  # True
         """
         return await self._txn(Txn(when=when, then=then, otherwise=otherwise), self._scope, fence, timeout)
 
@@ -485,6 +546,13 @@ class AsyncKeyspace(Generic[V]):
             LeaseNotFound: the lease does not exist.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async def deposit(transaction):
+                balance = await transaction.get("ann") or 0
+                transaction.put("ann", balance + 30)
+                return balance + 30
+            print(await client.namespace("accounts/", codec=codecs.INTEGER).stm(deposit))  # 30
         """
         deadline, encoded = Deadline(timeout), Scope(b"", codecs.BYTES)
         for attempt in itertools.count():
@@ -534,6 +602,13 @@ class AsyncKeyspace(Generic[V]):
 
         Raises:
             Refused: the server did not create the watch, for example because the range is empty.
+
+        Example:
+            async with client.watch(prefix="fruit/") as changes:
+                await client.put("fruit/pear", "ripe")
+                async for event in changes:
+                    print(event.key, event.value)  # fruit/pear b'ripe'
+                    break
         """
         first, range_end = self._scope.key_range(key, end, prefix)
         kind = rpc_pb2.WatchCreateRequest
@@ -557,6 +632,11 @@ class AsyncKeyspace(Generic[V]):
             LeaseExist: a lease with the given ID exists.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async with client.lease(ttl=60) as lease:
+                await client.put("workers/1", "busy", lease=lease)
+            print(await client.get("workers/1"))  # None
         """
         return await AsyncLease.grant(self._session, ttl, lease_id, timeout)
 
@@ -567,6 +647,11 @@ class AsyncKeyspace(Generic[V]):
 
         Raises:
             LeaseNotFound: the lease does not exist.
+
+        Example:
+            await client.put("session/42", "ann", ttl=60)
+            item = await client.get("session/42")
+            print(await client.renew_lease(item.lease))  # 60
         """
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)
         response = await self._session.connections.call(rpcs.LEASE_KEEP_ALIVE, request, timeout)
@@ -581,6 +666,12 @@ class AsyncKeyspace(Generic[V]):
 
         Raises:
             LeaseNotFound: the lease does not exist.
+
+        Example:
+            await client.put("session/42", "ann", ttl=60)
+            item = await client.get("session/42")
+            await client.revoke_lease(item.lease)
+            print(await client.get("session/42"))  # None
         """
         await self._session.connections.call(rpcs.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), timeout)
 
@@ -590,6 +681,12 @@ class AsyncKeyspace(Generic[V]):
         A leader that has just been replaced may still report a lease that has ended. Only a renewal rules that out.
 
         etcd RPC: `Lease.LeaseTimeToLive`.
+
+        Example:
+            async with client.lease(ttl=60) as lease:
+                await client.put("workers/1", "busy", lease=lease)
+                info = await client.lease_info(lease.id, keys=True)
+                print(info.ttl, info.keys)  # 60 ['workers/1']
         """
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
         response = await self._session.connections.call(rpcs.LEASE_TIME_TO_LIVE, request, timeout)
@@ -600,6 +697,10 @@ class AsyncKeyspace(Generic[V]):
         """Return the IDs of all leases that the responding member knows.
 
         etcd RPC: `Lease.LeaseLeases`.
+
+        Example:
+            async with client.lease(ttl=60) as lease:
+                print(lease.id in await client.lease_ids())  # True
         """
         response = await self._session.connections.call(rpcs.LEASE_LEASES, rpc_pb2.LeaseLeasesRequest(), timeout)
         return [lease.ID for lease in response.leases]

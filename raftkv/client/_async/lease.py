@@ -131,6 +131,11 @@ class AsyncLease:
 
         Raises:
             LeaseLost: it is lost.
+
+        Example:
+            async with client.lease(ttl=60) as lease:
+                for step in ("export", "upload"):
+                    lease.check()  # Stop before the next step if the lease is lost.
         """
         if loss := self.loss:
             raise LeaseLost(f"lease {self.id:016x} is lost: {loss}")
@@ -139,6 +144,10 @@ class AsyncLease:
         """Wait up to `timeout` seconds for the loss of the lease; None: no limit. Return whether it is lost.
 
         A revocation by someone else is noticed at the next renewal.
+
+        Example:
+            async with client.lease(ttl=60) as lease:
+                print(await lease.wait_lost(timeout=0.1))  # False
         """
         deadline = Deadline(timeout)
         while not self.lost and deadline.remaining:
@@ -154,6 +163,10 @@ class AsyncLease:
 
         Raises:
             LeaseLost: it is lost.
+
+        Example:
+            lease = await client.lease(ttl=60)
+            await lease.renew()  # Outside a block, nothing else renews it.
         """
         self.check()
         sent, request = time.monotonic(), rpc_pb2.LeaseKeepAliveRequest(ID=self.id)
@@ -161,13 +174,25 @@ class AsyncLease:
         self.check()
 
     def abandon(self) -> None:
-        """Stop renewing the lease, and count it as lost. It expires on the server after its TTL."""
+        """Stop renewing the lease, and count it as lost. It expires on the server after its TTL.
+
+        Example:
+            lease = await client.lease(ttl=60)
+            lease.abandon()
+            print(lease.lost)  # True
+        """
         self._validity.lose("this client has given it up")
 
     async def revoke(self, *, timeout: float | None = None) -> None:
         """Revoke the lease and delete its keys, unless that has happened already.
 
         etcd RPC: `Lease.LeaseRevoke`.
+
+        Example:
+            lease = await client.lease(ttl=60)
+            await client.put("workers/1", "busy", lease=lease)
+            await lease.revoke()
+            print(await client.get("workers/1"))  # None
         """
         if timeout is None:
             # Waiting longer than the lease lasts would not delete its keys sooner.

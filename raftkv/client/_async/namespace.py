@@ -35,7 +35,14 @@ class AsyncNamespace(AsyncKeyspace[V]):
     def namespace(self, prefix: AnyKey = "", *, codec: Codec[W]) -> "AsyncNamespace[W]": ...
 
     def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> "AsyncNamespace[Any]":
-        """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections."""
+        """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections.
+
+        Example:
+            shop = client.namespace("shop/", codec=codecs.JSON)
+            await shop.put("order", {"pears": 2})
+            item = await client.get("shop/order")
+            print(item.value)  # b'{"pears":2}'
+        """
         if not isinstance(codec, Codec | None):
             raise TypeError(f"codec must be one of raftkv.client.codecs or a Codec(encode, decode), not {codec!r}")
         return AsyncNamespace(self._session, Scope(self._scope.key(prefix), codec or self._scope.codec))
@@ -48,11 +55,20 @@ class AsyncNamespace(AsyncKeyspace[V]):
             ttl: the TTL of the holder's lease, in seconds.
             timeout: the seconds to wait for the lock; 0: do not wait, None: no limit.
             owner: the name that `AsyncLock.owner` and the console show for the holder; None: HOST:PID.
+
+        Example:
+            async with client.lock("nightly", ttl=30) as held:
+                await client.put("report", "done", fence=held)
         """
         return AsyncLock(self._session, self._scope, name, ttl, timeout, owner)
 
     def election(self, name: AnyKey, *, ttl: int = 10) -> AsyncElection[V]:
-        """Return an election to campaign in or to observe. If the leader fails, it is replaced after `ttl` seconds."""
+        """Return an election to campaign in or to observe. If the leader fails, it is replaced after `ttl` seconds.
+
+        Example:
+            async with client.election("billing", ttl=30).campaign("web/1") as term:
+                await client.put("invoices", "sent", fence=term)
+        """
         return AsyncElection(self._session, self._scope, name, ttl)
 
     @opens
@@ -60,6 +76,11 @@ class AsyncNamespace(AsyncKeyspace[V]):
         """Load all keys with a prefix into a local mapping that stays up to date. `timeout` applies to each page.
 
         etcd RPCs: `KV.Range`, then `Watch.Watch`.
+
+        Example:
+            await client.put("config/colour", "red")
+            async with client.mirror("config/") as config:
+                print(config["colour"])  # b'red'
         """
         return await AsyncMirror.start(self._session, Scope(self._scope.key(prefix), self._scope.codec), timeout)
 
@@ -81,6 +102,11 @@ class AsyncNamespace(AsyncKeyspace[V]):
             EmptyKey: a key is empty.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async with client.register("web/1", "10.0.0.1:80", ttl=30):
+                print(await client.count("web/"))  # 1
+            print(await client.count("web/"))  # 0
         """
         return await AsyncRegistration.start(self._session, self._scope, key, value, ttl, timeout)
 
@@ -101,6 +127,12 @@ class AsyncNamespace(AsyncKeyspace[V]):
             max_attempts: the number of claims after which a job that fails is dead; None: no limit.
             backoff: the seconds for which a job is delayed after its first failure. Each further failure doubles them.
             max_backoff: the longest such delay in seconds.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            async with mail.claim() as job:
+                print(job.value)  # b'ada@example.com'
         """
         retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))
         return AsyncQueue(self._session, QueueSpec(self._scope, key_bytes(name), retries))
@@ -140,6 +172,12 @@ class AsyncNamespace(AsyncKeyspace[V]):
         Raises:
             TypeError: both `every` and `cron` are given.
             ValueError: the expression, the time zone or a number is invalid.
+
+        Example:
+            async def report(run):
+                await client.put(f"reports/{run.due.date()}", "sent", fence=run)
+            worker = await client.schedule("report", cron="0 3 * * *").start(report, time_limit=3600)
+            await worker.close()
         """
         times = None if every is None and cron is None else Timetable(every, cron, timezone)
         retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))

@@ -58,6 +58,13 @@ class AsyncTransaction(Generic[V]):
             DecodeError: the codec does not accept a stored value.
             Compacted: the revision of this run was compacted. Let it pass, so that `stm` starts again.
             RuntimeError: the transaction has ended.
+
+        Example:
+            async def deposit(transaction):
+                balance = await transaction.get("ann") or 0
+                transaction.put("ann", balance + 30)
+                return balance + 30
+            print(await client.namespace("accounts/", codec=codecs.INTEGER).stm(deposit))  # 30
         """
         scope, name = self._locate(key)
         if name in self._writes:
@@ -80,6 +87,13 @@ class AsyncTransaction(Generic[V]):
         Raises:
             LeaseLost: the lease is known to be lost, so nothing was sent.
             RuntimeError: the transaction has ended.
+
+        Example:
+            async def deposit(transaction):
+                balance = await transaction.get("ann") or 0
+                transaction.put("ann", balance + 30)
+                return balance + 30
+            print(await client.namespace("accounts/", codec=codecs.INTEGER).stm(deposit))  # 30
         """
         scope, name = self._locate(key)
         self._writes[scope.key_to_write(scope.name(name))] = scope.encode(value), lease_id(lease)
@@ -89,6 +103,14 @@ class AsyncTransaction(Generic[V]):
 
         Raises:
             RuntimeError: the transaction has ended.
+
+        Example:
+            async def publish(transaction):
+                transaction.put("page", await transaction.get("draft"))
+                transaction.delete("draft")
+            await client.put("draft", "hello")
+            await client.stm(publish)
+            print(await client.get("draft"))  # None
         """
         self._writes[self._locate(key)[1]] = None
 

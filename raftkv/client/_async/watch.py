@@ -121,6 +121,12 @@ class AsyncWatch(Generic[V]):
             Refused: the watch is no longer permitted, or no member has room for it.
             Closed: the watch or its client was closed.
             RuntimeError: another task is waiting for an event of this watch.
+
+        Example:
+            async with client.watch("colour") as changes:
+                await client.put("colour", "red")
+                event = await changes.next(timeout=60)
+                print(event.value)  # b'red'
         """
         return await self._read(self._take_event, Deadline(timeout), progress=False)
 
@@ -128,6 +134,12 @@ class AsyncWatch(Generic[V]):
         """Return the events of the next whole revisions, or a report of progress.
 
         The timeout and the errors are those of `next`. After a `DecodeError`, the events of the batch are still unread.
+
+        Example:
+            async with client.watch(prefix="fruit/") as changes:
+                await client.txn(then=[Put("fruit/pear", "ripe"), Put("fruit/plum", "green")])
+                batch = await changes.next_batch()
+                print([event.key for event in batch.events])  # ['fruit/pear', 'fruit/plum']
         """
         return await self._read(self._take_batch, Deadline(timeout), progress=True)
 
@@ -136,6 +148,12 @@ class AsyncWatch(Generic[V]):
 
         Raises:
             WatchCompacted, Refused, Closed: as `next`.
+
+        Example:
+            async with client.watch("colour") as changes:
+                print(await changes.wait(timeout=0.1))  # False
+                await client.put("colour", "red")
+                print(await changes.wait(timeout=60))  # True
         """
         watcher, deadline = self._watcher, Deadline(timeout)
         if not self._events and not watcher.buffer:
@@ -156,11 +174,24 @@ class AsyncWatch(Generic[V]):
         etcd before 3.4.31 or 3.5.13, whose reports can overtake events, the revision advances only with events.
 
         etcd RPC: `Watch.Watch`.
+
+        Example:
+            async with client.watch("colour") as changes:
+                revision = await client.put("size", "large")
+                while not await changes.wait(timeout=0.1):
+                    changes.request_progress()
+                batch = await changes.next_batch()
+                print(len(batch.events), batch.revision == revision)  # 0 True
         """
         self._stream.request_progress(self._watcher)
 
     async def close(self) -> None:
-        """End the watch. This also ends the wait of another task."""
+        """End the watch. This also ends the wait of another task.
+
+        Example:
+            changes = await client.watch("colour")
+            await changes.close()
+        """
         self._cancel()
         self._watcher.changed.notify()
 

@@ -128,7 +128,13 @@ class Operation(ABC, Generic[W_co]):
 
 
 class Get(Operation[Never], Generic[V]):
-    """Read a key. The result is an `Item`, or None."""
+    """Read a key. The result is an `Item`, or None.
+
+    Example:
+        colour = Get("colour")
+        result = client.txn(then=[Put("colour", "red"), colour])
+        print(result[colour].value)  # b'red'
+    """
 
     @overload
     def __init__(self: "Get[Unbound]", key: AnyKey) -> None: ...
@@ -151,6 +157,11 @@ class GetRange(Operation[Never], Generic[V]):
     """Read [key, end), or all keys with a prefix, as `Client.range` does. The result is a `Range`.
 
     The `limit` also counts the keys of recipes, even if the namespace then leaves them out.
+
+    Example:
+        fruit = GetRange(prefix="fruit/")
+        result = client.txn(then=[Put("fruit/pear", "ripe"), fruit])
+        print([item.key for item in result[fruit]])  # ['fruit/pear']
     """
 
     @overload
@@ -211,7 +222,12 @@ class GetRange(Operation[Never], Generic[V]):
 
 
 class Put(Operation[W_co]):
-    """Write a key, attached to `lease` or to none. With `keep_lease`, the key must exist. The result is None."""
+    """Write a key, attached to `lease` or to none. With `keep_lease`, the key must exist. The result is None.
+
+    Example:
+        client.txn(then=[Put("fruit/pear", "ripe"), Put("fruit/plum", "green")])
+        print(client.count("fruit/"))  # 2
+    """
 
     @overload
     def __init__(self, key: AnyKey, value: W_co, *, lease: AnyLease = None, keep_lease: bool = False) -> None: ...
@@ -244,7 +260,12 @@ class Put(Operation[W_co]):
 
 
 class Delete(Operation[Never]):
-    """Delete one key, [key, end), or all keys with a prefix. The result is the number of keys deleted."""
+    """Delete one key, [key, end), or all keys with a prefix. The result is the number of keys deleted.
+
+    Example:
+        client.put("cart/pear", "2")
+        print(client.txn(then=[Delete(prefix="cart/"), Put("order", "2 pears")]).results)  # [1, None]
+    """
 
     # `end` is a keyword. Otherwise `Delete("a", "z")`, meant as two keys, would delete everything between them.
     def __init__(
@@ -267,6 +288,11 @@ class Txn(Operation[W_co]):
 
     Raises:
         TypeError: an element is not a condition or not an operation.
+
+    Example:
+        default = Txn(when=[Key("colour").missing], then=[Put("colour", "red")])
+        result = client.txn(then=[Put("size", "large"), default])
+        print(result[default].succeeded)  # True
     """
 
     def __init__(

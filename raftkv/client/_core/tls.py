@@ -41,7 +41,11 @@ class ClientTls:
     """False: accept any certificate. An attacker on the network can then read and change everything."""
 
     def absolute(self) -> Self:
-        """Return these settings with absolute paths, which stay valid if the program changes its directory."""
+        """Return these settings with absolute paths, which stay valid if the program changes its directory.
+
+        Example:
+            tls = ClientTls(ca="ca.pem").absolute()
+        """
         ca, certificate, key = (path and Path(path).absolute() for path in (self.ca, self.certificate, self.key))
         return replace(self, ca=ca, certificate=certificate, key=key)
 
@@ -51,6 +55,9 @@ class ClientTls:
         Raises:
             OSError: a file cannot be read.
             ValueError: a file has the wrong content, or only one of `certificate` and `key` is given.
+
+        Example:
+            print(b"BEGIN CERTIFICATE" in ClientTls(ca="ca.pem").read().roots)  # True
         """
         if (self.certificate is None) != (self.key is None):
             raise ValueError("a client certificate needs both `certificate` and `key`")
@@ -67,6 +74,10 @@ class ClientTls:
 
         Raises:
             OSError, ValueError: as `read`; without `verify`, also if the server cannot be reached.
+
+        Example:
+            credentials = ClientTls(ca="ca.pem", server_name="db1").credentials("10.0.0.1:2379", 5)
+            print(credentials.server_name)  # db1
         """
         found = self.read()
         if self.verify:
@@ -76,7 +87,12 @@ class ClientTls:
         return Credentials(roots, found.key, found.chain, name)
 
     def validity_problem(self) -> str:
-        """Return why no server accepts the client's certificate at this time, with the remedy; empty if one may."""
+        """Return why no server accepts the client's certificate at this time, with the remedy; empty if one may.
+
+        Example:
+            tls = ClientTls(ca="ca.pem", certificate="client.pem", key="client-key.pem")
+            print(tls.validity_problem() or "valid")  # valid
+        """
         from raftkv.protocol.tls_report import describe_pem
 
         try:

@@ -36,6 +36,9 @@ class Admin:
         """Return the members, as known to the member that responds or, if `linearizable`, to the cluster.
 
         etcd RPC: `Cluster.MemberList`.
+
+        Example:
+            urls = {member.name: member.client_urls for member in client.admin.members()}
         """
         rpc = rpcs.LINEARIZABLE_MEMBER_LIST if linearizable else rpcs.MEMBER_LIST
         response = self._call(rpc, pb.MemberListRequest(linearizable=linearizable), timeout)
@@ -55,6 +58,10 @@ class Admin:
             TooManyLearners: the cluster has as many learners as `--max-learners` allows.
             MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
             Unhealthy: too few voters are reachable to make the change safely.
+
+        Example:
+            new = client.admin.add_member(["http://127.0.0.1:12380"], learner=True)
+            print(new.is_learner)  # True
         """
         request = pb.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner)
         return Member.of((self._call(rpcs.MEMBER_ADD, request, timeout)).member)
@@ -68,6 +75,10 @@ class Admin:
             MemberNotFound: no member has this ID.
             MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
             Unhealthy: too few voters are reachable to make the change safely.
+
+        Example:
+            new = client.admin.add_member(["http://127.0.0.1:12380"], learner=True)
+            client.admin.remove_member(new.id)
         """
         self._call(rpcs.MEMBER_REMOVE, pb.MemberRemoveRequest(ID=member_id), timeout)
 
@@ -80,6 +91,10 @@ class Admin:
             MemberNotFound: no member has this ID.
             MemberBadURLs: the URLs are missing or malformed.
             PeerURLExist: another member has one of the URLs.
+
+        Example:
+            new = client.admin.add_member(["http://127.0.0.1:12380"], learner=True)
+            client.admin.update_member(new.id, ["http://127.0.0.1:12381"])
         """
         self._call(rpcs.MEMBER_UPDATE, pb.MemberUpdateRequest(ID=member_id, peerURLs=_urls(peer_urls)), timeout)
 
@@ -94,6 +109,10 @@ class Admin:
             MemberNotLearner: it is already a voter.
             MemberNotEnoughStarted: too few voters have started to form a quorum after the change.
             Unhealthy: too few voters are reachable to make the change safely.
+
+        Example:
+            learners = [one for one in client.admin.members() if one.is_learner]
+            client.admin.promote_member(learners[0].id)
         """
         self._call(rpcs.MEMBER_PROMOTE, pb.MemberPromoteRequest(ID=member_id), timeout)
 
@@ -106,6 +125,11 @@ class Admin:
             NotLeader: the leader is not among the endpoints of the client.
             BadLeaderTransferee: no voter has this ID.
             TimeoutLeaderTransfer: the member was not elected in time.
+
+        Example:
+            status = client.admin.status()
+            followers = [one for one in client.admin.members() if one.id != status.leader_id]
+            client.admin.move_leader(followers[0].id)
         """
         self._call(rpcs.MOVE_LEADER, pb.MoveLeaderRequest(targetID=member_id), timeout)
 
@@ -113,6 +137,10 @@ class Admin:
         """Return the state of a member.
 
         etcd RPC: `Maintenance.Status`.
+
+        Example:
+            status = client.admin.status()
+            print(status.is_leader, status.revision)  # True 1
         """
         return Status.of(self._call(rpcs.STATUS, pb.StatusRequest(), timeout, endpoint))
 
@@ -120,6 +148,9 @@ class Admin:
         """Return the seconds that a linearizable read takes. A read without permission counts as healthy.
 
         etcd RPC: `KV.Range`.
+
+        Example:
+            seconds = {one: client.admin.health(one) for one in client.endpoints}
         """
         started = time.monotonic()
         with contextlib.suppress(errors.PermissionDenied):
@@ -134,6 +165,10 @@ class Admin:
         Raises:
             Compacted: `revision` has been compacted.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            revision = client.put("colour", "red")
+            client.admin.compact(revision)
         """
         request = pb.CompactionRequest(revision=not_negative("revision", revision), physical=physical)
         self._call(rpcs.COMPACT, request, timeout)
@@ -147,6 +182,11 @@ class Admin:
 
         Raises:
             NoSpace: the disk has no room to rewrite the store.
+
+        Example:
+            status = client.admin.status()
+            client.admin.compact(status.revision, physical=True)
+            client.admin.defragment()
         """
         seconds = math.inf if timeout is None else timeout
         for target in [endpoint] if endpoint else self._session.connections.rotation.targets:
@@ -157,6 +197,9 @@ class Admin:
         """Return the active alarms.
 
         etcd RPC: `Maintenance.Alarm`.
+
+        Example:
+            print(client.admin.alarms())  # []
         """
         response = self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)
         return [Alarm.of(alarm) for alarm in response.alarms]
@@ -165,6 +208,11 @@ class Admin:
         """Activate an alarm for a member. NOSPACE refuses writes that need space, and CORRUPT refuses all writes.
 
         etcd RPC: `Maintenance.Alarm`.
+
+        Example:
+            status = client.admin.status()
+            client.admin.raise_alarm(status.member_id, "NOSPACE")
+            print([alarm.kind for alarm in client.admin.disarm()])  # ['NOSPACE']
         """
         self._call(rpcs.ALARM, pb.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm=kind), timeout)
 
@@ -172,6 +220,11 @@ class Admin:
         """Deactivate all alarms, and return them. `timeout` applies to each request.
 
         etcd RPC: `Maintenance.Alarm`.
+
+        Example:
+            status = client.admin.status()
+            client.admin.raise_alarm(status.member_id, "NOSPACE")
+            print([alarm.kind for alarm in client.admin.disarm()])  # ['NOSPACE']
         """
         alarms = (self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)).alarms
         for alarm in alarms:
@@ -187,6 +240,11 @@ class Admin:
         Raises:
             Compacted: `revision` has been compacted.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            revision = client.put("colour", "red")
+            found = [client.admin.hash_keys(one, revision=revision) for one in client.endpoints]
+            print(len({one.hash for one in found}))  # 1
         """
         response = self._call(rpcs.HASH_KV, pb.HashKVRequest(revision=revision), timeout, endpoint)
         return KeyHash(response.hash, response.hash_revision or response.header.revision, response.compact_revision)
@@ -195,6 +253,9 @@ class Admin:
         """Return a 32-bit hash of a member's store. raftkv and etcd compute it differently.
 
         etcd RPC: `Maintenance.Hash`.
+
+        Example:
+            hashes = {one: client.admin.hash_store(one) for one in client.endpoints}
         """
         return (self._call(rpcs.HASH, pb.HashRequest(), timeout, endpoint)).hash
 
@@ -206,6 +267,12 @@ class Admin:
         Raises:
             WrongDowngradeVersionFormat: `version` is not a version number.
             InvalidDowngradeTargetVersion: the cluster cannot be downgraded to it. raftkv refuses every version.
+
+        Example:
+            try:
+                client.admin.downgrade("3.6.0", validate_only=True)
+            except Refused:
+                print("not possible")  # not possible
         """
         request = pb.DowngradeRequest(action="VALIDATE" if validate_only else "ENABLE", version=version)
         return (self._call(rpcs.DOWNGRADE, request, timeout)).version
@@ -217,6 +284,12 @@ class Admin:
 
         Raises:
             NoInflightDowngrade: no downgrade is in progress.
+
+        Example:
+            try:
+                client.admin.cancel_downgrade()
+            except Refused:
+                print("nothing to cancel")  # nothing to cancel
         """
         self._call(rpcs.DOWNGRADE, pb.DowngradeRequest(action="CANCEL"), timeout)
 
@@ -241,6 +314,10 @@ class Admin:
         Raises:
             Unavailable: the transfer broke off, or the snapshot does not match its checksum.
             OSError: the file cannot be written.
+
+        Example:
+            snapshot = client.admin.save_snapshot("backup.db")
+            print(snapshot.size > 0)  # True
         """
         if not isinstance(path, str | os.PathLike):
             return self._receive(path, endpoint, progress, timeout)

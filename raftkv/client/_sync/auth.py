@@ -25,6 +25,11 @@ class Auth:
 
         Raises:
             RootUserNotExist, RootRoleNotExist: there is no user `root` with the role `root`.
+
+        Example:
+            client.auth.add_user("root", "secret")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
         """
         self._call(rpcs.AUTH_ENABLE, pb.AuthEnableRequest(), timeout)
 
@@ -32,6 +37,13 @@ class Auth:
         """Allow all requests without authentication.
 
         etcd RPC: `Auth.AuthDisable`.
+
+        Example:
+            client.auth.add_user("root", "secret")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+            with Client(user="root", password="secret") as root:
+                root.auth.disable(timeout=60)
         """
         self._call(rpcs.AUTH_DISABLE, pb.AuthDisableRequest(), timeout)
 
@@ -39,6 +51,10 @@ class Auth:
         """Return whether authentication is required.
 
         etcd RPC: `Auth.AuthStatus`.
+
+        Example:
+            status = client.auth.status()
+            print(status.enabled)  # False
         """
         response = self._call(rpcs.AUTH_STATUS, pb.AuthStatusRequest(), timeout)
         return AuthStatus(response.enabled, response.authRevision)
@@ -52,6 +68,12 @@ class Auth:
             AuthFailed: the user or the password is wrong.
             AuthNotEnabled: authentication is disabled.
             NoPasswordUser: the user has no password.
+
+        Example:
+            client.auth.add_user("root", "secret")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+            token = client.auth.authenticate("root", "secret")
         """
         return (self._call(rpcs.AUTHENTICATE, pb.AuthenticateRequest(name=user, password=password), timeout)).token
 
@@ -59,6 +81,10 @@ class Auth:
         """Return the names of all users.
 
         etcd RPC: `Auth.UserList`.
+
+        Example:
+            client.auth.add_user("ann", "secret")
+            print(client.auth.users())  # ['ann']
         """
         return list((self._call(rpcs.USER_LIST, pb.AuthUserListRequest(), timeout)).users)
 
@@ -71,6 +97,10 @@ class Auth:
             UserAlreadyExist: the name is taken.
             UserEmpty: the name is empty.
             Refused: the password is too long for bcrypt.
+
+        Example:
+            client.auth.add_user("ann", "secret")
+            print(client.auth.users())  # ['ann']
         """
         options = auth_pb2.UserAddOptions(no_password=password is None)
         self._call(rpcs.USER_ADD, pb.AuthUserAddRequest(name=user, password=password, options=options), timeout)
@@ -83,6 +113,11 @@ class Auth:
         Raises:
             UserNotFound: the user does not exist.
             InvalidAuthMgmt: the user is `root`, and authentication is enabled.
+
+        Example:
+            client.auth.add_user("ann", "secret")
+            client.auth.delete_user("ann")
+            print(client.auth.users())  # []
         """
         self._call(rpcs.USER_DELETE, pb.AuthUserDeleteRequest(name=user), timeout)
 
@@ -94,6 +129,10 @@ class Auth:
         Raises:
             UserNotFound: the user does not exist.
             Refused: the password is too long for bcrypt.
+
+        Example:
+            client.auth.add_user("ann", "secret")
+            client.auth.change_password("ann", "correct horse")
         """
         request = pb.AuthUserChangePasswordRequest(name=user, password=password)
         self._call(rpcs.USER_CHANGE_PASSWORD, request, timeout)
@@ -105,6 +144,11 @@ class Auth:
 
         Raises:
             UserNotFound: the user does not exist.
+
+        Example:
+            client.auth.add_user("ann", "secret")
+            client.auth.grant_role("ann", "root")
+            print(client.auth.user_roles("ann"))  # ['root']
         """
         return list((self._call(rpcs.USER_GET, pb.AuthUserGetRequest(name=user), timeout)).roles)
 
@@ -116,6 +160,11 @@ class Auth:
         Raises:
             UserNotFound: the user does not exist.
             RoleNotFound: the role does not exist.
+
+        Example:
+            client.auth.add_user("ann", "secret")
+            client.auth.grant_role("ann", "root")
+            print(client.auth.user_roles("ann"))  # ['root']
         """
         self._call(rpcs.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=user, role=role), timeout)
 
@@ -128,6 +177,12 @@ class Auth:
             UserNotFound: the user does not exist.
             RoleNotGranted: the user does not have the role.
             InvalidAuthMgmt: the user and the role are `root`, and authentication is enabled.
+
+        Example:
+            client.auth.add_user("ann", "secret")
+            client.auth.grant_role("ann", "root")
+            client.auth.revoke_role("ann", "root")
+            print(client.auth.user_roles("ann"))  # []
         """
         self._call(rpcs.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name=user, role=role), timeout)
 
@@ -135,6 +190,10 @@ class Auth:
         """Return the names of all roles.
 
         etcd RPC: `Auth.RoleList`.
+
+        Example:
+            client.auth.add_role("shop")
+            print(client.auth.roles())  # ['shop']
         """
         return list((self._call(rpcs.ROLE_LIST, pb.AuthRoleListRequest(), timeout)).roles)
 
@@ -146,6 +205,10 @@ class Auth:
         Raises:
             RoleAlreadyExist: the name is taken.
             RoleEmpty: the name is empty.
+
+        Example:
+            client.auth.add_role("shop")
+            print(client.auth.roles())  # ['shop']
         """
         self._call(rpcs.ROLE_ADD, pb.AuthRoleAddRequest(name=role), timeout)
 
@@ -157,6 +220,11 @@ class Auth:
         Raises:
             RoleNotFound: the role does not exist.
             InvalidAuthMgmt: the role is `root`, and authentication is enabled.
+
+        Example:
+            client.auth.add_role("shop")
+            client.auth.delete_role("shop")
+            print(client.auth.roles())  # []
         """
         self._call(rpcs.ROLE_DELETE, pb.AuthRoleDeleteRequest(role=role), timeout)
 
@@ -167,6 +235,11 @@ class Auth:
 
         Raises:
             RoleNotFound: the role does not exist.
+
+        Example:
+            client.auth.add_role("shop")
+            client.auth.grant_permission("shop", "read", "prices")
+            print([(one.access, one.key) for one in client.auth.permissions("shop")])  # [('read', 'prices')]
         """
         response = self._call(rpcs.ROLE_GET, pb.AuthRoleGetRequest(role=role), timeout)
         return [Permission.of(permission) for permission in response.perm]
@@ -196,6 +269,10 @@ class Auth:
         Raises:
             RoleNotFound: the role does not exist.
             InvalidAuthMgmt: the key or the range is empty.
+
+        Example:
+            client.auth.add_role("shop")
+            client.auth.grant_permission("shop", "readwrite", prefix="shop/")
         """
         if access not in get_args(Access):
             raise ValueError(f"access must be read, write or readwrite, not {access!r}")
@@ -227,6 +304,12 @@ class Auth:
         Raises:
             RoleNotFound: the role does not exist.
             PermissionNotGranted: the role has no permission for exactly this range.
+
+        Example:
+            client.auth.add_role("shop")
+            client.auth.grant_permission("shop", "read", prefix="shop/")
+            client.auth.revoke_permission("shop", prefix="shop/")
+            print(client.auth.permissions("shop"))  # []
         """
         first, range_end = key_range(key, end, prefix)
         request = pb.AuthRoleRevokePermissionRequest(role=role, key=first, range_end=range_end)

@@ -39,6 +39,10 @@ class Client(Namespace[bytes]):
     - Limits: `RequestTooLarge`, `RequestTooManyRequests`.
     - State of the member: `NoLeader`, `LeaderChanged`, `Stopped`, `NotSupportedForLearner`, `Corrupt`.
     - The server's own time limit: `Timeout`, `TimeoutDueToLeaderFail`, `TimeoutDueToConnectionLost`.
+
+    Example:
+        with Client(timeout=60) as client:
+            client.put("greeting", "hello")
     """
 
     def __init__(
@@ -118,6 +122,12 @@ class Client(Namespace[bytes]):
         """Close the connections. Calls and waits in progress raise an error, and so do later ones.
 
         Leases and locks count as lost. They are not revoked, because another thread may still rely on them.
+
+        Example:
+            try:
+                client.put("greeting", "hello")
+            finally:
+                client.close()
         """
         self._session.close()
 
@@ -133,6 +143,12 @@ class Client(Namespace[bytes]):
         Raises:
             TypeError: the RPC takes another message.
             EtcdError: any error of that RPC.
+
+        Example:
+            from raftkv.client import rpcs
+            from raftkv.pb.rpc_pb2 import RangeRequest
+            response = client.call(rpcs.RANGE, RangeRequest(key=b"a", range_end=b"z", count_only=True))
+            print(response.count)  # 0
         """
         return self._session.connections.call(rpc, _checked(rpc, request), timeout, endpoint)
 
@@ -150,6 +166,11 @@ class Client(Namespace[bytes]):
         Raises:
             TypeError: the RPC takes another message.
             EtcdError: any error of that RPC.
+
+        Example:
+            from raftkv.client import rpcs
+            from raftkv.pb.rpc_pb2 import SnapshotRequest
+            chunks = [response.blob for response in client.call_stream(rpcs.SNAPSHOT, SnapshotRequest())]
         """
         responses = self._session.connections.call_stream(rpc, _checked(rpc, request), timeout, endpoint)
         with contextlib.closing(responses):

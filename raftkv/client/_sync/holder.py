@@ -175,6 +175,11 @@ class Holder(Generic[V]):
 
         Raises:
             Lost: it has ended, by a loss or a release.
+
+        Example:
+            with client.lock("nightly") as held:
+                for step in ("export", "upload"):
+                    held.check()  # Stop before the next step if the lock is lost.
         """
         if self.lost:
             raise self._lost_error()
@@ -194,6 +199,10 @@ class Holder(Generic[V]):
         This watches the key, so it also notices immediately if someone deletes the key or revokes the lease.
 
         etcd RPC: `Watch.Watch`.
+
+        Example:
+            with client.lock("nightly") as held:
+                print(held.wait_lost(timeout=0.1))  # False
         """
         deadline = Deadline(timeout)
         with contextlib.suppress(Lost, Closed):
@@ -212,6 +221,13 @@ class Holder(Generic[V]):
         """End the acquisition, unless it has ended. If this raises an error, it ends when the lease expires.
 
         etcd RPC: `Lease.LeaseRevoke`.
+
+        Example:
+            held = client.lock("nightly").acquire(timeout=60)
+            try:
+                client.put("report", "done", fence=held)
+            finally:
+                held.release()
         """
         if not self._released:
             try:

@@ -70,6 +70,11 @@ class Keyspace(Generic[V]):
         """Name one key, [key, end), or all keys with a prefix, for a transaction that another namespace runs.
 
         This sends no request. The result has the prefix and the codec of this namespace, but not its connections.
+
+        Example:
+            stock = client.namespace("stock/", codec=codecs.INTEGER)
+            client.txn(then=[Put("order", "pear"), Put(stock.key("pear"), 9)])
+            print([key for key in client.keys()])  # ['order', 'stock/pear']
         """
         self._scope.key_range(key, end, prefix)
         return BoundKey(key, end, prefix, scope=self._scope)
@@ -92,6 +97,12 @@ class Keyspace(Generic[V]):
             FutureRev: `revision` is above the current revision.
             EmptyKey: a key is empty.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            client.put("colour", "red")
+            item = client.get("colour")
+            print(item.value, item.version)  # b'red' 1
+            print(client.get("size"))  # None
         """
         request = rpc_pb2.RangeRequest(key=self._scope.key(key))
         return self._scope.first(self._read(request, revision, serializable, timeout))
@@ -129,6 +140,12 @@ class Keyspace(Generic[V]):
             FutureRev: `revision` is above the current revision.
             EmptyKey: a key is empty.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            client.put("fruit/pear", "ripe")
+            client.put("fruit/plum", "green")
+            first = client.range(prefix="fruit/", limit=1)
+            print([item.key for item in first], first.count)  # ['fruit/pear'] 2
         """
         operation = GetRange(key, end, prefix=prefix, limit=limit, sort_by=sort_by, descending=descending)
         request = operation.request(self._scope)
@@ -148,6 +165,10 @@ class Keyspace(Generic[V]):
         Raises:
             Compacted: `revision` has been compacted.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            client.put("fruit/pear", "ripe")
+            print(client.count("fruit/"))  # 1
         """
         if self._scope.hides_recipes:
             return len([None for _ in self.keys(prefix, revision=revision, timeout=timeout)])
@@ -166,6 +187,11 @@ class Keyspace(Generic[V]):
             Compacted: that revision was compacted before the last page was read.
             FutureRev: `revision` is above the current revision.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            client.put("fruit/pear", "ripe")
+            for item in client.scan("fruit/"):
+                print(item.key, item.value)  # fruit/pear b'ripe'
         """
         for _, page in self._pages(GetRange(prefix=prefix).request(self._scope), revision, timeout):
             for kv in self._scope.visible(page):
@@ -181,6 +207,10 @@ class Keyspace(Generic[V]):
         Raises:
             Compacted: the revision was compacted before the last page was read.
             FutureRev: `revision` is above the current revision.
+
+        Example:
+            client.put("fruit/pear", "ripe")
+            print([key for key in client.keys("fruit/")])  # ['fruit/pear']
         """
         request = GetRange(prefix=prefix).request(self._scope)
         request.keys_only = True
@@ -217,6 +247,11 @@ class Keyspace(Generic[V]):
             FutureRev: `revision` is above the current revision.
             EmptyKey: a key is empty.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            client.put("fruit/pear", "ripe")
+            for page in client.pages(prefix="fruit/"):
+                print([item.key for item in page])  # ['fruit/pear']
         """
         for read, page in self._pages(GetRange(key, end, prefix=prefix).request(self._scope), revision, timeout):
             yield self._scope.range(page, read)
@@ -254,6 +289,11 @@ class Keyspace(Generic[V]):
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
             DecodeError: there is a conflict, and the codec does not accept the current value.
+
+        Example:
+            revision = client.put("colour", "red")
+            client.put("colour", "blue", if_revision=revision)
+            client.put("session/42", "ann", ttl=60)
         """
         if ttl is not None:
             own = self._own_lease(ttl, key, value, lease, timeout)
@@ -295,6 +335,10 @@ class Keyspace(Generic[V]):
             Lost: `fence` is no longer held.
             DecodeError: there is a conflict, and the codec does not accept the current value.
             TypeError: `if_revision` is combined with a range.
+
+        Example:
+            client.put("fruit/pear", "ripe")
+            print(client.delete(prefix="fruit/"))  # 1
         """
         delete = Delete(key, end=end, prefix=prefix)
         if if_revision is None and fence is None:
@@ -333,6 +377,10 @@ class Keyspace(Generic[V]):
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            print(client.create("owner", "ann"))  # True
+            print(client.create("owner", "bob"))  # False
         """
         if ttl is not None:
             own = self._own_lease(ttl, key, value, lease, timeout)
@@ -371,6 +419,11 @@ class Keyspace(Generic[V]):
             EmptyKey: a key is empty.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            client.put("door", b"open")
+            print(client.compare_and_swap("door", b"open", b"shut"))  # True
+            print(client.compare_and_swap("door", b"open", b"ajar"))  # False
         """
         put = Put(key, value, keep_lease=True)
         return (self.txn(when=[Key(key).value == expected], then=[put], fence=fence, timeout=timeout)).succeeded
@@ -404,6 +457,10 @@ class Keyspace(Generic[V]):
             DecodeError: the codec does not accept a stored value.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            visits = client.namespace("visits/", codec=codecs.INTEGER)
+            print(visits.update("home", lambda count: count + 1, default=0))  # 1
         """
         deadline = Deadline(timeout)
         for attempt in itertools.count():
@@ -460,6 +517,10 @@ class Keyspace(Generic[V]):
             LeaseLost: the lease is known to be lost, so nothing was sent.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            result = client.txn(when=[Key("owner").missing], then=[Put("owner", "ann")], otherwise=[Get("owner")])
+            print(result.succeeded)  # True
         """
         return self._txn(Txn(when=when, then=then, otherwise=otherwise), self._scope, fence, timeout)
 
@@ -486,6 +547,13 @@ class Keyspace(Generic[V]):
             LeaseNotFound: the lease does not exist.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            def deposit(transaction):
+                balance = transaction.get("ann") or 0
+                transaction.put("ann", balance + 30)
+                return balance + 30
+            print(client.namespace("accounts/", codec=codecs.INTEGER).stm(deposit))  # 30
         """
         deadline, encoded = Deadline(timeout), Scope(b"", codecs.BYTES)
         for attempt in itertools.count():
@@ -534,6 +602,13 @@ class Keyspace(Generic[V]):
 
         Raises:
             Refused: the server did not create the watch, for example because the range is empty.
+
+        Example:
+            with client.watch(prefix="fruit/") as changes:
+                client.put("fruit/pear", "ripe")
+                for event in changes:
+                    print(event.key, event.value)  # fruit/pear b'ripe'
+                    break
         """
         first, range_end = self._scope.key_range(key, end, prefix)
         kind = rpc_pb2.WatchCreateRequest
@@ -556,6 +631,11 @@ class Keyspace(Generic[V]):
             LeaseExist: a lease with the given ID exists.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            with client.lease(ttl=60) as lease:
+                client.put("workers/1", "busy", lease=lease)
+            print(client.get("workers/1"))  # None
         """
         return Lease.grant(self._session, ttl, lease_id, timeout)
 
@@ -566,6 +646,11 @@ class Keyspace(Generic[V]):
 
         Raises:
             LeaseNotFound: the lease does not exist.
+
+        Example:
+            client.put("session/42", "ann", ttl=60)
+            item = client.get("session/42")
+            print(client.renew_lease(item.lease))  # 60
         """
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)
         response = self._session.connections.call(rpcs.LEASE_KEEP_ALIVE, request, timeout)
@@ -580,6 +665,12 @@ class Keyspace(Generic[V]):
 
         Raises:
             LeaseNotFound: the lease does not exist.
+
+        Example:
+            client.put("session/42", "ann", ttl=60)
+            item = client.get("session/42")
+            client.revoke_lease(item.lease)
+            print(client.get("session/42"))  # None
         """
         self._session.connections.call(rpcs.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), timeout)
 
@@ -589,6 +680,12 @@ class Keyspace(Generic[V]):
         A leader that has just been replaced may still report a lease that has ended. Only a renewal rules that out.
 
         etcd RPC: `Lease.LeaseTimeToLive`.
+
+        Example:
+            with client.lease(ttl=60) as lease:
+                client.put("workers/1", "busy", lease=lease)
+                info = client.lease_info(lease.id, keys=True)
+                print(info.ttl, info.keys)  # 60 ['workers/1']
         """
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
         response = self._session.connections.call(rpcs.LEASE_TIME_TO_LIVE, request, timeout)
@@ -599,6 +696,10 @@ class Keyspace(Generic[V]):
         """Return the IDs of all leases that the responding member knows.
 
         etcd RPC: `Lease.LeaseLeases`.
+
+        Example:
+            with client.lease(ttl=60) as lease:
+                print(lease.id in client.lease_ids())  # True
         """
         response = self._session.connections.call(rpcs.LEASE_LEASES, rpc_pb2.LeaseLeasesRequest(), timeout)
         return [lease.ID for lease in response.leases]

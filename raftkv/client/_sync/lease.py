@@ -132,6 +132,11 @@ class Lease:
 
         Raises:
             LeaseLost: it is lost.
+
+        Example:
+            with client.lease(ttl=60) as lease:
+                for step in ("export", "upload"):
+                    lease.check()  # Stop before the next step if the lease is lost.
         """
         if loss := self.loss:
             raise LeaseLost(f"lease {self.id:016x} is lost: {loss}")
@@ -140,6 +145,10 @@ class Lease:
         """Wait up to `timeout` seconds for the loss of the lease; None: no limit. Return whether it is lost.
 
         A revocation by someone else is noticed at the next renewal.
+
+        Example:
+            with client.lease(ttl=60) as lease:
+                print(lease.wait_lost(timeout=0.1))  # False
         """
         deadline = Deadline(timeout)
         while not self.lost and deadline.remaining:
@@ -155,6 +164,10 @@ class Lease:
 
         Raises:
             LeaseLost: it is lost.
+
+        Example:
+            lease = client.lease(ttl=60)
+            lease.renew()  # Outside a block, nothing else renews it.
         """
         self.check()
         sent, request = time.monotonic(), rpc_pb2.LeaseKeepAliveRequest(ID=self.id)
@@ -162,13 +175,25 @@ class Lease:
         self.check()
 
     def abandon(self) -> None:
-        """Stop renewing the lease, and count it as lost. It expires on the server after its TTL."""
+        """Stop renewing the lease, and count it as lost. It expires on the server after its TTL.
+
+        Example:
+            lease = client.lease(ttl=60)
+            lease.abandon()
+            print(lease.lost)  # True
+        """
         self._validity.lose("this client has given it up")
 
     def revoke(self, *, timeout: float | None = None) -> None:
         """Revoke the lease and delete its keys, unless that has happened already.
 
         etcd RPC: `Lease.LeaseRevoke`.
+
+        Example:
+            lease = client.lease(ttl=60)
+            client.put("workers/1", "busy", lease=lease)
+            lease.revoke()
+            print(client.get("workers/1"))  # None
         """
         if timeout is None:
             # Waiting longer than the lease lasts would not delete its keys sooner.

@@ -35,7 +35,14 @@ class Namespace(Keyspace[V]):
     def namespace(self, prefix: AnyKey = "", *, codec: Codec[W]) -> "Namespace[W]": ...
 
     def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> "Namespace[Any]":
-        """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections."""
+        """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections.
+
+        Example:
+            shop = client.namespace("shop/", codec=codecs.JSON)
+            shop.put("order", {"pears": 2})
+            item = client.get("shop/order")
+            print(item.value)  # b'{"pears":2}'
+        """
         if not isinstance(codec, Codec | None):
             raise TypeError(f"codec must be one of raftkv.client.codecs or a Codec(encode, decode), not {codec!r}")
         return Namespace(self._session, Scope(self._scope.key(prefix), codec or self._scope.codec))
@@ -48,17 +55,31 @@ class Namespace(Keyspace[V]):
             ttl: the TTL of the holder's lease, in seconds.
             timeout: the seconds to wait for the lock; 0: do not wait, None: no limit.
             owner: the name that `Lock.owner` and the console show for the holder; None: HOST:PID.
+
+        Example:
+            with client.lock("nightly", ttl=30) as held:
+                client.put("report", "done", fence=held)
         """
         return Lock(self._session, self._scope, name, ttl, timeout, owner)
 
     def election(self, name: AnyKey, *, ttl: int = 10) -> Election[V]:
-        """Return an election to campaign in or to observe. If the leader fails, it is replaced after `ttl` seconds."""
+        """Return an election to campaign in or to observe. If the leader fails, it is replaced after `ttl` seconds.
+
+        Example:
+            with client.election("billing", ttl=30).campaign("web/1") as term:
+                client.put("invoices", "sent", fence=term)
+        """
         return Election(self._session, self._scope, name, ttl)
 
     def mirror(self, prefix: AnyKey = "", *, timeout: float | None = None) -> Mirror[V]:
         """Load all keys with a prefix into a local mapping that stays up to date. `timeout` applies to each page.
 
         etcd RPCs: `KV.Range`, then `Watch.Watch`.
+
+        Example:
+            client.put("config/colour", "red")
+            with client.mirror("config/") as config:
+                print(config["colour"])  # b'red'
         """
         return Mirror.start(self._session, Scope(self._scope.key(prefix), self._scope.codec), timeout)
 
@@ -77,6 +98,11 @@ class Namespace(Keyspace[V]):
             EmptyKey: a key is empty.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            with client.register("web/1", "10.0.0.1:80", ttl=30):
+                print(client.count("web/"))  # 1
+            print(client.count("web/"))  # 0
         """
         return Registration.start(self._session, self._scope, key, value, ttl, timeout)
 
@@ -97,6 +123,12 @@ class Namespace(Keyspace[V]):
             max_attempts: the number of claims after which a job that fails is dead; None: no limit.
             backoff: the seconds for which a job is delayed after its first failure. Each further failure doubles them.
             max_backoff: the longest such delay in seconds.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            with mail.claim() as job:
+                print(job.value)  # b'ada@example.com'
         """
         retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))
         return Queue(self._session, QueueSpec(self._scope, key_bytes(name), retries))
@@ -136,6 +168,12 @@ class Namespace(Keyspace[V]):
         Raises:
             TypeError: both `every` and `cron` are given.
             ValueError: the expression, the time zone or a number is invalid.
+
+        Example:
+            def report(run):
+                client.put(f"reports/{run.due.date()}", "sent", fence=run)
+            worker = client.schedule("report", cron="0 3 * * *").start(report, time_limit=3600)
+            worker.close()
         """
         times = None if every is None and cron is None else Timetable(every, cron, timezone)
         retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))

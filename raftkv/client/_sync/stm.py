@@ -59,6 +59,13 @@ class Transaction(Generic[V]):
             DecodeError: the codec does not accept a stored value.
             Compacted: the revision of this run was compacted. Let it pass, so that `stm` starts again.
             RuntimeError: the transaction has ended.
+
+        Example:
+            def deposit(transaction):
+                balance = transaction.get("ann") or 0
+                transaction.put("ann", balance + 30)
+                return balance + 30
+            print(client.namespace("accounts/", codec=codecs.INTEGER).stm(deposit))  # 30
         """
         scope, name = self._locate(key)
         if name in self._writes:
@@ -81,6 +88,13 @@ class Transaction(Generic[V]):
         Raises:
             LeaseLost: the lease is known to be lost, so nothing was sent.
             RuntimeError: the transaction has ended.
+
+        Example:
+            def deposit(transaction):
+                balance = transaction.get("ann") or 0
+                transaction.put("ann", balance + 30)
+                return balance + 30
+            print(client.namespace("accounts/", codec=codecs.INTEGER).stm(deposit))  # 30
         """
         scope, name = self._locate(key)
         self._writes[scope.key_to_write(scope.name(name))] = scope.encode(value), lease_id(lease)
@@ -90,6 +104,14 @@ class Transaction(Generic[V]):
 
         Raises:
             RuntimeError: the transaction has ended.
+
+        Example:
+            def publish(transaction):
+                transaction.put("page", transaction.get("draft"))
+                transaction.delete("draft")
+            client.put("draft", "hello")
+            client.stm(publish)
+            print(client.get("draft"))  # None
         """
         self._writes[self._locate(key)[1]] = None
 

@@ -122,6 +122,12 @@ class Watch(Generic[V]):
             Refused: the watch is no longer permitted, or no member has room for it.
             Closed: the watch or its client was closed.
             RuntimeError: another thread is waiting for an event of this watch.
+
+        Example:
+            with client.watch("colour") as changes:
+                client.put("colour", "red")
+                event = changes.next(timeout=60)
+                print(event.value)  # b'red'
         """
         return self._read(self._take_event, Deadline(timeout), progress=False)
 
@@ -129,6 +135,12 @@ class Watch(Generic[V]):
         """Return the events of the next whole revisions, or a report of progress.
 
         The timeout and the errors are those of `next`. After a `DecodeError`, the events of the batch are still unread.
+
+        Example:
+            with client.watch(prefix="fruit/") as changes:
+                client.txn(then=[Put("fruit/pear", "ripe"), Put("fruit/plum", "green")])
+                batch = changes.next_batch()
+                print([event.key for event in batch.events])  # ['fruit/pear', 'fruit/plum']
         """
         return self._read(self._take_batch, Deadline(timeout), progress=True)
 
@@ -137,6 +149,12 @@ class Watch(Generic[V]):
 
         Raises:
             WatchCompacted, Refused, Closed: as `next`.
+
+        Example:
+            with client.watch("colour") as changes:
+                print(changes.wait(timeout=0.1))  # False
+                client.put("colour", "red")
+                print(changes.wait(timeout=60))  # True
         """
         watcher, deadline = self._watcher, Deadline(timeout)
         if not self._events and not watcher.buffer:
@@ -157,11 +175,24 @@ class Watch(Generic[V]):
         etcd before 3.4.31 or 3.5.13, whose reports can overtake events, the revision advances only with events.
 
         etcd RPC: `Watch.Watch`.
+
+        Example:
+            with client.watch("colour") as changes:
+                revision = client.put("size", "large")
+                while not changes.wait(timeout=0.1):
+                    changes.request_progress()
+                batch = changes.next_batch()
+                print(len(batch.events), batch.revision == revision)  # 0 True
         """
         self._stream.request_progress(self._watcher)
 
     def close(self) -> None:
-        """End the watch. This also ends the wait of another thread."""
+        """End the watch. This also ends the wait of another thread.
+
+        Example:
+            changes = client.watch("colour")
+            changes.close()
+        """
         self._cancel()
         self._watcher.changed.notify()
 

@@ -42,6 +42,13 @@ class AsyncTerm(AsyncHolder[V]):
             LeadershipLost: the term has ended.
             OutcomeUnknown: the value may have been changed.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            election = client.election("billing")
+            async with election.campaign("web/1") as term:
+                await term.proclaim("web/1, stopping")
+                leader = await election.leader()
+                print(leader.value)  # b'web/1, stopping'
         """
         put = Put(self.key, value, keep_lease=True)
         await AsyncKeyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
@@ -78,6 +85,10 @@ class AsyncElection(Generic[V]):
             Unavailable, Refused: the cluster did not respond, or refused.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async with client.election("billing", ttl=30).campaign("web/1") as term:
+                await client.put("invoices", "sent", fence=term)
         """
         return (await self._campaign(value, Deadline(timeout))).kept()
 
@@ -93,6 +104,11 @@ class AsyncElection(Generic[V]):
             Refused: the cluster does not permit it.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async for term in client.election("billing").terms("web/1"):
+                await client.put("invoices", "sent", fence=term)
+                break  # A real job would work until the term is lost.
         """
         while True:
             term = await self._campaign_until_elected(value, Deadline(timeout))
@@ -109,6 +125,12 @@ class AsyncElection(Generic[V]):
 
         Raises:
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            election = client.election("billing")
+            async with election.campaign("web/1"):
+                leader = await election.leader()
+                print(leader.value)  # b'web/1'
         """
         request = oldest(self._name).request(self._scope)
         return self._scope.first(await self._session.connections.call(rpcs.RANGE, request, timeout))
@@ -124,6 +146,13 @@ class AsyncElection(Generic[V]):
             TimeoutError: there was no change in time.
             Unavailable: the cluster did not respond at the start, or until the timeout.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            election = client.election("billing")
+            async with election.campaign("web/1"):
+                async for leader in election.observe():
+                    print(leader.value)  # b'web/1'
+                    break
         """
         follower = AsyncFollower(self._session, self._scope.showing_recipes(), key_bytes(self._name) + b"/")
         candidates = Candidates[V]()

@@ -105,6 +105,13 @@ class AsyncAttempt(AsyncHolder[V]):
             OutcomeUnknown: the job was either completed with its operations, or returns to the queue without them.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
             Refused: the operations of `then` caused one of the errors of `AsyncClient.txn`.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            async with mail.claim() as job:
+                await job.complete(then=[Put(f"sent/{job.id}", job.value)])
+            print(await client.count("sent/"))  # 1
         """
         self._decided = True
         return self._complete(then, timeout)
@@ -122,6 +129,13 @@ class AsyncAttempt(AsyncHolder[V]):
         Raises:
             LeaseTTLTooLarge: the delay is above the server's maximum TTL.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            async with mail.claim() as job:
+                await job.release(delay=600, error="the mailbox is full")
+            print([one.state async for one in mail.jobs()])  # ['delayed']
         """
         self._decided = True
         seconds = None if delay is None else delay_seconds("delay", delay)
@@ -134,6 +148,13 @@ class AsyncAttempt(AsyncHolder[V]):
 
         Raises:
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            async with mail.claim() as job:
+                await job.reject("no such address")
+            print([one.error async for one in mail.jobs("dead")])  # ['no such address']
         """
         self._decided = True
         return self._fail(*self._spec.failed(self.attempt, str(error), final=True), timeout)

@@ -71,6 +71,13 @@ class AsyncLock:
             Unavailable, Refused: the cluster did not respond, or refused.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            held = await client.lock("nightly").acquire(timeout=60)
+            try:
+                await client.put("report", "done", fence=held)
+            finally:
+                await held.release()
         """
         return (await self._acquire(self._timeout if timeout is None else timeout)).kept()
 
@@ -78,6 +85,10 @@ class AsyncLock:
         """Return the name of the current holder, or None if the lock is free. It is empty for etcd's own clients.
 
         etcd RPC: `KV.Range`.
+
+        Example:
+            async with client.lock("nightly", owner="web/1"):
+                print(await client.lock("nightly").owner())  # web/1
         """
         response = await self._session.connections.call(rpcs.RANGE, oldest(self._name).request(self._scope), timeout)
         return lock_owner(response.kvs[0].value) if response.kvs else None

@@ -187,15 +187,33 @@ class AsyncMirror(Mapping[str, V]):
         return len(self.view())
 
     def keys(self) -> KeysView[str]:
-        """Return the keys at the current revision. The result does not follow later changes."""
+        """Return the keys at the current revision. The result does not follow later changes.
+
+        Example:
+            await client.put("config/colour", "red")
+            async with client.mirror("config/") as config:
+                print(list(config.keys()))  # ['colour']
+        """
         return self.view().keys()
 
     def values(self) -> ValuesView[V]:
-        """Return the values at the current revision. The result does not follow later changes."""
+        """Return the values at the current revision. The result does not follow later changes.
+
+        Example:
+            await client.put("config/colour", "red")
+            async with client.mirror("config/") as config:
+                print(list(config.values()))  # [b'red']
+        """
         return self.view().values()
 
     def items(self) -> ItemsView[str, V]:
-        """Return the keys and values at the current revision. The result does not follow later changes."""
+        """Return the keys and values at the current revision. The result does not follow later changes.
+
+        Example:
+            await client.put("config/colour", "red")
+            async with client.mirror("config/") as config:
+                print(list(config.items()))  # [('colour', b'red')]
+        """
         return self.view().items()
 
     @property
@@ -214,7 +232,16 @@ class AsyncMirror(Mapping[str, V]):
         return self._copier.problem or (None if watch is None else watch.problem)
 
     def view(self) -> MirrorView[V]:
-        """Return the current contents, which later changes do not affect. This copies nothing."""
+        """Return the current contents, which later changes do not affect. This copies nothing.
+
+        Example:
+            await client.put("config/colour", "red")
+            async with client.mirror("config/") as config:
+                before = config.view()
+                await client.put("config/colour", "blue")
+                await config.catch_up()
+                print(before["colour"], config["colour"])  # b'red' b'blue'
+        """
         self._copier.check()
         return self._copier.view
 
@@ -223,6 +250,13 @@ class AsyncMirror(Mapping[str, V]):
 
         Raises:
             TimeoutError: there was no change for `timeout` seconds; None: no limit.
+
+        Example:
+            await client.put("config/colour", "red")
+            async with client.mirror("config/") as config:
+                async for view in config.views():
+                    print(dict(view))  # {'colour': b'red'}
+                    break
         """
         while True:
             view = self.view()
@@ -234,6 +268,12 @@ class AsyncMirror(Mapping[str, V]):
         """Wait up to `timeout` seconds for a change; None: no limit. Return whether there was one.
 
         Any change after the revision `since` counts, even one before this call. The default is the current revision.
+
+        Example:
+            async with client.mirror("config/") as config:
+                seen = config.revision
+                await client.put("config/colour", "blue")
+                print(await config.wait_changed(since=seen))  # True
         """
         copier, seen = self._started(), self.revision if since is None else since
         await copier.changed.wait_for(lambda: copier.view.changed > seen or copier.ended, Deadline(timeout).at)
@@ -249,6 +289,12 @@ class AsyncMirror(Mapping[str, V]):
         Raises:
             Unavailable: the cluster did not respond.
             TimeoutError: the changes did not arrive in time.
+
+        Example:
+            async with client.mirror("config/") as config:
+                await client.put("config/colour", "blue")
+                await config.catch_up()
+                print(config["colour"])  # b'blue'
         """
         copier = self._started()
         copier.check()
@@ -258,7 +304,12 @@ class AsyncMirror(Mapping[str, V]):
             raise deadline.error(f"{copier.name} did not reach revision {revision}")
 
     async def close(self) -> None:
-        """End the mirror. This also ends the waits of other tasks."""
+        """End the mirror. This also ends the waits of other tasks.
+
+        Example:
+            config = await client.mirror("config/")
+            await config.close()
+        """
         self._latest.stop("it is closed")
         await self._latest.follower.close()
         await self._latest.join()

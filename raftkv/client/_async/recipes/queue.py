@@ -72,6 +72,12 @@ class AsyncQueue(Generic[V]):
             Lost: `fence` is no longer held.
             LeaseTTLTooLarge: the delay is above the server's maximum TTL.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            await mail.put("bob@example.com", delay=3600)
+            print([job.state async for job in mail.jobs()])  # ['waiting', 'delayed']
         """
         stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
         record, lease, timer = Record(), None, 0
@@ -121,6 +127,15 @@ class AsyncQueue(Generic[V]):
             ttl: the seconds after which the attempt fails if this process dies.
             time_limit: the seconds after which the attempt fails if the function has not returned; None: no limit.
             retry_after_limit: whether such an attempt is retried, although its function may still be running.
+
+        Example:
+            async def send(job):
+                await client.put("sent", job.value, fence=job)
+            mail = client.queue("mail")
+            async with client.watch("sent") as sent, mail.start(send, time_limit=60):
+                await mail.put("ada@example.com")
+                event = await sent.next()
+                print(event.value)  # b'ada@example.com'
         """
         work, ttl = Work(function, time_limit, retry_after_limit), valid_ttl(ttl)
         self._session.connections.check()
@@ -145,6 +160,12 @@ class AsyncQueue(Generic[V]):
             Unavailable, OutcomeUnknown: the cluster did not respond until the timeout. No job is lost.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            async with mail.claim() as job:
+                print(job.value)  # b'ada@example.com'
         """
         claim = AsyncClaim(self._session, self._spec, valid_ttl(ttl), AsyncWaiter(self._spec))
         return await claim.run(AsyncJob, Deadline(timeout))
@@ -153,6 +174,11 @@ class AsyncQueue(Generic[V]):
         """Return the number of jobs that are waiting, delayed or running. Dead ones do not count.
 
         etcd RPC: `KV.Txn`.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            print(await mail.count())  # 1
         """
         reads = [GetRange(prefix=folder, limit=1) for folder in ("waiting/", "reserved/")]
         result = await self._keys.txn(then=reads, timeout=timeout)
@@ -170,6 +196,12 @@ class AsyncQueue(Generic[V]):
 
         Raises:
             Compacted: that revision was compacted before the last job was read.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            await mail.put("bob@example.com", delay=3600)
+            print([job.state async for job in mail.jobs()])  # ['waiting', 'delayed']
         """
         if state is not None and state not in FOLDERS:
             raise ValueError(f"there is no state {state!r}: use one of {', '.join(FOLDERS)}")
@@ -189,6 +221,13 @@ class AsyncQueue(Generic[V]):
 
         Raises:
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            async with mail.claim() as job:
+                await job.reject("no such address")
+            print(await mail.retry(job.id))  # True
         """
         return await self._take_dead(job, [*Record().writes(job, revision=await self._revision(timeout))], timeout)
 
@@ -196,6 +235,13 @@ class AsyncQueue(Generic[V]):
         """Delete the dead job with this ID. Return False if there is none.
 
         etcd RPC: `KV.Txn`.
+
+        Example:
+            mail = client.queue("mail")
+            await mail.put("ada@example.com")
+            async with mail.claim() as job:
+                await job.reject("no such address")
+            print(await mail.discard(job.id))  # True
         """
         return await self._take_dead(job, [Delete(f"jobs/{job}")], timeout)
 

@@ -203,6 +203,10 @@ class AsyncRegistration(Generic[V]):
             Closed: the registration has ended.
             Refused: the server refused the value. The previous one remains.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async with client.register("web/1", "10.0.0.1:80") as registration:
+                print(await registration.update("10.0.0.1:8080"))  # True
         """
         return await self._registrar.update(self._scope.encode(value), self._registrar.session.deadline(timeout))
 
@@ -210,6 +214,11 @@ class AsyncRegistration(Generic[V]):
         """End the registration, and delete the key unless another client has it. In an outage, it expires.
 
         etcd RPC: `Lease.LeaseRevoke`.
+
+        Example:
+            registration = await client.register("web/1", "10.0.0.1:80")
+            await registration.close()
+            print(await client.get("web/1"))  # None
         """
         self._registrar.stop("it is closed")
         await self._registrar.withdraw()

@@ -176,6 +176,12 @@ class AsyncSchedule(Generic[V]):
 
         Raises:
             TypeError: the schedule was created without `every` or `cron`.
+
+        Example:
+            async def report(run):
+                await client.put(f"reports/{run.due.date()}", "sent", fence=run)
+            worker = await client.schedule("report", cron="0 3 * * *").start(report, time_limit=3600)
+            await worker.close()
         """
         work, ttl, declared = Work(function, time_limit, retry_after_limit), valid_ttl(ttl), False
         with contextlib.suppress(ClientError):
@@ -208,6 +214,10 @@ class AsyncSchedule(Generic[V]):
             Unavailable, OutcomeUnknown: the cluster did not respond until the timeout.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async with client.schedule("tick", every=1).claim() as run:
+                await run.complete(then=[Put("last tick", run.due.isoformat())])
         """
         ttl, deadline = valid_ttl(ttl), Deadline(timeout)
         if not self._declared:
@@ -223,6 +233,11 @@ class AsyncSchedule(Generic[V]):
 
         Raises:
             ValueError: the stored state is damaged.
+
+        Example:
+            async with client.schedule("tick", every=1).claim() as run:
+                status = await client.schedule("tick").status()
+                print(status.current.due == run.due, status.last_error)  # True None
         """
         return ScheduleStatus.of(await self._keys.range(prefix="", timeout=timeout), time.time())
 
@@ -230,6 +245,9 @@ class AsyncSchedule(Generic[V]):
         """Return the worker that holds the current run, as HOST:PID, or None if there is none.
 
         etcd RPC: `KV.Txn`.
+
+        Example:
+            print(await client.schedule("report").owner() or "not running")  # not running
         """
         state = await self._read(timeout)
         return state.record.owner if state.running else None
@@ -246,6 +264,14 @@ class AsyncSchedule(Generic[V]):
             LookupError: the schedule is not stored.
             OutcomeUnknown: the run was added once or not at all.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            async def report(run):
+                await client.put("report", "sent", fence=run)
+            nightly = client.schedule("report", cron="0 3 * * *")
+            async with client.watch("report") as reports, nightly.start(report):
+                await nightly.run_now()
+                print(await reports.wait(timeout=60))  # True
         """
         while True:
             state = await self._read(timeout)
@@ -268,6 +294,11 @@ class AsyncSchedule(Generic[V]):
         The current run loses its claim. Workers log the removal, and stay idle until a `start` stores a timetable.
 
         etcd RPC: `KV.DeleteRange`.
+
+        Example:
+            async with client.schedule("tick", every=1).claim():
+                pass  # The first claim stores the schedule.
+            print(await client.schedule("tick").remove())  # True
         """
         return bool(await self._keys.delete(prefix="", timeout=timeout))
 

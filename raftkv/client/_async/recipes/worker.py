@@ -274,6 +274,12 @@ class AsyncWorker:
 
         This returns after at most `timeout` seconds; None: three times the timeout of the client. Called by the job
         itself, it does not wait.
+
+        Example:
+            async def send(job):
+                await client.put("sent", job.value, fence=job)
+            worker = await client.queue("mail").start(send)
+            await worker.close()
         """
         self._loop.stop(_STOPPED)
         await self._loop.waiter.interrupt()

@@ -43,6 +43,13 @@ class Term(Holder[V]):
             LeadershipLost: the term has ended.
             OutcomeUnknown: the value may have been changed.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            election = client.election("billing")
+            with election.campaign("web/1") as term:
+                term.proclaim("web/1, stopping")
+                leader = election.leader()
+                print(leader.value)  # b'web/1, stopping'
         """
         put = Put(self.key, value, keep_lease=True)
         Keyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
@@ -78,6 +85,10 @@ class Election(Generic[V]):
             Unavailable, Refused: the cluster did not respond, or refused.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            with client.election("billing", ttl=30).campaign("web/1") as term:
+                client.put("invoices", "sent", fence=term)
         """
         return (self._campaign(value, Deadline(timeout))).kept()
 
@@ -93,6 +104,11 @@ class Election(Generic[V]):
             Refused: the cluster does not permit it.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            for term in client.election("billing").terms("web/1"):
+                client.put("invoices", "sent", fence=term)
+                break  # A real job would work until the term is lost.
         """
         while True:
             term = self._campaign_until_elected(value, Deadline(timeout))
@@ -109,6 +125,12 @@ class Election(Generic[V]):
 
         Raises:
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            election = client.election("billing")
+            with election.campaign("web/1"):
+                leader = election.leader()
+                print(leader.value)  # b'web/1'
         """
         request = oldest(self._name).request(self._scope)
         return self._scope.first(self._session.connections.call(rpcs.RANGE, request, timeout))
@@ -124,6 +146,13 @@ class Election(Generic[V]):
             TimeoutError: there was no change in time.
             Unavailable: the cluster did not respond at the start, or until the timeout.
             DecodeError: the codec does not accept a stored value.
+
+        Example:
+            election = client.election("billing")
+            with election.campaign("web/1"):
+                for leader in election.observe():
+                    print(leader.value)  # b'web/1'
+                    break
         """
         follower = Follower(self._session, self._scope.showing_recipes(), key_bytes(self._name) + b"/")
         candidates = Candidates[V]()

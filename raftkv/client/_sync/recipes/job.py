@@ -102,6 +102,13 @@ class Attempt(Holder[V]):
             OutcomeUnknown: the job was either completed with its operations, or returns to the queue without them.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
             Refused: the operations of `then` caused one of the errors of `Client.txn`.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            with mail.claim() as job:
+                job.complete(then=[Put(f"sent/{job.id}", job.value)])
+            print(client.count("sent/"))  # 1
         """
         self._decided = True
         return self._complete(then, timeout)
@@ -117,6 +124,13 @@ class Attempt(Holder[V]):
         Raises:
             LeaseTTLTooLarge: the delay is above the server's maximum TTL.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            with mail.claim() as job:
+                job.release(delay=600, error="the mailbox is full")
+            print([one.state for one in mail.jobs()])  # ['delayed']
         """
         self._decided = True
         seconds = None if delay is None else delay_seconds("delay", delay)
@@ -129,6 +143,13 @@ class Attempt(Holder[V]):
 
         Raises:
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            with mail.claim() as job:
+                job.reject("no such address")
+            print([one.error for one in mail.jobs("dead")])  # ['no such address']
         """
         self._decided = True
         return self._fail(*self._spec.failed(self.attempt, str(error), final=True), timeout)

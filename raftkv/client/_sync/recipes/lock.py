@@ -71,6 +71,13 @@ class Lock:
             Unavailable, Refused: the cluster did not respond, or refused.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            held = client.lock("nightly").acquire(timeout=60)
+            try:
+                client.put("report", "done", fence=held)
+            finally:
+                held.release()
         """
         return (self._acquire(self._timeout if timeout is None else timeout)).kept()
 
@@ -78,6 +85,10 @@ class Lock:
         """Return the name of the current holder, or None if the lock is free. It is empty for etcd's own clients.
 
         etcd RPC: `KV.Range`.
+
+        Example:
+            with client.lock("nightly", owner="web/1"):
+                print(client.lock("nightly").owner())  # web/1
         """
         response = self._session.connections.call(rpcs.RANGE, oldest(self._name).request(self._scope), timeout)
         return lock_owner(response.kvs[0].value) if response.kvs else None

@@ -188,15 +188,33 @@ class Mirror(Mapping[str, V]):
         return len(self.view())
 
     def keys(self) -> KeysView[str]:
-        """Return the keys at the current revision. The result does not follow later changes."""
+        """Return the keys at the current revision. The result does not follow later changes.
+
+        Example:
+            client.put("config/colour", "red")
+            with client.mirror("config/") as config:
+                print(list(config.keys()))  # ['colour']
+        """
         return self.view().keys()
 
     def values(self) -> ValuesView[V]:
-        """Return the values at the current revision. The result does not follow later changes."""
+        """Return the values at the current revision. The result does not follow later changes.
+
+        Example:
+            client.put("config/colour", "red")
+            with client.mirror("config/") as config:
+                print(list(config.values()))  # [b'red']
+        """
         return self.view().values()
 
     def items(self) -> ItemsView[str, V]:
-        """Return the keys and values at the current revision. The result does not follow later changes."""
+        """Return the keys and values at the current revision. The result does not follow later changes.
+
+        Example:
+            client.put("config/colour", "red")
+            with client.mirror("config/") as config:
+                print(list(config.items()))  # [('colour', b'red')]
+        """
         return self.view().items()
 
     @property
@@ -215,7 +233,16 @@ class Mirror(Mapping[str, V]):
         return self._copier.problem or (None if watch is None else watch.problem)
 
     def view(self) -> MirrorView[V]:
-        """Return the current contents, which later changes do not affect. This copies nothing."""
+        """Return the current contents, which later changes do not affect. This copies nothing.
+
+        Example:
+            client.put("config/colour", "red")
+            with client.mirror("config/") as config:
+                before = config.view()
+                client.put("config/colour", "blue")
+                config.catch_up()
+                print(before["colour"], config["colour"])  # b'red' b'blue'
+        """
         self._copier.check()
         return self._copier.view
 
@@ -224,6 +251,13 @@ class Mirror(Mapping[str, V]):
 
         Raises:
             TimeoutError: there was no change for `timeout` seconds; None: no limit.
+
+        Example:
+            client.put("config/colour", "red")
+            with client.mirror("config/") as config:
+                for view in config.views():
+                    print(dict(view))  # {'colour': b'red'}
+                    break
         """
         while True:
             view = self.view()
@@ -235,6 +269,12 @@ class Mirror(Mapping[str, V]):
         """Wait up to `timeout` seconds for a change; None: no limit. Return whether there was one.
 
         Any change after the revision `since` counts, even one before this call. The default is the current revision.
+
+        Example:
+            with client.mirror("config/") as config:
+                seen = config.revision
+                client.put("config/colour", "blue")
+                print(config.wait_changed(since=seen))  # True
         """
         copier, seen = self._started(), self.revision if since is None else since
         copier.changed.wait_for(lambda: copier.view.changed > seen or copier.ended, Deadline(timeout).at)
@@ -250,6 +290,12 @@ class Mirror(Mapping[str, V]):
         Raises:
             Unavailable: the cluster did not respond.
             TimeoutError: the changes did not arrive in time.
+
+        Example:
+            with client.mirror("config/") as config:
+                client.put("config/colour", "blue")
+                config.catch_up()
+                print(config["colour"])  # b'blue'
         """
         copier = self._started()
         copier.check()
@@ -259,7 +305,12 @@ class Mirror(Mapping[str, V]):
             raise deadline.error(f"{copier.name} did not reach revision {revision}")
 
     def close(self) -> None:
-        """End the mirror. This also ends the waits of other threads."""
+        """End the mirror. This also ends the waits of other threads.
+
+        Example:
+            config = client.mirror("config/")
+            config.close()
+        """
         self._latest.stop("it is closed")
         self._latest.follower.close()
         self._latest.join()

@@ -73,6 +73,12 @@ class Queue(Generic[V]):
             Lost: `fence` is no longer held.
             LeaseTTLTooLarge: the delay is above the server's maximum TTL.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            mail.put("bob@example.com", delay=3600)
+            print([job.state for job in mail.jobs()])  # ['waiting', 'delayed']
         """
         stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
         record, lease, timer = Record(), None, 0
@@ -121,6 +127,15 @@ class Queue(Generic[V]):
             ttl: the seconds after which the attempt fails if this process dies.
             time_limit: the seconds after which the attempt fails if the function has not returned; None: no limit.
             retry_after_limit: whether such an attempt is retried, although its function may still be running.
+
+        Example:
+            def send(job):
+                client.put("sent", job.value, fence=job)
+            mail = client.queue("mail")
+            with client.watch("sent") as sent, mail.start(send, time_limit=60):
+                mail.put("ada@example.com")
+                event = sent.next()
+                print(event.value)  # b'ada@example.com'
         """
         work, ttl = Work(function, time_limit, retry_after_limit), valid_ttl(ttl)
         self._session.connections.check()
@@ -144,6 +159,12 @@ class Queue(Generic[V]):
             Unavailable, OutcomeUnknown: the cluster did not respond until the timeout. No job is lost.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            with mail.claim() as job:
+                print(job.value)  # b'ada@example.com'
         """
         claim = Claim(self._session, self._spec, valid_ttl(ttl), Waiter(self._spec))
         return claim.run(Job, Deadline(timeout))
@@ -152,6 +173,11 @@ class Queue(Generic[V]):
         """Return the number of jobs that are waiting, delayed or running. Dead ones do not count.
 
         etcd RPC: `KV.Txn`.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            print(mail.count())  # 1
         """
         reads = [GetRange(prefix=folder, limit=1) for folder in ("waiting/", "reserved/")]
         result = self._keys.txn(then=reads, timeout=timeout)
@@ -167,6 +193,12 @@ class Queue(Generic[V]):
 
         Raises:
             Compacted: that revision was compacted before the last job was read.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            mail.put("bob@example.com", delay=3600)
+            print([job.state for job in mail.jobs()])  # ['waiting', 'delayed']
         """
         if state is not None and state not in FOLDERS:
             raise ValueError(f"there is no state {state!r}: use one of {', '.join(FOLDERS)}")
@@ -185,6 +217,13 @@ class Queue(Generic[V]):
 
         Raises:
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            with mail.claim() as job:
+                job.reject("no such address")
+            print(mail.retry(job.id))  # True
         """
         return self._take_dead(job, [*Record().writes(job, revision=self._revision(timeout))], timeout)
 
@@ -192,6 +231,13 @@ class Queue(Generic[V]):
         """Delete the dead job with this ID. Return False if there is none.
 
         etcd RPC: `KV.Txn`.
+
+        Example:
+            mail = client.queue("mail")
+            mail.put("ada@example.com")
+            with mail.claim() as job:
+                job.reject("no such address")
+            print(mail.discard(job.id))  # True
         """
         return self._take_dead(job, [Delete(f"jobs/{job}")], timeout)
 

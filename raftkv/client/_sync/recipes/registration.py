@@ -204,6 +204,10 @@ class Registration(Generic[V]):
             Closed: the registration has ended.
             Refused: the server refused the value. The previous one remains.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            with client.register("web/1", "10.0.0.1:80") as registration:
+                print(registration.update("10.0.0.1:8080"))  # True
         """
         return self._registrar.update(self._scope.encode(value), self._registrar.session.deadline(timeout))
 
@@ -211,6 +215,11 @@ class Registration(Generic[V]):
         """End the registration, and delete the key unless another client has it. In an outage, it expires.
 
         etcd RPC: `Lease.LeaseRevoke`.
+
+        Example:
+            registration = client.register("web/1", "10.0.0.1:80")
+            registration.close()
+            print(client.get("web/1"))  # None
         """
         self._registrar.stop("it is closed")
         self._registrar.withdraw()

@@ -173,6 +173,12 @@ class Schedule(Generic[V]):
 
         Raises:
             TypeError: the schedule was created without `every` or `cron`.
+
+        Example:
+            def report(run):
+                client.put(f"reports/{run.due.date()}", "sent", fence=run)
+            worker = client.schedule("report", cron="0 3 * * *").start(report, time_limit=3600)
+            worker.close()
         """
         work, ttl, declared = Work(function, time_limit, retry_after_limit), valid_ttl(ttl), False
         with contextlib.suppress(ClientError):
@@ -204,6 +210,10 @@ class Schedule(Generic[V]):
             Unavailable, OutcomeUnknown: the cluster did not respond until the timeout.
             LeaseTTLTooLarge: the TTL is above the server's maximum.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            with client.schedule("tick", every=1).claim() as run:
+                run.complete(then=[Put("last tick", run.due.isoformat())])
         """
         ttl, deadline = valid_ttl(ttl), Deadline(timeout)
         if not self._declared:
@@ -219,6 +229,11 @@ class Schedule(Generic[V]):
 
         Raises:
             ValueError: the stored state is damaged.
+
+        Example:
+            with client.schedule("tick", every=1).claim() as run:
+                status = client.schedule("tick").status()
+                print(status.current.due == run.due, status.last_error)  # True None
         """
         return ScheduleStatus.of(self._keys.range(prefix="", timeout=timeout), time.time())
 
@@ -226,6 +241,9 @@ class Schedule(Generic[V]):
         """Return the worker that holds the current run, as HOST:PID, or None if there is none.
 
         etcd RPC: `KV.Txn`.
+
+        Example:
+            print(client.schedule("report").owner() or "not running")  # not running
         """
         state = self._read(timeout)
         return state.record.owner if state.running else None
@@ -242,6 +260,14 @@ class Schedule(Generic[V]):
             LookupError: the schedule is not stored.
             OutcomeUnknown: the run was added once or not at all.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+
+        Example:
+            def report(run):
+                client.put("report", "sent", fence=run)
+            nightly = client.schedule("report", cron="0 3 * * *")
+            with client.watch("report") as reports, nightly.start(report):
+                nightly.run_now()
+                print(reports.wait(timeout=60))  # True
         """
         while True:
             state = self._read(timeout)
@@ -264,6 +290,11 @@ class Schedule(Generic[V]):
         The current run loses its claim. Workers log the removal, and stay idle until a `start` stores a timetable.
 
         etcd RPC: `KV.DeleteRange`.
+
+        Example:
+            with client.schedule("tick", every=1).claim():
+                pass  # The first claim stores the schedule.
+            print(client.schedule("tick").remove())  # True
         """
         return bool(self._keys.delete(prefix="", timeout=timeout))
 

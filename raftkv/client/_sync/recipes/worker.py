@@ -275,6 +275,12 @@ class Worker:
 
         This returns after at most `timeout` seconds; None: three times the timeout of the client. Called by the job
         itself, it does not wait.
+
+        Example:
+            def send(job):
+                client.put("sent", job.value, fence=job)
+            worker = client.queue("mail").start(send)
+            worker.close()
         """
         self._loop.stop(_STOPPED)
         self._loop.waiter.interrupt()
