@@ -31,7 +31,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
     "load/accounts load/grants load/memory load/policy load/scheduler",
-    "protocol/chunked protocol/wire",
+    "protocol/checksum protocol/chunked protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "raft/ready",
     "replica/driver/applier replica/driver/consensus replica/driver/fan_out replica/driver/headers",

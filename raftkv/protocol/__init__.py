@@ -2,6 +2,7 @@
 
 - `status`: gRPC status codes, and the exception that carries one.
 - `wire`: protobuf's wire format.
+- `checksum`: CRC-32C.
 - `chunked`: large messages, kept in chunks.
 - `shared`: responses that share all but their first bytes.
 - `enum_names`: names of protobuf enum values.

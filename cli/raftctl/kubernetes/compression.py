@@ -6,8 +6,7 @@ body is the value itself, or its length as a varint and a raw DEFLATE stream (RF
 
 import zlib
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import decode_varint, varint
 
 FRAME = b"\0k8s"
@@ -61,7 +60,7 @@ def compress(plain: bytes) -> bytes:
 
 def _frame(algorithm: int, body: bytes) -> bytes:
     start = FRAME + bytes([algorithm])
-    checksum: int = google_crc32c.value(start + body)
+    checksum = crc32c(start + body)
     return start + checksum.to_bytes(4, "little") + body
 
 

@@ -22,10 +22,9 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-import google_crc32c
-
 from raftkv.backup.archive.errors import ArchiveError, Damaged, missing_extra
 from raftkv.backup.archive.limits import is_manifest, max_decompressed_bytes, max_stored_bytes
+from raftkv.protocol.checksum import crc32c
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -57,7 +56,7 @@ class BlockEncoder:
         self._recipients = [_recipient(one) for one in recipients]
         self.recipients = sorted({str(one) for one in self._recipients})
         """The public keys in their canonical form and order."""
-        self.fingerprint = google_crc32c.value(",".join(self.recipients).encode())
+        self.fingerprint = crc32c(",".join(self.recipients).encode())
         """A checksum of `recipients`; 0 without any."""
 
     def encode_object(self, name: str, contents: Iterable[bytes]) -> bytes:
@@ -227,7 +226,7 @@ def _trailer(name: str, blocks: bytes) -> bytes:
 
 
 def _checksum(fields: bytes, payload: bytes) -> bytes:
-    return _U32.pack(google_crc32c.extend(google_crc32c.value(fields), payload))
+    return _U32.pack(crc32c(payload, crc32c(fields)))
 
 
 def _damaged(name: str, reason: str) -> Damaged:

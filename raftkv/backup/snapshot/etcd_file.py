@@ -16,12 +16,12 @@ import struct
 from collections.abc import Iterator
 from typing import NamedTuple, TypeVar
 
-import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raftkv.backup.snapshot.bbolt import DamagedFile, Database
 from raftkv.backup.snapshot.snapshot_file import OfflineError, Progress, Summary, content_bytes, no_progress, unreadable
 from raftkv.pb import auth_pb2, kv_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import VARINT, decode_varint, split_tag
 from raftkv.store.lease import MAX_TTL_SECONDS
 
@@ -140,9 +140,9 @@ class EtcdFile:
         keys: set[bytes] = set()
         with self._reading():
             for name, bucket in self._buckets.items():
-                crc = google_crc32c.extend(crc, name)
+                crc = crc32c(name, crc)
                 for key, value in bucket.items():
-                    crc = google_crc32c.extend(google_crc32c.extend(crc, key), value)
+                    crc = crc32c(value, crc32c(key, crc))
                     if name == _KEY:
                         revision, _, deleted, kv = _record(key, value)
                         (keys.discard if deleted else keys.add)(kv.key)

@@ -15,9 +15,8 @@ import logging
 import os
 from collections.abc import Iterable
 
-import google_crc32c
-
 from raftkv.pb import log_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.raft import EntryKind, NodeId
 from raftkv.replica.state.membership import Membership
 from raftkv.store.wal import WalContents
@@ -30,7 +29,7 @@ FILE = "known-peers"
 
 def _encode(members: Iterable[NodeId]) -> bytes:
     lines = "".join(f"{member:016x}\n" for member in sorted(members)).encode()
-    return lines + b"crc32c %08x\n" % google_crc32c.value(lines)
+    return lines + b"crc32c %08x\n" % crc32c(lines)
 
 
 def _decode(data: bytes) -> frozenset[NodeId]:

@@ -14,9 +14,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
-from google_crc32c import value as crc32c
 
 from raftkv.pb import storage_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.files import MANIFEST, Files, StoreDamaged
 from raftkv.store.engine.manifest import (
     apply_changes,

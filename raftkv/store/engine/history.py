@@ -10,9 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress
 from typing import Final
 
-from google_crc32c import value as crc32c
-
 from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, Task
+from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.compression import LOADED_SHARE, Compressor
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segment, inverted
@@ -267,7 +266,7 @@ class RecordHistory:
             lease: ID of the key's lease; 0: none.
             previous: number of the key's previous record: negative if that is a deletion, 0 if there is none.
         """
-        checksum: int = crc32c(value)
+        checksum = crc32c(value)
         skip = self._skip(abs(previous), checksum)
         last, columns = self._last, self._columns
         self._keys.append(key)

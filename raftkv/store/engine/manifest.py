@@ -9,10 +9,10 @@ import struct
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 
-import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import storage_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.store import cluster_version
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.view import META, Tables
@@ -72,7 +72,7 @@ def is_well_formed(manifest: storage_pb2.Manifest) -> bool:
 
 
 def _checksum(head: bytes, body: bytes) -> bytes:
-    return _CHECKSUM.pack(google_crc32c.extend(google_crc32c.value(head), body))
+    return _CHECKSUM.pack(crc32c(body, crc32c(head)))
 
 
 def encode_changes(name: bytes, changes: Mapping[bytes, bytes | None]) -> Iterator[storage_pb2.Table]:

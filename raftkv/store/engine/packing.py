@@ -16,9 +16,8 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import cast
 
-from google_crc32c import value as crc32c
-
 from raftkv.pb import storage_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.backend import Backend
 from raftkv.store.engine.files import MANIFEST, RECEIVED, Files, StoreDamaged, generations
 from raftkv.store.engine.manifest import decode_manifest, encode_manifest, meta_of, segments_of

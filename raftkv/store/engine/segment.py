@@ -17,8 +17,7 @@ from itertools import accumulate, compress, repeat
 from operator import not_, sub
 from typing import Final
 
-from google_crc32c import value as crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.chains import Chains
 from raftkv.store.engine.columns import Computed, Shared, Sums, ascending, narrowest
 from raftkv.store.engine.files import SegmentFile

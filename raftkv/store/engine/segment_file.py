@@ -13,9 +13,9 @@ from itertools import accumulate, chain, compress
 from typing import Any
 
 from google.protobuf.message import DecodeError
-from google_crc32c import value as crc32c
 
 from raftkv.pb import storage_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.columns import narrowest
 from raftkv.store.engine.files import Files, SegmentFile
 from raftkv.store.engine.grouping import CHAIN_COLUMNS, SHARED_COLUMNS, grouped

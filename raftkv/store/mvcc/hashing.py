@@ -11,9 +11,8 @@ from heapq import merge
 from itertools import chain
 from typing import NamedTuple
 
-import google_crc32c
-
 from raftkv import errors
+from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import bytes_field, varint
 from raftkv.store.engine import Record, View
 from raftkv.store.mvcc.encoding import KV, KV_KEY
@@ -118,9 +117,9 @@ def hash_as_etcd(view: View, revision: int = 0) -> EtcdHash:
         records = view.records(compacted + 1, last + 1)
         if compacted > 0:
             records = chain(_compacted_versions(view, compacted, last), records)
-    crc, extend = google_crc32c.value(b"key"), google_crc32c.extend
+    crc = crc32c(b"key")
     for key, value in _etcd_items(records):
-        crc = extend(extend(crc, key), value)
+        crc = crc32c(value, crc32c(key, crc))
     return EtcdHash(crc, last, compacted)
 
 

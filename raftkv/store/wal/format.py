@@ -17,8 +17,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-import google_crc32c
-
+from raftkv.protocol.checksum import crc32c
 from raftkv.store.wal.reader import Reader
 
 SECTOR_BYTES: Final = 512
@@ -145,7 +144,7 @@ _TYPES: Final = {int(kind): kind for kind in RecordType}
 
 def checksum(chain: int, data: bytes) -> int:
     """Return the CRC-32C of `data`, continued from `chain`."""
-    return int(google_crc32c.extend(chain, data))
+    return crc32c(data, chain)
 
 
 def encode_record(kind: RecordType, payload: bytes, chain: int) -> tuple[bytes, int]:

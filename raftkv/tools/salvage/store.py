@@ -9,11 +9,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 from functools import cached_property
 
-from google_crc32c import value as crc32c
-
 from raftkv.backup.snapshot.conversion import FLUSH_BYTES
 from raftkv.backup.snapshot.snapshot_file import Progress
 from raftkv.pb import kv_pb2, storage_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.replica.state.entries import decode_proposals
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.engine.files import Files

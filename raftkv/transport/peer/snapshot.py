@@ -23,10 +23,10 @@ from functools import partial
 from typing import Protocol
 from urllib.parse import urlsplit
 
-import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.system.backoff import Backoff
@@ -264,7 +264,7 @@ class _Sender:
         data = await self._read(offset, length)
         self._kept.append((offset, data))
         self._read_bytes += len(data)
-        self._checksum = google_crc32c.extend(self._checksum, data)
+        self._checksum = crc32c(data, self._checksum)
         return data
 
 
@@ -417,7 +417,7 @@ class _Receiver:
             self._start(sink.finish)
         elif data := part.data[self.received_bytes - part.offset :]:
             self.received_bytes += len(data)
-            self._checksum = google_crc32c.extend(self._checksum, data)
+            self._checksum = crc32c(data, self._checksum)
             self._start(partial(sink.write, data))
         await self.settle()
 

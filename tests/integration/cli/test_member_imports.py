@@ -12,8 +12,8 @@ from tests.support.programs.processes import Cluster
 MAX_OWN_MODULES = 390
 LIBRARIES = {
     "bcrypt",
+    "fastcrc",
     "google",
-    "google_crc32c",
     "h11",
     "hpack",
     "prometheus_client",

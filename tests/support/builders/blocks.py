@@ -2,7 +2,7 @@
 
 import struct
 
-import google_crc32c
+from raftkv.protocol.checksum import crc32c
 
 HEADER_BYTES = 14
 
@@ -14,12 +14,12 @@ def block(payload: bytes, *, encrypted: bool, version: int = 1) -> bytes:
 
 def trailer(name: str, blocks: bytes) -> bytes:
     """Return the block that ends the object `name`, after `blocks`."""
-    return _block(1, 2, struct.pack("<I", google_crc32c.value(name.encode() + blocks)))
+    return _block(1, 2, struct.pack("<I", crc32c(name.encode() + blocks)))
 
 
 def _block(version: int, kind: int, payload: bytes) -> bytes:
     fields = b"RKVA" + struct.pack("<BBI", version, kind, len(payload))
-    return fields + struct.pack("<I", google_crc32c.value(fields + payload)) + payload
+    return fields + struct.pack("<I", crc32c(fields + payload)) + payload
 
 
 def chunks(data: bytes) -> list[bytes]:

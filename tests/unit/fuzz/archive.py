@@ -9,7 +9,6 @@ from collections.abc import Callable
 from pathlib import Path, PurePosixPath
 
 from google.protobuf.message import Message
-from google_crc32c import value as crc32c
 
 from raftkv.backup import archive
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Catalog, export, verify
@@ -20,6 +19,7 @@ from raftkv.backup.archive.names import DAMAGED, LABEL, BaseBackup, ManifestName
 from raftkv.backup.archive.targets import locate
 from raftkv.backup.archiver import ArchiveOptions, retention
 from raftkv.pb import archive_pb2
+from raftkv.protocol.checksum import crc32c
 from tests.support.released.samples import DIRECTORY
 from tests.unit.backup.archive.world import MemoryBucket
 from tests.unit.fuzz.bytestream import Choices

@@ -5,9 +5,8 @@ import errno
 import struct
 from unittest.mock import patch
 
-from google_crc32c import value as crc32c
-
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine import LEASES, MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat, deltas
 from raftkv.store.engine.manifest import decode_manifest, encode_manifest
 from raftkv.store.mvcc import Store

@@ -11,7 +11,6 @@ import tracemalloc
 import zlib
 from pathlib import Path
 
-import google_crc32c
 import pytest
 
 from raftctl.kubernetes.cbor import CBOR
@@ -19,6 +18,7 @@ from raftctl.kubernetes.compression import FRAME, MAX_BYTES, compress, decompres
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, parse
 from raftctl.kubernetes.yaml import dump, load
+from raftkv.protocol.checksum import crc32c
 
 DATA = Path(__file__).parent / "data"
 VALUES = {name: base64.b64decode(value) for name, value in json.loads((DATA / "encodings.json").read_text()).items()}
@@ -28,7 +28,7 @@ STREAM = zlib.compress(b"{}", wbits=-15)
 
 def frame(algorithm: int, body: bytes) -> bytes:
     start = FRAME + bytes([algorithm])
-    return start + google_crc32c.value(start + body).to_bytes(4, "little") + body
+    return start + crc32c(start + body).to_bytes(4, "little") + body
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ from itertools import chain, repeat
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-import google_crc32c
 import pytest
 
 from raftkv.pb import peer_pb2
+from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
 from raftkv.system.listening import listen
@@ -366,7 +366,7 @@ class Caller:
 
 
 def hash_of(data: bytes) -> bytes:
-    return google_crc32c.value(data).to_bytes(4)
+    return crc32c(data).to_bytes(4)
 
 
 @pytest.fixture
