@@ -20,7 +20,7 @@ from raftkv.server.config.flags import environment_warnings, with_sources
 from raftkv.server.config.memory import describe
 from raftkv.server.config.tls_settings import tls_warnings
 from raftkv.server.member import MemberServer
-from raftkv.system import logs, memory, resources, signals, systemd
+from raftkv.system import fallbacks, logs, memory, resources, signals, systemd
 from raftkv.system.build_info import VERSION
 
 logger = logging.getLogger("raftkv")
@@ -43,6 +43,8 @@ def serve(config: Config, bound: dict[str, socket.socket]) -> int:
         return logs.refuse(with_sources(f"{problem}: choose a file in a writable directory", config.sources))
     for warning in (*environment_warnings(os.environ), *config.warnings, *tls_warnings(config)):
         logger.warning(warning)
+    for fallback in fallbacks.of_member():
+        logger.warning(str(fallback))
     resources.raise_file_limit()
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_run(_with_memory_limit(config), bound))

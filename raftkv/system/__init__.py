@@ -12,6 +12,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `memory`: the limit of the control group, and the memory that is used and left.
 - `terminal`: broken pipes, and whether there is a terminal or a desktop.
 - `clocks`: a clock that tests cannot freeze, and the boot clock.
+- `fallbacks`: libraries that run without their native code.
 
 Their functions raise OSError if the system refuses a call. On Windows, those that only members need raise
 `UnsupportedSystem`. The client imports some of these modules, so they defer slow imports.

@@ -9,6 +9,7 @@ from click import HelpFormatter
 
 from raftkv import ETCD_API_VERSION
 from raftkv.server.config.flags import FLAGS, PUBLIC, SETTINGS
+from raftkv.system import fallbacks
 from raftkv.system.build_info import VERSION
 
 _TEXT = """\
@@ -39,12 +40,13 @@ Examples:
 
 
 def versions() -> str:
-    """Return the versions of raftkv, of the etcd API and of Python."""
+    """Return the versions of raftkv, of the etcd API and of Python, and a warning for each slow library."""
     lines = [f"raftkv {VERSION}", f"etcd Version: {ETCD_API_VERSION}"]
     # When run as `etcd`, print etcd's line first: some installers read the version from the first line.
     if os.path.basename(sys.argv[0]) == "etcd":
         lines.reverse()
-    return "\n".join([*lines, f"Python {platform.python_version()}"])
+    warnings = [f"Warning: {fallback}" for fallback in fallbacks.of_installation()]
+    return "\n".join([*lines, f"Python {platform.python_version()}", *warnings])
 
 
 def shown_default(flag: str) -> str:

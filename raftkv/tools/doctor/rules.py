@@ -61,6 +61,7 @@ RULES = (
     repairs.damaged_stores,
     availability.membership,
     shared_ca,
+    speed.libraries,
     blind_spots,
 )
 """All rules. Causes come before their effects, because the first of a member's worst problems becomes its state."""
