@@ -2,20 +2,23 @@
 # The base image can be any Debian with Python 3.11 or later and its venv module, for example if no registry is reachable:
 #   docker build -t raftkv --build-arg BASE_IMAGE=my-debian-with-python .
 # Other systems must include a C compiler and Python's header files, or use plain Python: --build-arg RAFTKV_PURE=1.
+# With musl, they must also include Rust, or do without encrypted backups: --build-arg RAFTKV_AGE=0.
 ARG BASE_IMAGE=python:3.12-slim
 
 FROM ${BASE_IMAGE} AS build
 ARG RAFTKV_PURE=
+ARG RAFTKV_AGE=1
 # The official Python images include the header files. Debian's own Python has them in a separate package.
 RUN [ "$RAFTKV_PURE" = 1 ] || ! command -v apt-get || { apt-get update \
  && apt-get install --yes --no-install-recommends gcc libc6-dev $([ ! -e /usr/bin/python3 ] || echo libpython3-dev); }
 WORKDIR /src
-COPY requirements/build.lock requirements/run.lock requirements/
+COPY requirements/age.lock requirements/build.lock requirements/run.lock requirements/
 # One pip fills both environments. Only the second needs bytecode, because containers may be read-only.
 RUN python3 -m venv /opt/build \
  && /opt/build/bin/python -m pip install --no-cache-dir --no-compile --require-hashes -r requirements/build.lock \
  && python3 -m venv --without-pip /opt/raftkv \
- && /opt/build/bin/python -m pip --python /opt/raftkv install --no-cache-dir --require-hashes -r requirements/run.lock
+ && /opt/build/bin/python -m pip --python /opt/raftkv install --no-cache-dir --require-hashes -r requirements/run.lock \
+    $([ "$RAFTKV_AGE" = 0 ] || echo -r requirements/age.lock)
 COPY . ./
 RUN /opt/build/bin/python -m pip wheel --verbose --no-cache-dir --no-deps --no-build-isolation . \
  && /opt/build/bin/python -m pip --python /opt/raftkv install --no-cache-dir --no-deps raftkv-*.whl \

@@ -25,7 +25,9 @@ for requirement in project["dependencies"] + extras["age"] + extras["s3"]:
 }
 
 lock dev --extra dev --extra build pyproject.toml
-lock run --extra age --extra s3 --extra build -c requirements/dev.lock pyproject.toml
+lock run --extra s3 --extra build -c requirements/dev.lock pyproject.toml
+# pyrage has no wheels for musl, so `make run` does without it.
+echo pyrage | lock age -c requirements/dev.lock -
 printf '%s\n' setuptools mypy types-protobuf | lock build -c requirements/dev.lock -
 lower_bounds | lock lowest -
 lock protoc --group protoc

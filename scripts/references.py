@@ -110,7 +110,8 @@ def wrong_dependencies(nodes: list[ast.AST]) -> Iterator[str]:
     imported = _imported_packages(nodes)
     for name in sorted(imported - declared.keys()):
         yield f"pyproject.toml: {name} is imported, but not declared with a lower bound"
-    for name in sorted(declared.keys() - imported):
+    # The standard library's zoneinfo imports tzdata.
+    for name in sorted(declared.keys() - imported - {"tzdata"}):
         yield f"pyproject.toml: {name} is declared, but not imported"
     for name, version in sorted(declared.items() - _pins("lowest").items()):
         yield f"requirements/lowest.lock: {name} is not pinned to its lower bound, {version}"
@@ -134,9 +135,9 @@ def _pins(lock: str) -> dict[str, Version]:
 
 
 def _versions(requirements: Iterable[str]) -> dict[str, Version]:
-    """Return the one version that each requirement names, by the normalised name of its package."""
-    parsed = map(Requirement, requirements)
-    return {canonicalize_name(one.name): Version(specifier.version) for one in parsed for specifier in one.specifier}
+    """Return the lowest version that each requirement allows, by the normalised name of its package."""
+    bounds = ((one.name, bound) for one in map(Requirement, requirements) for bound in one.specifier)
+    return {canonicalize_name(name): Version(bound.version) for name, bound in bounds if bound.operator != "<"}
 
 
 if __name__ == "__main__":

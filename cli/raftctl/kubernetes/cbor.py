@@ -9,8 +9,6 @@ import math
 from collections import defaultdict
 from typing import Any, NoReturn
 
-import cbor2
-
 CBOR = b"\xd9\xd9\xf7"
 """First bytes of such a value: the tag of self-described CBOR (RFC 8949, section 3.4.6)."""
 _BASE64_TAG = 22
@@ -22,7 +20,10 @@ def load(value: bytes) -> Any:
 
     Raises:
         ValueError: the value is damaged, or contains something that JSON cannot express.
+        ImportError: cbor2 is missing or too old, because it is no dependency on Intel Macs.
     """
+    import cbor2
+
     # Refuse all other tags: with cbor2's tags for shared values, a few bytes can describe a huge or cyclic object.
     tags: defaultdict[int, Any] = defaultdict(lambda: _refuse_tag, {_BASE64_TAG: _base64})
     file = io.BytesIO(value.removeprefix(CBOR))
@@ -30,6 +31,9 @@ def load(value: bytes) -> Any:
         found = cbor2.load(file, semantic_decoders=tags, allow_duplicate_keys=False, strict_hashable_types=True)
     except cbor2.CBORDecodeError as error:
         raise ValueError(str(error)) from error
+    except TypeError as error:
+        # Older versions lack these options. Errors of the tags' decoders arrive as CBORDecodeError.
+        raise ImportError("cbor2 is too old") from error
     if file.read(1):
         raise ValueError("data follows the object")
     return _to_json(found)
@@ -40,7 +44,10 @@ def dump(value: Any) -> bytes:
 
     Raises:
         ValueError: the value contains something that JSON cannot express.
+        ImportError: cbor2 is missing.
     """
+    import cbor2
+
     return CBOR + cbor2.dumps(_from_json(value), canonical=True)
 
 

@@ -48,6 +48,7 @@ def decode(value: bytes, revision: int = 0) -> Any:
 
     Raises:
         NotAnObject: the value is encrypted or damaged, or neither JSON, CBOR nor an object of a built-in kind.
+            Also if it is CBOR, and cbor2 is missing or too old.
     """
     if not value:
         raise NotAnObject("no value")
@@ -60,7 +61,7 @@ def decode(value: bytes, revision: int = 0) -> Any:
         if value.startswith(PROTOBUF):
             found = _from_protobuf(value)
         else:
-            found = cbor.load(value) if value.startswith(cbor.CBOR) else _from_json(value)
+            found = _from_cbor(value) if value.startswith(cbor.CBOR) else _from_json(value)
     except FrameError as error:
         raise NotAnObject(str(error)) from error
     except (ValueError, OverflowError, RecursionError, DecodeError) as error:
@@ -122,6 +123,14 @@ def _from_protobuf(value: bytes) -> Json:
     for claim in claim_templates(shown):
         claim.update(CLAIM_KIND)
     return shown
+
+
+def _from_cbor(value: bytes) -> Any:
+    try:
+        return cbor.load(value)
+    except ImportError:
+        remedy = "run `pip install 'cbor2>=6.3'`, which needs Rust on an Intel Mac"
+        raise NotAnObject(f"CBOR, which needs cbor2 6.3 or later: {remedy}") from None
 
 
 def _from_json(value: bytes) -> Any:

@@ -59,7 +59,7 @@ def _libraries(programs: Iterable[Path]) -> set[Path]:
 
 def _base() -> Path:
     """Return the layer with Python, the tools and raftkv's dependencies. It is built once for each version of them."""
-    lock = (ROOT / "requirements/run.lock").read_text()
+    lock = "".join((ROOT / f"requirements/{name}.lock").read_text() for name in ("run", "age"))
     python = Path(sys.executable).resolve()
     digest = hashlib.sha256(f"{lock}{python}{sys.version}{Path(__file__).read_text()}".encode()).hexdigest()
     built = etcd_build.CACHE / f"base-image-{digest[:12]}.tar"

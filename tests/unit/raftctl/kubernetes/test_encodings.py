@@ -5,8 +5,10 @@ objects of data/cluster.json.
 """
 
 import base64
+import importlib.util
 import json
 import random
+import sys
 import tracemalloc
 import zlib
 from pathlib import Path
@@ -24,6 +26,12 @@ DATA = Path(__file__).parent / "data"
 VALUES = {name: base64.b64decode(value) for name, value in json.loads((DATA / "encodings.json").read_text()).items()}
 KUBECTL = {one["kubectl"]["kind"]: one["kubectl"] for one in json.loads((DATA / "cluster.json").read_text())}
 STREAM = zlib.compress(b"{}", wbits=-15)
+
+
+@pytest.fixture(autouse=True)
+def _skip_without_cbor2(request: pytest.FixtureRequest) -> None:
+    if "cbor" in request.node.name.lower() and not importlib.util.find_spec("cbor2"):
+        pytest.skip("needs cbor2, which has no wheels for Intel Macs")
 
 
 def frame(algorithm: int, body: bytes) -> bytes:
@@ -59,6 +67,15 @@ def test_cbor_is_encoded_as_by_the_api_server() -> None:
         "empty": [None, True, False, "", [], {}],
     }
     assert encode(load(dump(shown).encode()), value) == value
+
+
+def test_a_missing_library_is_named_and_affects_no_other_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "cbor2", None)
+    shown = decode(VALUES["compressed JSON"])
+    with pytest.raises(NotAnObject, match="pip install 'cbor2"):
+        decode(VALUES["CBOR"])
+    with pytest.raises(NotAnObject, match="pip install 'cbor2"):
+        encode(shown, VALUES["CBOR"])
 
 
 def test_binary_data_in_cbor_is_shown_as_base64() -> None:
