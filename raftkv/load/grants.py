@@ -76,12 +76,14 @@ class Grant:
         """
         if self.try_resize(size):
             return
-        account = self.account
+        account, priority = self.account, self._priority_at(size)
+        if account.trust is Trust.UNAUTHENTICATED or size > account.memory.limits.cap_bytes(priority):
+            raise self._refusal()
         # A call that holds memory must not queue behind a new one, which may be waiting for that memory.
         lane = (account, "request" if self.bytes else "call")
         wait = Wait(lane, partial(self.try_resize, size), partial(self._evict_for, size))
         wait.uncounted_bytes = STREAM_BYTES + uncounted_bytes
-        if account.trust is Trust.UNAUTHENTICATED or not await account.wait(self._priority_at(size), wait):
+        if not await account.wait(priority, wait):
             raise self._refusal()
 
     async def receive(self, size: int, uncounted_bytes: int) -> None:

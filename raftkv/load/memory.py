@@ -99,7 +99,7 @@ class MemoryBudget:
         self.used_bytes = 0
         """Only `reserve` and `release` change it."""
         self.buffered_bytes = 0
-        """Size of the buffers of all authenticated clients. No other buffers may get one of them evicted."""
+        """Size of the buffers of all authenticated clients."""
         self.unauthenticated_bytes = 0
         self.unauthenticated_fixed_bytes = 0
         """The sums of `Account.total_bytes` and `Account.fixed_bytes` over the unauthenticated connections."""

@@ -174,7 +174,7 @@ class Limits:
 
         # One client
         self.one_client_bytes = max(budget // 2, reserve)
-        """Memory of a connection's requests and buffers, above which its bulk calls wait. Others get a little more."""
+        """Memory of a connection's requests and buffers, above which its bulk calls wait."""
         self.others_bytes = budget // 8
         """Free memory that a connection must leave once it holds over half of what the index leaves."""
 
@@ -212,8 +212,9 @@ class Limits:
 
     def cap_bytes(self, priority: Priority) -> int:
         """Return the memory of a connection's requests and buffers, above which its calls of a priority wait."""
-        extra = self.reserve_bytes if priority is Priority.URGENT else self.part_bytes(priority)
-        return self.one_client_bytes + extra
+        # Nothing else that the connection does may keep out its small calls, nor these its urgent ones.
+        extra = {Priority.URGENT: self.reserve_bytes, Priority.SMALL: self.reserve_bytes - self.urgent_bytes}
+        return self.one_client_bytes + extra.get(priority, self.part_bytes(priority))
 
     def dominates(self, size: int, index_bytes: int) -> bool:
         """Return whether `size` bytes of one connection exceed half of what the index leaves."""

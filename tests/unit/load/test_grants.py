@@ -106,12 +106,17 @@ async def test_a_connection_at_its_cap_waits_without_evictions_and_can_still_ren
     account = Account(memory)
     take_all(account, Priority.BULK)
     assert account.total_bytes == BUDGET // 2
-    for priority in (Priority.LOCK, Priority.SMALL, Priority.PAGE, Priority.URGENT):
+    for priority in (Priority.LOCK, Priority.PAGE, Priority.SMALL, Priority.URGENT):
         assert take_all(account, priority)
     assert account.total_bytes == BUDGET // 2 + RESERVE
     with pytest.raises(Overloaded):
         await call(account, Priority.SMALL)
     memory.on_shortage.assert_not_called()
+
+
+async def test_a_request_above_the_cap_is_refused_without_waiting() -> None:
+    with pytest.raises(Overloaded):
+        await asyncio.wait_for(Grant(Account(full_memory())).acquire(BUDGET // 2 + 1), EVICT_SECONDS)
 
 
 async def test_a_connection_borrows_half_of_a_part_and_a_bulk_call_nothing() -> None:

@@ -755,7 +755,7 @@ def test_the_summary_says_only_what_was_checked(world: HealthyCluster) -> None:
 
 
 @pytest.mark.parametrize("kind", Problem)
-def test_each_problem_of_the_backup_is_a_finding_and_is_in_the_runbook(world: HealthyCluster, kind: Problem) -> None:
+def test_each_problem_of_the_backup_is_a_finding_and_is_documented(world: HealthyCluster, kind: Problem) -> None:
     backup_ages(world, 0, 0, 0)
     world.metric(2, f'raftkv_backup_problem{{kind="{kind}"}}', 0, 1)
     (finding,) = world.findings()
