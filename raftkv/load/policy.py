@@ -24,6 +24,8 @@ CALL_BYTES: Final = 4 << 10
 """Estimated memory of a unary call that waits, without its messages."""
 STREAM_BYTES: Final = 16 << 10
 """Estimated memory of a call or an HTTP request that has a task, without its messages."""
+TASK_BYTES: Final = 8 << 10
+"""Estimated memory of the task and stream of a large response. It counts as a buffer, so the evictor sees a stall."""
 UNRESERVED_BYTES: Final = 16 << 10
 """Size up to which a response needs no grant. It counts as a buffer if its client does not read it."""
 IDLE_BYTES: Final = 4 << 10
@@ -45,12 +47,18 @@ MAX_SUBMITTED_BYTES = 8 << 20
 READ_AHEAD_BYTES = 1 << 20
 READ_AHEAD_MESSAGES = 1024
 """Requests that wait for the handler of a stream, above which it is not read. One large request may exceed them."""
+UNCOUNTED_BYTES = 64 << 10
+"""Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
+wasted work, because most are processed in the same event-loop iteration."""
+MAX_OUTPUT_BYTES: Final = 1 << 20
+"""Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
+have no flow-control window and would pile up."""
 MAX_UNSENT_BYTES: Final = 256 << 10
 """Maximum bytes of a response that wait for the client. Above it, the application waits."""
 TLS_BYTES = 32 << 10
 """Memory of a connection's TLS state, without what the client has sent in the handshake."""
 MAX_HANDSHAKES = 1024
-"""Maximum handshakes of a listener that have TLS state."""
+"""Maximum handshakes of a listener that have TLS state: 32 MiB."""
 SILENT_SECONDS = 4.0
 """Time for which a client must have kept the server waiting before its handshake is dropped in favour of another."""
 
@@ -79,6 +87,10 @@ EVICT_SECONDS: Final = 1.0
 """Interval at which a waiting call starts the evictor."""
 STALLED_SECONDS: Final = 3.0
 """Time for which a client must read nothing during a shortage, before it is evicted."""
+READ_SECONDS = 60.0
+"""Maximum time in which a client may read nothing of a large or complete response, even without a shortage."""
+BODY_SECONDS = 60.0
+"""Maximum time from the first to the last byte of a request message, whose memory is reserved meanwhile."""
 
 OVERTAKING_CALLS: Final = (
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -319,6 +331,8 @@ ITERATION_WORK: Final = 128
 unit, and one more per 64 bytes. The remaining data waits in the scheduler's group of floods."""
 BATCH_WORK: Final = FLOODS.cost // REQUEST_COST
 """Work units of one turn in that group."""
+FRAMES_PER_WORK = 2.5
+"""Number of frames, of any size, that cost one work unit."""
 FIRST_READ_WORK: Final = 16
 """Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
 get a new budget by opening a new connection."""

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 from google.protobuf.message import Message
 
 from raftkv.load.grants import Grant, ResponseGrant
-from raftkv.load.policy import STREAMED_SHARE, Priority
+from raftkv.load.policy import READ_SECONDS, STREAMED_SHARE, Priority
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.shared import SharedMessage
@@ -28,7 +28,6 @@ from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps, pa
 from raftkv.server.gateway.rope import Rope
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
 from raftkv.transport.grpc.inflight import body_deadline, discard_body, in_time
-from raftkv.transport.grpc.responses import READ_SECONDS
 from raftkv.transport.grpc.sink import ASGI_WINDOW_BYTES, SINK, AsgiSink
 from raftkv.transport.http.asgi import (
     BODY_COMPLETE,

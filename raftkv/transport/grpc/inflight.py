@@ -5,11 +5,10 @@ import contextlib
 from collections.abc import Awaitable
 from typing import TypeVar
 
+from raftkv.load.policy import BODY_SECONDS
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.http.asgi import Receive
 
-BODY_SECONDS = 60.0
-"""Maximum time from the first to the last byte of a message."""
 MAX_DISCARDED_BYTES = 1 << 20
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
 from raftkv.load.grants import Grant
-from raftkv.load.policy import MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES
+from raftkv.load.policy import MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES, UNCOUNTED_BYTES
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
@@ -19,9 +19,6 @@ from raftkv.transport.grpc.waiter import Waiter
 from raftkv.transport.http.asgi import Receive
 from raftkv.transport.http.stream import Stream
 
-UNCOUNTED_BYTES = 64 << 10
-"""Bytes of complete messages that may wait before they are counted as in flight. Counting them immediately would be
-wasted work, because most are processed in the same event-loop iteration."""
 DIRECT_BYTES = 4 << 10
 """Size of a chunk, or of the waiting messages, above which a stream needs a task."""
 DIRECT_MESSAGES = 64

@@ -5,6 +5,7 @@ import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
+from raftkv.load.policy import READ_SECONDS
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import ChunkedMessage, FramedResponse, percent_encode
@@ -18,9 +19,6 @@ EMPTY_BODY = {"type": "http.response.body", "body": b"", "more_body": True}
 START = {"type": "http.response.start", "status": 200, "headers": HEADERS, "trailers": True}
 _END = {"type": "http.response.body", "body": b"", "more_body": False}
 _TRAILERS_OK = {"type": "http.response.trailers", "headers": OK}
-
-READ_SECONDS = 60.0
-"""Maximum time in which a client may read nothing of a large response."""
 
 
 def to_status(error: Exception, handler: Callable[..., object]) -> StatusError:

@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 
 from raftkv.load.grants import ResponseGrant
-from raftkv.load.policy import MAX_UNSENT_BYTES
+from raftkv.load.policy import MAX_UNSENT_BYTES, READ_SECONDS
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, Response, frame_response
 from raftkv.transport.grpc.inflight import within
-from raftkv.transport.grpc.responses import EMPTY_BODY, READ_SECONDS, START
+from raftkv.transport.grpc.responses import EMPTY_BODY, START
 from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.http.asgi import Send
 from raftkv.transport.http.stream import Stream

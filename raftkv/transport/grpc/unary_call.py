@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from raftkv.load.grants import Grant
+from raftkv.load.policy import TASK_BYTES
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
@@ -24,8 +25,6 @@ _TRAILERS: Final = header_block(OK)
 
 DIRECT_SHARED_BYTES: Final = 1 << 20
 """Size up to which a shared response is queued at once. A larger one gets a task, which pauses between chunks."""
-TASK_BYTES: Final = 8 << 10
-"""Estimated memory of the task and stream of a large response. It counts as a buffer, so the evictor sees a stall."""
 
 Outcome = FramedResponse | StatusError
 """The framed response of a call, or its error."""

@@ -5,6 +5,7 @@ from collections import deque
 from typing import Final, Generic, TypeVar
 
 from raftkv.load.accounts import Account
+from raftkv.load.policy import FRAMES_PER_WORK, MAX_OUTPUT_BYTES
 from raftkv.transport.http import frames
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.limits import ServerLoad
@@ -12,13 +13,8 @@ from raftkv.transport.http.limits import ServerLoad
 MAX_BLOCK_BYTES = 256 << 10
 MAX_BLOCK_FRAMES: Final = 128
 """Maximum frames of one header block. 16 hold the largest block; a flood of tiny ones costs us more than the sender."""
-FRAMES_PER_WORK = 2.5
-"""Number of frames, of any size, that cost one work unit."""
 SETTINGS_BYTES_PER_WORK: Final = 1 << 10
 """Bytes of a SETTINGS frame that cost one work unit (see `policy.ITERATION_WORK`)."""
-MAX_OUTPUT_BYTES: Final = 1 << 20
-"""Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
-have no flow-control window and would pile up."""
 _WRITE_BYTES: Final = 192 << 10
 """Buffered bytes that trigger a write to the socket."""
 

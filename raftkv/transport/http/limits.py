@@ -13,8 +13,6 @@ from raftkv.transport.http.asgi import ACCOUNT, Scope
 
 FRAME_SECONDS = 30.0
 """Maximum time from the first to the last byte of a frame, or of the headers of a request."""
-STALLED_RESPONSE_SECONDS = 60.0
-"""Maximum time in which a client may read nothing of a complete response."""
 PING_STRIKES: Final = 2
 """Number of early pings that are tolerated, as in grpc-go."""
 _PING_TOLERANCE: Final = 0.9

@@ -7,9 +7,8 @@ from collections.abc import Coroutine, MutableMapping
 from typing import Any, Final
 
 from raftkv.load.grants import Grant, ResponseGrant
-from raftkv.load.policy import CALL_BYTES, ITERATION_BYTES, MAX_UNSENT_BYTES
+from raftkv.load.policy import CALL_BYTES, ITERATION_BYTES, MAX_UNSENT_BYTES, READ_SECONDS
 from raftkv.protocol.shared import SharedMessage
-from raftkv.transport.http import limits
 from raftkv.transport.http.asgi import BodyCallback, Headers
 from raftkv.transport.http.frames import (
     DATA,
@@ -255,8 +254,8 @@ class Stream(SendQueue):
         if self.unsent_bytes == unsent_before:
             self._connection.reset(self, ErrorCode.CANCEL)
             return
-        loop, seconds = asyncio.get_running_loop(), limits.STALLED_RESPONSE_SECONDS
-        self._progress_timer = loop.call_later(seconds, self._expect_progress, self.unsent_bytes)
+        loop = asyncio.get_running_loop()
+        self._progress_timer = loop.call_later(READ_SECONDS, self._expect_progress, self.unsent_bytes)
 
     def available_window(self) -> int:
         """Return how many bytes of a started response can be sent now."""

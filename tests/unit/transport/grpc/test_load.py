@@ -12,14 +12,13 @@ import pytest
 from h2.settings import SettingCodes
 
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import STREAM_BYTES, Limits, Priority
+from raftkv.load.policy import BODY_SECONDS, STREAM_BYTES, Limits, Priority
 from raftkv.load.waiting import queue_of
 from raftkv.protocol.status import Code
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, Method, responses
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Deframer
-from raftkv.transport.grpc.inflight import BODY_SECONDS
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.http import HttpServer, ServerLoad
 from tests.support.waiting import until

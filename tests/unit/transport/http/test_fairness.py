@@ -8,10 +8,9 @@ import socket
 
 import pytest
 
-from raftkv.load.policy import ACCEPT_COST, BATCH_WORK, FLOODS, HANDSHAKES, INPUT, REQUEST_COST
+from raftkv.load.policy import ACCEPT_COST, BATCH_WORK, FLOODS, FRAMES_PER_WORK, HANDSHAKES, INPUT, REQUEST_COST
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
-from raftkv.transport.http.http2 import FRAMES_PER_WORK
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 

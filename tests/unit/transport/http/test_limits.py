@@ -7,14 +7,14 @@ import pytest
 
 from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import CALL_BYTES, Limits
+from raftkv.load.policy import CALL_BYTES, FRAMES_PER_WORK, MAX_OUTPUT_BYTES, READ_SECONDS, Limits
 from raftkv.server.config import Config
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
 from raftkv.transport.http import limits as http_limits
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http1 import Http1
-from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES, MAX_OUTPUT_BYTES
+from raftkv.transport.http.http2 import MAX_BLOCK_FRAMES
 from raftkv.transport.http.requests import MAX_CACHE_BYTES
 from tests.unit.transport.http.memory import GET, App, Client, Transport, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (
@@ -114,13 +114,13 @@ async def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not() -> N
     await run_iterations()
     assert held(client) == 2 * (1000 + UNREAD)
     client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
-    await asyncio.sleep(http_limits.STALLED_RESPONSE_SECONDS + 1)
+    await asyncio.sleep(READ_SECONDS + 1)
     await run_iterations()
     assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
     assert held(client) == 990 + UNREAD
     for _ in range(5):
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
-        await asyncio.sleep(http_limits.STALLED_RESPONSE_SECONDS + 1)
+        await asyncio.sleep(READ_SECONDS + 1)
     await run_iterations()
     assert client.resets() == []
     client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
@@ -130,7 +130,7 @@ async def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not() -> N
 
 @pytest.mark.deadline(60)
 async def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_limits, "STALLED_RESPONSE_SECONDS", 0.2)
+    monkeypatch.setattr("raftkv.transport.http.stream.READ_SECONDS", 0.2)
     load = ServerLoad()
     server = HttpServer(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load)
     await server.start()
