@@ -28,13 +28,13 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _main(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in COMMANDS:
         try:
-            platforms.require_unix(f"`raftkv {arguments[0]}`")
+            if COMMANDS[arguments[0]].injects_faults:
+                platforms.require_unix(f"`raftkv {arguments[0]}`")
         except platforms.UnsupportedSystem as error:
             return _refuse(error)
         COMMANDS[arguments[0]].run(arguments[1:])
     try:
         config = parse(arguments, os.environ)
-        platforms.require_unix("a member")
         failpoints.armed()
     except HelpRequested:
         from raftkv.server.config.help import help_text
@@ -107,13 +107,19 @@ class Command(NamedTuple):
     """
     arguments: str
     summary: str
+    injects_faults: bool = False
+    """Whether it is built on fault injection, which Windows lacks."""
 
 
 COMMANDS = {
     "check": Command(_check, "[FLAGS]", "Check the settings of a member, without starting it."),
-    "cluster": Command(_cluster, "[FLAGS]", "Start a cluster on this machine, with its first member on port 2379."),
-    "lab": Command(_lab, "[FLAGS]", "Start a cluster, and watch and break it in a web browser."),
-    "sim": Command(_simulate, "[FLAGS]", "Run whole clusters under virtual time with faults, and check them."),
+    "cluster": Command(
+        _cluster, "[FLAGS]", "Start a cluster on this machine, with its first member on port 2379.", injects_faults=True
+    ),
+    "lab": Command(_lab, "[FLAGS]", "Start a cluster, and watch and break it in a web browser.", injects_faults=True),
+    "sim": Command(
+        _simulate, "[FLAGS]", "Run whole clusters under virtual time with faults, and check them.", injects_faults=True
+    ),
     "wal": Command(_wal, "COMMAND DIR", "Print the log of a stopped member, or end its recovery."),
 }
 """The commands by name. `main`, the help text and the error for an unknown command all use this table."""

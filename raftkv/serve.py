@@ -5,7 +5,6 @@ import contextlib
 import gc
 import logging
 import os
-import signal
 import socket
 import sys
 import time
@@ -63,15 +62,16 @@ def _with_memory_limit(config: Config) -> Config:
     return config
 
 
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return uvloop's event loop factory if uvloop is installed, or None to select asyncio's.
+def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
+    """Return uvloop's event loop factory if uvloop is installed, and otherwise asyncio's.
 
     uvloop saves a fifth of the CPU time of a request.
     """
     try:
         from uvloop import new_event_loop
     except ImportError:
-        return None
+        # The default loop of Windows lacks `add_reader`, with which the server accepts connections.
+        return asyncio.SelectorEventLoop
     return new_event_loop
 
 
@@ -251,7 +251,7 @@ def _stop_event(member: MemberServer) -> Iterator["asyncio.Future[None]"]:
     wanted, waiting = asyncio.Event(), loop.create_task(stop_when_dispensable())
     asked.add_done_callback(lambda _: waiting.cancel())
     signals.on_signal(loop, signals.SIGUSR1, wanted.set)
-    for number in (signal.SIGTERM, signal.SIGINT):
+    for number in signals.STOP_REQUESTS:
         signals.on_signal(loop, number, partial(stop, number.name))
     with signals.surviving_hang_up(loop, lambda: None if asked.done() else stop("the terminal has closed")):
         signals.accept_stop()

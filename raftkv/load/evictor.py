@@ -14,6 +14,7 @@ from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import Holder, MemoryBudget
 from raftkv.load.policy import IDLE_BYTES, SHRUNK_EIGHTHS, SMALL_BYTES, STALLED_SECONDS, Priority
 from raftkv.load.waiting import queue_of
+from raftkv.system import resources
 from raftkv.system.logs import is_logged
 
 logger = logging.getLogger(__name__)
@@ -136,7 +137,7 @@ class Evictor:
             return
         name, close = entry
         if is_logged(self.evictions):
-            advice = "If that affects your clients, raise the memory limit or the limit on open files"
+            advice = f"If that affects your clients, {resources.MORE_CONNECTIONS}"
             kind = f"{holder.trust.value} connection" if isinstance(holder, Account) else "watch stream"
             logger.warning("closing the %s from %s: %s. %s", kind, name, reason, advice)
         self.evictions += 1

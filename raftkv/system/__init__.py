@@ -5,6 +5,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `platforms`: which parts of raftkv run on this system.
 - `files`: syncing, allocating, reading and locking files.
 - `sockets`: socket options, Unix sockets and port reservation.
+- `socket_passing`: a child process that receives sockets.
 - `signals`: signal numbers and handlers.
 - `processes`: fork hooks, child processes and thread names.
 - `process_tree`: a command and its descendants.
@@ -12,8 +13,9 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 - `memory`: the limit of the control group, and the memory that is used and left.
 - `terminal`: broken pipes, and whether there is a terminal or a desktop.
 - `clocks`: a clock that tests cannot freeze, and the boot clock.
+- `windows`: the calls of Windows that Python lacks.
 
-Their functions raise OSError if the system refuses a call. On Windows, those that only members need raise
+Their functions raise OSError if the system refuses a call. On Windows, those for supervised members raise
 `UnsupportedSystem`. The client imports some of these modules, so they defer slow imports.
 
 The other modules are the same on every system:

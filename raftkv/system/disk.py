@@ -181,7 +181,7 @@ class OsDisk:
 
     def create(self, path: str, size: int) -> File:
         failpoints.inject(f"{self._purpose}-create")
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+        fd = files.open_file(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
         try:
             if size:
                 files.allocate(fd, size)
@@ -193,11 +193,11 @@ class OsDisk:
         return OsFile(fd, self.times, self._purpose)
 
     def open(self, path: str, *, writable: bool = True) -> File:
-        flags = os.O_RDWR if writable and not self._opens_read_only else files.READ_ONLY
-        return OsFile(os.open(path, flags), self.times, self._purpose)
+        flags = os.O_RDWR if writable and not self._opens_read_only else os.O_RDONLY
+        return OsFile(files.open_file(path, flags), self.times, self._purpose)
 
     def read(self, path: str) -> bytes:
-        with open(path, "rb") as file:
+        with open(path, "rb", opener=files.open_file) as file:
             return file.read()
 
     def rename(self, source: str, target: str) -> None:
@@ -283,7 +283,7 @@ def free_bytes(path: str) -> int:
 
 def fsync(path: str) -> None:
     """Make a file, or the names in a directory, durable."""
-    fd = os.open(path, os.O_RDONLY)
+    fd = files.open_to_sync(path)
     try:
         files.sync(fd)
     finally:

@@ -14,12 +14,9 @@ from raftkv.system.platforms import UnsupportedSystem
 from raftkv.system.processes import output_of
 
 if sys.platform == "win32":
-    READ_ONLY = os.O_RDONLY | os.O_BINARY
+    from raftkv.system import windows
 else:
     import fcntl
-
-    READ_ONLY = os.O_RDONLY
-    """Flags of `os.open` for reading bytes. Windows would otherwise translate line ends."""
 
 _F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
 _FSTORE = struct.Struct("=Iiqqq")
@@ -27,6 +24,30 @@ _FSTORE = struct.Struct("=Iiqqq")
 _RWF_NOWAIT = 8
 _CACHED_READ_BYTES = 2 << 20
 _this_thread = threading.local()
+
+
+def open_file(path: "str | os.PathLike[str]", flags: int, mode: int = 0o600) -> int:
+    """Like `os.open`, but also on Windows the file keeps its line ends, and can be renamed or removed while open."""
+    if sys.platform == "win32":
+        return windows.open_file(os.fspath(path), flags)
+    else:
+        return os.open(path, flags, mode)
+
+
+def open_to_sync(path: str) -> int:
+    """Return a descriptor of a file or a directory for `sync`. On Windows, that needs the permission to write."""
+    return open_file(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
+
+
+def path_of_url(url: str) -> str:
+    """Return the path in `file:///dir`, or on Windows in `file:///C:/dir`, taken literally. Other text is unchanged."""
+    has_drive = sys.platform == "win32" and url.startswith("file:///") and url[9:10] == ":"
+    return url.removeprefix("file:///" if has_drive else "file://")
+
+
+def url_of_path(path: str) -> str:
+    """Return the URL of an absolute path, as `path_of_url` reads it."""
+    return "file:///" + path.replace(os.sep, "/").removeprefix("/")
 
 
 def sync(fd: int) -> None:
@@ -49,8 +70,8 @@ def sync(fd: int) -> None:
 def sync_name(path: "str | os.PathLike[str]") -> None:
     """Sync the directory of a new or renamed output file, such as a saved snapshot, so that its name is durable.
 
-    As in PostgreSQL, it is no error if the directory cannot be synced at all: Windows cannot open one, a user may lack
-    the permission to read it, and some network file systems refuse.
+    As in PostgreSQL, it is no error if the directory cannot be synced at all: a user may lack the permission to open
+    it, and some network file systems refuse. On Windows, it is not tried.
     """
     if sys.platform != "win32":
         try:
@@ -103,7 +124,7 @@ def sync_data(fd: int) -> None:
 def allocate(fd: int, size: int) -> None:
     """Extend a file with zeros to `size` bytes, and allocate their space if the file system can."""
     if sys.platform == "win32":
-        raise UnsupportedSystem
+        windows.extend(fd, size)
     elif sys.platform == "darwin":
         try:
             more = size - os.fstat(fd).st_size
@@ -164,10 +185,9 @@ def cache_in_pages(fd: int, offset: int, length: int) -> None:
 
 
 def read_at(fd: int, length: int, offset: int) -> bytes:
-    """Read up to `length` bytes at `offset`. On Windows, only one thread at a time may use the descriptor."""
+    """Read up to `length` bytes at `offset`. On Windows, this moves the file's position."""
     if sys.platform == "win32":
-        os.lseek(fd, offset, os.SEEK_SET)
-        return os.read(fd, length)
+        return windows.read_at(fd, length, offset)
     else:
         return os.pread(fd, length, offset)
 
@@ -213,7 +233,7 @@ def _cached_reader() -> Callable[[int, int, int], bytes | None]:
 def write_at(fd: int, data: memoryview, offset: int) -> int:
     """Write at `offset`, and return the number of bytes written."""
     if sys.platform == "win32":
-        raise UnsupportedSystem
+        return windows.write_at(fd, bytes(data), offset)
     else:
         return os.pwrite(fd, data, offset)
 
@@ -238,7 +258,7 @@ def boot_id() -> bytes | None:
 def open_directory(path: str) -> int:
     """Return a descriptor of a directory."""
     if sys.platform == "win32":
-        raise UnsupportedSystem
+        raise UnsupportedSystem("locking a directory")
     else:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY)
 
@@ -250,7 +270,7 @@ def lock(fd: int, *, shared: bool = False) -> None:
         BlockingIOError: it is already locked.
     """
     if sys.platform == "win32":
-        raise UnsupportedSystem
+        windows.lock(fd, shared=shared)
     else:
         fcntl.flock(fd, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
@@ -258,7 +278,7 @@ def lock(fd: int, *, shared: bool = False) -> None:
 def unlock(fd: int) -> None:
     """Release the lock of an open file. Unlike a close, this also releases it for children that inherited it."""
     if sys.platform == "win32":
-        raise UnsupportedSystem
+        raise UnsupportedSystem("an embedded member")
     else:
         fcntl.flock(fd, fcntl.LOCK_UN)
 

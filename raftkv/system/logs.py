@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TextIO
 
-from raftkv.system import systemd
+from raftkv.system import files, systemd
 from raftkv.system.token_bucket import TokenBucket
 
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "error": logging.ERROR}
@@ -65,7 +65,7 @@ def _handler(output: str) -> logging.Handler:
     streams = {"stderr": sys.stderr, "stdout": sys.stdout}
     if output in streams:
         return (_Journal if systemd.is_journal(streams[output]) else logging.StreamHandler)(streams[output])
-    return _LogFile(output.removeprefix("file://"), encoding="utf-8", errors="backslashreplace")
+    return _LogFile(files.path_of_url(output), encoding="utf-8", errors="backslashreplace")
 
 
 class _FloodFilter(logging.Filter):

@@ -2,22 +2,26 @@
 
 import sys
 
-RUNS_MEMBERS = sys.platform != "win32"
-"""Whether this system can write a log and a store."""
+IS_UNIX = sys.platform != "win32"
+"""Whether files have modes, and directories can be locked."""
+WINDOWS_WARNING = (
+    "durability on Windows is unproven, so a power failure may lose acknowledged writes: use this member only for "
+    "development, and Linux for data that matters"
+)
 
 
 class UnsupportedSystem(OSError):
     """This part of raftkv does not run on Windows."""
 
-    def __init__(self, what: str = "a member") -> None:
+    def __init__(self, what: str) -> None:
         super().__init__(
             f"{what} needs Linux or macOS: use WSL or Docker. "
-            "The client, raftctl and the console run on Windows, and can connect to members there"
+            "A member for development, the `raftkv` fixture, the client and raftctl run on Windows"
         )
 
 
 def require_unix(what: str) -> None:
-    """Refuse to go on with `what`, such as `raftkv lab`, on a system that cannot run members.
+    """Refuse to go on with `what`, such as `raftkv lab`, on a system without fork, SIGSTOP and Unix sockets.
 
     Raises:
         UnsupportedSystem: the system is Windows.

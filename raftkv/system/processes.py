@@ -85,6 +85,7 @@ def die_with_parent_prefix() -> list[str]:
     They start a launcher that replaces itself with the command, so the child's process ID is that of the command.
     The thread that starts the command must call `wait_for_child` next.
     """
+    require_unix("a supervised process")
     launcher = _DIE_WITH_PARENT if sys.platform == "linux" else _GUARDED
     return [_base_interpreter(), "-I", "-S", "-c", launcher, str(os.getpid())]
 
@@ -106,7 +107,7 @@ def continue_in_background() -> None:
     Call it before the first thread starts.
     """
     if sys.platform == "win32":
-        raise UnsupportedSystem
+        raise UnsupportedSystem("an embedded member")
     else:
         if os.fork():
             os._exit(0)
@@ -142,7 +143,7 @@ def inherited_environment() -> dict[str, str]:
 def user_id() -> int:
     """Return the effective user ID of this process."""
     if sys.platform == "win32":
-        raise UnsupportedSystem
+        raise UnsupportedSystem("an embedded member")
     else:
         return os.geteuid()
 

@@ -12,6 +12,14 @@ UNLIMITED: Final = (1 << 62) - 1
 """A limit on bytes or a count that is never reached. Compiled code would keep a larger number on the heap."""
 _OPEN_MAX = 10_240
 """A limit on open files that every version of macOS grants (setrlimit(2))."""
+_FD_SETSIZE = 512
+"""Maximum sockets in Python's `select` on Windows. One more would end the event loop with a ValueError."""
+MORE_CONNECTIONS = (
+    f"use WSL or Docker, because a member on Windows is limited to {_FD_SETSIZE} sockets"
+    if sys.platform == "win32"
+    else "raise the memory limit or the limit on open files"
+)
+"""Advice for a member that has to close connections."""
 
 
 def raise_file_limit() -> None:
@@ -29,9 +37,9 @@ def raise_file_limit() -> None:
 
 
 def file_limit() -> int:
-    """Return the maximum number of open files; `sys.maxsize` if there is no limit."""
+    """Return the maximum number of open files, or on Windows of sockets; `sys.maxsize` if there is no limit."""
     if sys.platform == "win32":
-        return sys.maxsize
+        return _FD_SETSIZE
     else:
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         return sys.maxsize if soft == resource.RLIM_INFINITY else soft

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 if sys.platform == "win32":
-    # Never sent. The names exist so that `raftkv.testing` can be imported.
+    # Never sent. The names exist so that the server and `raftkv.testing` can be imported.
     SIGKILL = SIGSTOP = SIGCONT = SIGUSR1 = signal.SIGTERM
     _HANG_UP = signal.SIGBREAK
     SIGPIPE = 13
@@ -103,7 +103,7 @@ def surviving_hang_up(loop: "asyncio.AbstractEventLoop", on_close: Callable[[], 
     previous = signal.getsignal(_HANG_UP)
     if previous is not signal.SIG_IGN and has_terminal():
         on_signal(loop, _HANG_UP, lambda: loop.call_later(_TERMINAL_SECONDS, check))
-    else:
+    elif _HANG_UP not in STOP_REQUESTS:
         ignore_hang_up()
     try:
         yield

@@ -25,7 +25,6 @@ from raftkv.client import ClientTls
 from raftkv.client._core.credentials import CA, CERTIFICATE, ENDPOINTS, KEY
 from raftkv.server.config import generated
 from raftkv.system import files
-from raftkv.system.platforms import UnsupportedSystem
 from raftkv.transport.http.certificates import Key, general_name, in_days, key_pem, new_key, pem
 
 T = TypeVar("T")
@@ -280,7 +279,7 @@ def create(
 
 @contextlib.contextmanager
 def opened(path: Path) -> Iterator[Directory]:
-    """Yield an existing directory, and lock it against other commands. Windows has no such lock.
+    """Yield an existing directory, and lock it against other commands.
 
     Raises:
         Failure: it is not a cluster's directory, it is in use, or a file cannot be read or written.
@@ -290,8 +289,7 @@ def opened(path: Path) -> Iterator[Directory]:
             raise Failure(f"{path} has no {_INVENTORY}: set --dir to the directory of `cluster init`", BAD_ARGUMENTS)
         with open(os.open(path / "ca/lock", os.O_WRONLY | os.O_CREAT, 0o600), "wb") as lock:
             try:
-                with contextlib.suppress(UnsupportedSystem):
-                    files.lock(lock.fileno())
+                files.lock(lock.fileno())
             except BlockingIOError:
                 raise Failure(f"another command is changing {path}: try again when it has ended") from None
             yield Directory(path, _read(path / _INVENTORY, Inventory.decode))

@@ -20,6 +20,7 @@ from raftctl.session import session
 from raftkv.client import Client
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.protocol.times import parse_time
+from raftkv.system import files
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
 
@@ -157,7 +158,7 @@ def _archive_url(source: str | None, **archive_flags: object) -> str | None:
     if source is not None and "://" in source:
         return source
     if source is not None and os.path.isdir(source):
-        url = f"file://{os.path.abspath(source)}"
+        url = files.url_of_path(os.path.abspath(source))
         raise Failure(f"--from {source} is a directory: if it is an archive, use --from {url}", BAD_ARGUMENTS)
     for name, value in archive_flags.items():
         if value is not None:

@@ -29,7 +29,7 @@ class DirectoryBucket:
     """
 
     def __init__(self, path: str) -> None:
-        self.url = f"file://{path}"
+        self.url = files.url_of_path(path)
         self._path = Path(path)
 
     def put(self, name: str, data: bytes) -> None:

@@ -8,6 +8,7 @@ from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.directory import DirectoryBucket
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.s3 import S3Bucket
+from raftkv.system import files
 
 _FORMS = "use file:///absolute/path or s3://bucket/prefix"
 _S3 = re.compile(r"s3://([\w.-]+)((?:/(?!\.\.?(?:/|$))[\w.=+-]+)*)/?", re.ASCII)
@@ -22,9 +23,9 @@ def open_bucket(url: str) -> Bucket:
     Raises:
         ArchiveError: the URL or an AWS_* variable is invalid, or the extra `s3` is not installed.
     """
-    if url.startswith("file://") and url.isprintable() and os.path.isabs(path := url.removeprefix("file://")):
+    if url.startswith("file://") and url.isprintable() and os.path.isabs(path := files.path_of_url(url)):
         # Members compare their URLs, so extra slashes must make no difference.
-        return DirectoryBucket(str(PurePath("/", path.lstrip("/"))))
+        return DirectoryBucket(str(PurePath(path) if PurePath(path).drive else PurePath("/", path.lstrip("/"))))
     if found := _S3.fullmatch(url):
         return S3Bucket(found[1], found[2].removeprefix("/"))
     # Do not quote a URL that may hold credentials. A secret may contain slashes, so it cannot be cut out reliably.

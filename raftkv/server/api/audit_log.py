@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple
 
+from raftkv.system import files
 from raftkv.system.logs import timestamp
 from raftkv.system.timeouts import AUDIT_CLOSE_SECONDS
 from raftkv.system.token_bucket import TokenBucket
@@ -91,7 +92,7 @@ class RotatingFile:
             return True
 
     def _open(self) -> None:
-        opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, _MODE)
+        opened = files.open_file(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, _MODE)
         if self._file >= 0:
             os.close(self._file)
         self._file = opened

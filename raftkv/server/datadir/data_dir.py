@@ -81,6 +81,8 @@ class DataDir:
     def warnings(self) -> list[str]:
         """Return what is unusual about the locked directory, one line each."""
         found = [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
+        if not platforms.IS_UNIX:
+            return [*found, platforms.WINDOWS_WARNING]
         # Others may list the outer directory, because all data is in the inner one.
         for path, forbidden in ((self.root, stat.S_IWOTH), (self.path, stat.S_IRWXO)):
             if (mode := stat.S_IMODE(os.stat(path).st_mode)) & forbidden:
@@ -94,11 +96,9 @@ class DataDir:
         that would change it are kept out.
 
         Raises:
-            StartError: the path is locked, not writable, not a directory or holds other data, or the system is
-                Windows. Nothing is changed.
+            StartError: the path is locked, not writable, not a directory or holds other data. Nothing is changed.
         """
         try:
-            platforms.require_unix("a command that uses a data directory")
             self._check_not_etcd()
             if not read_only:
                 self._make()
@@ -108,8 +108,6 @@ class DataDir:
                 # A crash may have left a whole store there, whose space the member may need to start.
                 shutil.rmtree(os.path.join(self.path, VERIFICATION), ignore_errors=True)
                 self._try_to_write()
-        except platforms.UnsupportedSystem as error:
-            raise StartError(str(error)) from error
         except OSError as error:
             self.close()
             if error.filename == self.path and not os.path.lexists(self.path):

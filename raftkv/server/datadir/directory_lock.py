@@ -6,12 +6,14 @@ It consists of two flocks, which end with their process:
   if the file is open for writing (flock(2)).
 - The other is on the directory, and holds within one machine. It still protects a member whose file `lock` someone has
   deleted as "stale", and a reader of a directory without that file.
+
+Windows cannot lock a directory. Instead, it refuses to delete the file while any process has it open.
 """
 
 import contextlib
 import os
 
-from raftkv.system import files
+from raftkv.system import files, platforms
 
 FILE = "lock"
 
@@ -20,7 +22,7 @@ class DirectoryLock:
     """A lock on an existing directory.
 
     Invariants:
-    1. Only the holder of the exclusive lock removes the file.
+    1. Only the holder of the exclusive lock removes the file. On Windows, it has to close the file first.
     2. A lock counts only if the path still names the locked file. Otherwise one process could lock a removed file,
        and another one its successor.
     """
@@ -43,7 +45,8 @@ class DirectoryLock:
             BlockingIOError: another process holds the lock.
             OSError: the file cannot be opened, or the file system has no locks (ENOLCK).
         """
-        self._lock(files.open_directory(self._directory), shared=shared)
+        if platforms.IS_UNIX:
+            self._lock(files.open_directory(self._directory), shared=shared)
         while True:
             try:
                 fd, created = (os.open(self._path, os.O_RDONLY), False) if shared else self._open_for_writing()
@@ -65,10 +68,15 @@ class DirectoryLock:
 
     def release(self, *, keep_file: bool) -> None:
         """Release the lock. Unless `keep_file` is set, remove a file that `acquire` has created. Safe to call twice."""
+        if not platforms.IS_UNIX:
+            self._close()
         if self._created and not keep_file:
             with contextlib.suppress(OSError):
                 os.unlink(self._path)
         self._created = False
+        self._close()
+
+    def _close(self) -> None:
         while self._descriptors:
             os.close(self._descriptors.pop())
 

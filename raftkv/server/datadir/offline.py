@@ -15,7 +15,7 @@ from raftkv.server.datadir.first_start import check_store_exists, check_store_fo
 from raftkv.store.engine import MANIFEST, RECEIVED, Backend, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import EtcdHash, Store, hash_as_etcd
 from raftkv.store.wal import RefusedLog, Wal, WalError
-from raftkv.system import platforms, resources
+from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 
 
@@ -96,10 +96,7 @@ def hash_offline(path: str, revision: int = 0) -> EtcdHash:
 
 @contextlib.contextmanager
 def _temporary_store() -> Iterator[Backend]:
-    """Yield an empty store, on disk if this system can write one. Errors of the disk are raised as OfflineError."""
-    if not platforms.RUNS_MEMBERS:
-        yield Backend()
-        return
+    """Yield an empty store on disk. Errors of the disk are raised as OfflineError."""
     resources.raise_file_limit()
     problem = "cannot use a temporary copy of the snapshot: {}: set TMPDIR to a directory with room for it"
     try:

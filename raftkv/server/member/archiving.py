@@ -21,6 +21,7 @@ from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
 from raftkv.server.gateway.archiver_metrics import archiver_metrics
 from raftkv.server.member.resource_scope import ResourceScope
+from raftkv.system import files
 from raftkv.system.timeouts import CHILD_EXIT_SECONDS
 
 logger = logging.getLogger(__name__)
@@ -99,7 +100,7 @@ class Archiving:
 def _warn_if_local(url: str, data_directory: str) -> None:
     """Warn if an archive is, or would be created, on the file system of the data. Blocks while a mount hangs."""
     if url.startswith("file://"):
-        path = Path(url.removeprefix("file://"))
+        path = Path(files.path_of_url(url))
         if (path if path.exists() else path.parent).stat().st_dev == os.stat(data_directory).st_dev:
             logger.warning(
                 "the archive %s is on the same file system as this member's data, and would be lost with it: check "

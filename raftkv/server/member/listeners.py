@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import errno
-import os
 import socket
 
 from raftkv.load.connections import ConnectionBudget
@@ -25,7 +24,7 @@ _REMEDIES = {
 
 def _duplicate(listener: socket.socket) -> socket.socket:
     """Return a socket that a server may close, while the address stays bound for the next server."""
-    duplicate = socket.socket(fileno=os.dup(listener.fileno()))
+    duplicate = socket.socket(fileno=socket.dup(listener.fileno()))
     duplicate.setblocking(False)
     return duplicate
 

@@ -23,6 +23,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.records import REVISION_LIMIT
+from raftkv.system import files
 from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)
@@ -60,12 +61,12 @@ class RestoreSource:
             )
         if self.archive is None:
             self._check_file_flags(config)
-        elif os.path.isfile(path := self.location.removeprefix("file://")):
+        elif os.path.isfile(path := files.path_of_url(self.location)):
             raise StartError(f"{self.location} is a file, but a URL names an archive: use --restore-from {path}")
 
     def _check_file_flags(self, config: Config) -> None:
         if os.path.isdir(self.location):
-            url = f"file://{os.path.abspath(self.location)}"
+            url = files.url_of_path(os.path.abspath(self.location))
             raise StartError(f"{self.location} is a directory: if it is an archive, use --restore-from {url}")
         if self.target != Target():
             raise StartError(

@@ -23,7 +23,7 @@ class Database:
 
     def __init__(self, path: str, size_bytes: int | None = None) -> None:
         """Open a file and use its first `size_bytes` bytes; None: all of it."""
-        self._fd = os.open(path, files.READ_ONLY)
+        self._fd = files.open_file(path, os.O_RDONLY)
         try:
             self._size_bytes = os.fstat(self._fd).st_size if size_bytes is None else size_bytes
             self._meta = self._newest_meta()
