@@ -1,7 +1,7 @@
 """A child process and its descendants, which can be ended together although they share the caller's process group.
 
-On Linux this process adopts orphans (PR_SET_CHILD_SUBREAPER in prctl(2)), so no descendant leaves the tree. On macOS a
-process leaves it if its parent exits before the first signal. On Windows the tree is only the child.
+On Linux this process adopts orphans (PR_SET_CHILD_SUBREAPER in prctl(2)), so no descendant leaves the tree. Elsewhere a
+process leaves it if its parent exits before the first signal. On Windows, every signal kills.
 """
 
 import contextlib
@@ -17,6 +17,9 @@ from typing import NamedTuple
 
 from raftkv.system.processes import output_of
 from raftkv.system.signals import SIGCONT, SIGKILL, SIGSTOP
+
+if sys.platform == "win32":
+    from raftkv.system import windows
 
 _PR_SET_CHILD_SUBREAPER = 36
 _MAX_SCANS = 20
@@ -45,6 +48,8 @@ class ProcessTree:
         Raises:
             OSError: the command could not be started.
         """
+        if sys.platform == "win32":
+            command = windows.command_line(command)
         # Python and gRPC open their own files with close-on-exec.
         self._child = subprocess.Popen(command, env=environment, stdin=stdin, close_fds=False)
         self._first = _read_process(self._child.pid) if sys.platform == "linux" else None
@@ -82,6 +87,9 @@ class ProcessTree:
 
     def _signal_all(self, number: int) -> None:
         if sys.platform == "win32":
+            # The child of a batch file is only cmd.exe, whose programs would go on without it.
+            if self.status is None:
+                windows.kill_tree(self._child.pid)
             self._child.terminate()
         else:
             # Stop the processes first, because one that is forked after the search would miss the signal.
