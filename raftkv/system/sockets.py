@@ -82,22 +82,6 @@ async def open_unix_connection(path: str) -> "tuple[asyncio.StreamReader, asynci
         return await asyncio.open_unix_connection(path)
 
 
-def send_sockets(channel: socket.socket, passed: Collection[socket.socket]) -> None:
-    """Pass sockets to the process at the other end of a Unix socket."""
-    if sys.platform == "win32":
-        raise OSError(errno.EAFNOSUPPORT, _NO_UNIX_SOCKETS)
-    else:
-        socket.send_fds(channel, [b"s"], [one.fileno() for one in passed])
-
-
-def receive_sockets(channel: socket.socket, count: int) -> list[socket.socket]:
-    """Return the `count` sockets of one `send_sockets`, or none if the other end is closed."""
-    if sys.platform == "win32":
-        raise OSError(errno.EAFNOSUPPORT, _NO_UNIX_SOCKETS)
-    else:
-        return [socket.socket(fileno=descriptor) for descriptor in socket.recv_fds(channel, 1, count)[1]]
-
-
 def allow_restart(listener: socket.socket) -> None:
     """Let a socket bind a port on which only the closed connections of an earlier process remain.
 

@@ -9,17 +9,18 @@ import atexit
 import contextlib
 import os
 import socket
-import subprocess
 import tempfile
 import threading
 from collections.abc import Callable
 from typing import Concatenate, Generic, ParamSpec, Protocol, TypeVar
 
 from raftkv.supervision.program import Program, member_environment
-from raftkv.system import files, sockets
+from raftkv.system import files, socket_passing
 from raftkv.testing.remote import Connection, Disconnected
 
 _LAST_LINES = 10
+_LOG_MARGIN_BYTES = 1 << 20
+"""Bytes to read beyond the known end of the log. On Windows, the host continues to write where a read has ended."""
 
 
 class Closeable(Protocol):
@@ -39,21 +40,11 @@ class _Host:
         self._exit = contextlib.ExitStack()
         atexit.register(self._exit.close)
         self.output = self._exit.enter_context(tempfile.TemporaryFile()).fileno()  # noqa: SIM115
-        self.control, theirs = socket.socketpair()
-        self._exit.enter_context(self.control)
-        with theirs:
-            # In a process group of its own, the host does not get the Ctrl-C after which fixtures still clean up.
-            self.process = subprocess.Popen(
-                [*Program.python("raftkv.testing.host_main").command, str(os.getpid())],
-                stdin=theirs.fileno(),
-                stdout=self.output,
-                stderr=self.output,
-                env=member_environment({}),
-                process_group=0,
-            )
-        # In a fork of this process, `Popen` considers the host as ended, and so leaves it alone.
-        self._exit.callback(self.process.wait)
-        self._exit.callback(self.process.kill)
+        command = [*Program.python("raftkv.testing.host_main").command, str(os.getpid())]
+        # The host must not get the Ctrl-C after which fixtures still clean up.
+        self.receiver = socket_passing.Receiver(command, member_environment({}), self.output)
+        self._exit.callback(self.receiver.close)
+        self.process = self.receiver.process
 
 
 _hosts: list[_Host] = []
@@ -90,7 +81,7 @@ class Guest(Generic[G]):
         self._exit.callback(self._events.close)
         # If the host has just ended, the first call reports that.
         with their_calls, their_events, contextlib.suppress(ConnectionError):
-            sockets.send_sockets(self._host.control, [their_calls, their_events])
+            self._host.receiver.send([their_calls, their_events])
             self._calls.send((kind.__name__, arguments))
         if listener is not None:
             thread = threading.Thread(target=self._events.answer, args=(listener,), name="raftkv-testing", daemon=True)
@@ -114,7 +105,7 @@ class Guest(Generic[G]):
 
     def log(self) -> str:
         """Return the output of the host since the object was created, including that of other guests."""
-        size = os.fstat(self._host.output).st_size - self._log_offset
+        size = os.fstat(self._host.output).st_size - self._log_offset + _LOG_MARGIN_BYTES
         return files.read_at(self._host.output, size, self._log_offset).decode(errors="replace")
 
     def close(self) -> None:

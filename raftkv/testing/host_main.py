@@ -1,25 +1,22 @@
 """The program of the host process: `python -m raftkv.testing.host_main PID_OF_THE_PARENT`.
 
-Its standard input is a Unix socket, on which the parent sends two sockets for each guest: one for the parent's calls,
-and one for those of the guest. Each guest has a thread.
+The parent sends two sockets for each guest: one for the parent's calls, and one for those of the guest. Each guest has
+a thread.
 """
 
 import contextlib
 import os
-import select
-import socket
 import sys
 import threading
 from collections.abc import Callable
 
-from raftkv.system import logs, processes, resources, sockets
+from raftkv.system import logs, processes, resources, socket_passing
 from raftkv.testing.host import Closeable
 from raftkv.testing.hosted import MemberRunner
 from raftkv.testing.proxy_server import ProxyServer
 from raftkv.testing.remote import Connection
 
 _GUESTS: dict[str, Callable[..., Closeable]] = {kind.__name__: kind for kind in (MemberRunner, ProxyServer)}
-_PARENT_POLL_SECONDS = 0.1
 
 
 def _serve(calls: Connection, events: Connection) -> None:
@@ -33,14 +30,8 @@ def _main(parent: int) -> None:
     processes.reset_signals()
     logs.set_up("info", "text")
     resources.raise_file_limit()
-    control = socket.socket(fileno=0)
-    # The socket does not show the parent's end while a fork of the parent has it too. A parent-death signal would come
-    # too early, when the thread ends that has started this process.
-    while os.getppid() == parent:
-        if select.select([control], [], [], _PARENT_POLL_SECONDS)[0]:
-            if not (ends := sockets.receive_sockets(control, 2)):
-                return
-            threading.Thread(target=_serve, args=tuple(map(Connection, ends)), daemon=True).start()
+    for ends in socket_passing.received(parent, 2):
+        threading.Thread(target=_serve, args=tuple(map(Connection, ends)), daemon=True).start()
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ import os
 from collections.abc import Sequence
 
 from raftkv.supervision.program import member_environment
-from raftkv.system import platforms
 from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.host import Guest
@@ -27,9 +26,7 @@ class HostedMember(Endpoints):
 
         Raises:
             ConfigError, StartError: a flag is not valid.
-            OSError: the system is Windows.
         """
-        platforms.require_unix("a member")
         super().__init__()
         self._guest = Guest(MemberRunner)
         self._exit.callback(self._guest.close)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from raftkv.server.config.flags import parse
-from raftkv.system import clocks, platforms
+from raftkv.system import clocks
 from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread
@@ -30,9 +30,7 @@ class InProcessMember(Endpoints):
 
         Raises:
             ConfigError, StartError: a flag is not valid.
-            OSError: the system is Windows.
         """
-        platforms.require_unix("a member")
         # Most processes that import this package run no member themselves.
         from raftkv.server.member import MemberServer
 
