@@ -40,7 +40,7 @@ jobs:
       - run: make test SUITE=portable PYTHON=python3.13
       - run: make sim ARGS="--seeds 20"
 
-  windows-client:
+  windows:
     runs-on: windows-2025
     timeout-minutes: 30
     steps:
@@ -48,7 +48,5 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      - uses: actions/setup-go@v6
-        with: {go-version: stable, cache: false}
-      - run: python -m pip install .
-      - run: python -m tests.packaging.platforms.native_client
+      - run: python -m pip install . pytest==9.2.0
+      - run: python -P -m pytest tests/packaging/platforms/windows

@@ -1,1 +1,1 @@
-"""macOS and Windows, as far as Linux can emulate them (docs/decisions/0024)."""
+"""macOS as far as Linux can emulate it, and Windows under Wine (docs/decisions/0024)."""

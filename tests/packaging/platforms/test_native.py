@@ -1,17 +1,11 @@
-"""The check and the wheel builds that are meant for real macOS and Windows, as far as Linux can run them."""
+"""The wheel builds that are meant for other systems, as far as Linux can run them."""
 
 import re
-import sys
 
 import pytest
 
 from tests.support.paths import ROOT
 from tests.support.programs.installation import run
-
-
-@pytest.mark.etcd
-def test_the_program_for_windows_works_on_linux() -> None:
-    assert run(sys.executable, "-m", "tests.packaging.platforms.native_client", cwd=ROOT) == "OK\n"
 
 
 @pytest.mark.soak

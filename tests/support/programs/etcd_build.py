@@ -4,12 +4,12 @@ They are in the directory $TEST_ETCD_BIN. If it is not set, they are built from 
 """
 
 import contextlib
+import fcntl
 import hashlib
 import os
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tempfile
 from collections.abc import Iterable, Iterator
 from functools import cache
@@ -22,12 +22,11 @@ MODULES = {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}
 """The Go module of each program."""
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv"
 DIRECTORY = Path(os.environ.get("TEST_ETCD_BIN") or CACHE / f"etcd-{VERSION}")
-_SUFFIX = sysconfig.get_config_var("EXE") or ""
 
 
 def find(name: str) -> str:
     """Return the path of a program. It exists if `missing` returns an empty string."""
-    return str(DIRECTORY / f"{name}{_SUFFIX}")
+    return str(DIRECTORY / name)
 
 
 @cache
@@ -49,9 +48,6 @@ def missing() -> str:
 @contextlib.contextmanager
 def _build_lock() -> Iterator[None]:
     """Wait for the builds of other test workers. Concurrent builds would each compile the packages that they share."""
-    # Windows lacks this module, and uses only `build`.
-    import fcntl
-
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -69,7 +65,7 @@ def build(version: str = VERSION, target: Path = DIRECTORY, programs: Iterable[s
     packages = {name: f"go.etcd.io/etcd/{MODULES[name]}/v3" for name in programs}
     with tempfile.TemporaryDirectory(dir=CACHE) as directory:
         commands = [["mod", "init", "tests"], ["get", *(f"{package}@{version}" for package in packages.values())]]
-        commands += [["build", "-o", f"bin/{name}{_SUFFIX}", package] for name, package in packages.items()]
+        commands += [["build", "-o", f"bin/{name}", package] for name, package in packages.items()]
         environment = {**FAST_COMPILER, **os.environ}
         for command in commands:
             subprocess.run(["go", *command], cwd=directory, env=environment, capture_output=True, text=True, check=True)

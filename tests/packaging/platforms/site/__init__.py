@@ -17,7 +17,7 @@ _SITE = str(Path(__file__).parent)
 
 
 def emulating(system: str) -> dict[str, str]:
-    """Return the environment variables with which a process and its children emulate `darwin` or `win32`."""
+    """Return the environment variables with which a process and its children emulate a system: `darwin`."""
     return {"EMULATED_SYSTEM": system, "PYTHONPATH": os.pathsep.join((_SITE, PYTHONPATH))}
 
 

@@ -6,7 +6,6 @@ file to which the path of each synced file is added. While the file in $FAILING_
 paths that contain its text.
 """
 
-import asyncio
 import builtins
 import errno
 import fcntl
@@ -15,7 +14,6 @@ import os
 import resource
 import select
 import selectors
-import signal
 import socket
 import struct
 import subprocess
@@ -31,13 +29,6 @@ _LINUX_ONLY = {
     "O_DIRECT O_TMPFILE O_PATH",
     socket: "AF_NETLINK TCP_INFO TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_CORK TCP_QUICKACK SO_PEERCRED",
     select: "epoll",
-}
-_UNIX_ONLY = {
-    os: "fork register_at_fork pread pwrite writev chown geteuid getuid killpg setsid major minor statvfs uname "
-    "O_CLOEXEC O_DIRECTORY O_DSYNC O_NONBLOCK",
-    signal: "SIGHUP SIGKILL SIGSTOP SIGCONT SIGPIPE SIGALRM SIGUSR1 SIGQUIT alarm setitimer",
-    socket: "AF_UNIX SO_REUSEPORT",
-    asyncio: "open_unix_connection start_unix_server",
 }
 
 
@@ -115,31 +106,6 @@ def _emulate_darwin() -> None:
     setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 
 
-def _emulate_windows() -> None:
-    rename, socketpair, unix = os.rename, socket.socketpair, socket.AF_UNIX
-
-    def not_implemented(*_: object) -> NoReturn:
-        raise NotImplementedError
-
-    def windows_rename(source: str, target: str) -> None:
-        if os.path.lexists(target):
-            _refuse(errno.EEXIST)
-        rename(source, target)
-
-    linux_loop = asyncio.SelectorEventLoop
-    without_signals = {"add_signal_handler": not_implemented}
-    proactor = type("Proactor", (linux_loop,), without_signals | {"add_reader": not_implemented})
-    selector = type("Selector", (linux_loop,), without_signals | {"subprocess_exec": not_implemented})
-    vars(asyncio).update(SelectorEventLoop=selector)
-    vars(asyncio.events).update(new_event_loop=proactor)
-    vars(os).update(rename=windows_rename, O_BINARY=0)
-    vars(signal).update(SIGBREAK=signal.SIGQUIT)
-    vars(socket).update(socketpair=lambda: socketpair(unix), SO_EXCLUSIVEADDRUSE=socket.SO_KEEPALIVE)
-    _remove(_UNIX_ONLY)
-    for name in ("fcntl", "resource", "termios", "tty", "pty", "pwd", "grp", "readline", "uvloop"):
-        sys.modules[name] = None  # type: ignore[assignment]
-
-
 class _SystemImporter:
     """An import hook that gives the modules of `raftkv.system` a `sys` with another `platform`."""
 
@@ -165,11 +131,11 @@ class _SystemImporter:
 
 def _emulate(system: str) -> None:
     # These modules of Linux's standard library need the names that are about to be removed.
-    for name in ("multiprocessing.pool", "multiprocessing.popen_fork", "uuid", "getpass"):
+    for name in ("asyncio", "multiprocessing.pool", "multiprocessing.popen_fork", "uuid", "getpass"):
         importlib.import_module(name)
     vars(selectors).update(DefaultSelector=selectors.SelectSelector)
     vars(tempfile).update(_O_TMPFILE_WORKS=False)
-    {"darwin": _emulate_darwin, "win32": _emulate_windows}[system]()
+    {"darwin": _emulate_darwin}[system]()
     _remove(_LINUX_ONLY)
     sys.addaudithook(_hide_linux_files)
     sys.meta_path.insert(0, _SystemImporter(system))
