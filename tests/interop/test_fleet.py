@@ -12,12 +12,14 @@ import pytest
 
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.system.resources import usable_cores
 from raftkv.testing import until
 from tests.interop.fleets import PAUSE_MS_MAX, passed, save, serving
 from tests.support.load.fleet import PASSWORD, Fleet, Result, Workload
 from tests.support.users import CHEAP
 
-AGENTS = int(os.environ.get("TEST_SOAK_AGENTS", "10000"))
+AGENTS = int(os.environ.get("TEST_SOAK_AGENTS", min(2500 * usable_cores(), 10_000)))
+"""Size of the fleet. It depends on the cores, because the agents share them with the members."""
 SECONDS = float(os.environ.get("TEST_SOAK_FLEET_SECONDS", "600"))
 TTL = int(os.environ.get("TEST_SOAK_TTL", "60"))
 
