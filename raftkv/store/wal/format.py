@@ -24,7 +24,7 @@ from raftkv.store.wal.reader import Reader
 SECTOR_BYTES: Final = 512
 """The largest unit that a disk writes atomically."""
 
-FORMAT_VERSION = 2
+FORMAT_VERSION = 3
 
 _HEADER: Final = struct.Struct("<IB3xI")
 _CHECKED: Final = struct.Struct("<IB")
@@ -201,7 +201,8 @@ def decode_header(path: str, reader: Reader) -> tuple[SegmentHeader, int]:
     if record is None or record.type is not RecordType.SEGMENT:
         raise CorruptLog(path, 0, "the segment header is damaged")
     (version,) = _VERSION.unpack(record.fields)
-    if version != FORMAT_VERSION:
+    # Version 2 has the same layout, but some of its builds take the record of a new identity for damage.
+    if version not in (2, FORMAT_VERSION):
         raise UnsupportedLog(path, f"format version {version} (expected {FORMAT_VERSION})")
     if len(record.data) < _SEGMENT.size:
         raise CorruptLog(path, 0, "the segment header is damaged")

@@ -183,7 +183,7 @@ def test_a_log_of_version_1_is_refused_with_the_way_to_move_its_data() -> None:
     header = struct.pack("<IQI QQQ QQI", 1, *[0] * 8) + IDENTITY
     disk.create(SEGMENT, SEGMENT_BYTES).write(0, fmt.encode_record(fmt.RecordType.SEGMENT, header, 0)[0])
     message = refusal(disk, UnsupportedLog)
-    assert "format version 1 (expected 2)" in message
+    assert "format version 1 (expected 3)" in message
     assert "`raftctl snapshot save`" in message
     assert "`raftctl snapshot restore`" in message
     assert "damage" not in message
