@@ -43,6 +43,7 @@ _WINDOW_BYTES: Final = 1 << 30
 """Flow-control windows for responses. They are larger than any response, so a stream never needs a WINDOW_UPDATE."""
 _UNLIMITED_WORK: Final = 1 << 30
 _LOST: Final = "the connection was lost"
+_CODES: Final = {b"%d" % code: code.value for code in Code}
 
 Metadata = Sequence[tuple[str, str]]
 
@@ -67,7 +68,7 @@ class PeerStream(SendQueue):
         status, http = self.status.get(b"grpc-status", b""), self.status.get(b":status", b"200").decode("latin-1")
         if status.isdigit():
             text = self.status.get(b"grpc-message", b"").decode("latin-1")
-            self.ended.set_result((int(status), unquote(text)))
+            self.ended.set_result((_CODES.get(status, Code.UNKNOWN.value), unquote(text)))
         else:
             self.ended.set_result((None, problem if http == "200" else f"HTTP status {http}"))
 
@@ -89,7 +90,8 @@ class PeerConnection(Http2Connection[PeerStream]):
         self._on_round_trip = on_round_trip
         self._decoder = Decoder(MAX_HEADER_BYTES)
         self._timer: asyncio.TimerHandle | None = None
-        self._pinged_at = 0.0
+        self._pinged_at: float | None = None
+        """Time of the ping that awaits its response (monotonic seconds)."""
         self._silent = False
         """Whether nothing has been received since the last check."""
 
@@ -144,9 +146,12 @@ class PeerConnection(Http2Connection[PeerStream]):
     def _receive_block(self, flags: int, stream_id: int, block: bytes) -> None:
         headers = self._decoder.decode(block)
         if (stream := self._streams.get(stream_id)) is not None:
-            stream.status.update(headers)
             if flags & frames.END_STREAM:
+                stream.status.update(headers)
                 self._finish(stream, "the call was ended")
+            else:
+                # A gRPC status before the end would let a call succeed that is then cut short.
+                stream.status.update([header for header in headers if header[0] == b":status"])
 
     def _receive_reset(self, stream: PeerStream, code: int) -> None:
         self._finish(stream, f"the call was reset with HTTP/2 error {code}")
@@ -163,9 +168,10 @@ class PeerConnection(Http2Connection[PeerStream]):
     def _receive_ping(self, flags: int, payload: bytes) -> None:
         if not flags & frames.ACK:
             self.write_frames(frames.frame(frames.PING, frames.ACK, 0, payload))
-        elif self._timer is not None:
+        elif self._timer is not None and self._pinged_at is not None and not self.closed:
             # Use the system's clock, because the event loop's may not advance within an iteration.
             self._on_round_trip(time.monotonic() - self._pinged_at)
+            self._pinged_at = None
             self._timer.cancel()
             self._timer = self._loop.call_later(PING_SECONDS, self._ping)
 
@@ -360,7 +366,7 @@ class UnaryConnection(PeerConnection):
         if code is None:
             raise ConnectionError(text)
         if code != Code.OK:
-            raise StatusError(Code(code) if code in set(Code) else Code.UNKNOWN, text)
+            raise StatusError(Code(code), text)
         answer = framing.single_message(bytes(stream.answer), MAX_ANSWER_BYTES)
         if answer is None:
             raise ConnectionError("the response is not a single message")
