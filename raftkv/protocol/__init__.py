@@ -12,4 +12,5 @@
 - `drain`: how a member sends raftkv's client to another member.
 - `overload`: how a member refuses requests at its limits.
 - `tls_report`: what a member reports about its certificates, CAs and revocations.
+- `cluster_version`: which operations and formats a cluster may use.
 """

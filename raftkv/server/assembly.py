@@ -12,6 +12,7 @@ from functools import partial
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.protocol import cluster_version
 from raftkv.protocol.status import StatusError
 from raftkv.raft import Entry, EntryKind, HardState, RaftConfig, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
@@ -23,7 +24,6 @@ from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.api.messages import decode
 from raftkv.server.config import Config
 from raftkv.server.datadir.identity import Identity
-from raftkv.store import cluster_version
 from raftkv.store.auth import MEMBER
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Log, WalContents
@@ -124,7 +124,7 @@ def known_members(replica: Replica) -> peer_pb2.KnownMembers:
         initial_members=replica.state.membership.initial_members,
         lineages=replica.state.membership.lineages.values(),
         leading=replica.node.role is Role.LEADER,
-        cluster_version=_above_base(replica.state.membership.versions.in_force),
+        cluster_version=replica.state.membership.versions.in_force,
         healthy_majority=has_healthy_majority(replica.node),
         awaited=_awaited_newcomers(replica),
         removed=sorted(replica.state.membership.removed),
@@ -149,7 +149,7 @@ def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
 
 
 def _above_base(number: int) -> int:
-    """Return a cluster version as messages carry it: 0 stands for the base version."""
+    """Return a cluster version as log entries carry it: 0 stands for the base version."""
     return 0 if number == cluster_version.BASE_VERSION else number
 
 

@@ -5,5 +5,4 @@ Modules, in reading order:
 - `engine`: the files that hold the applied state.
 - `mvcc`: etcd's keys, revisions and transactions, on top of the engine.
 - `lease`, `watch`, `auth`: leases, watchers, and users with their roles.
-- `cluster_version`: which operations and formats a cluster may use.
 """

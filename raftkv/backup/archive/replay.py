@@ -22,9 +22,9 @@ from raftkv.backup.archive.names import ArchiveSegment, BaseBackup, RestorePoint
 from raftkv.backup.archive.targets import Located, Target, locate, nearest, not_in_history
 from raftkv.backup.snapshot.conversion import FLUSH_BYTES
 from raftkv.pb import archive_pb2
+from raftkv.protocol import cluster_version
 from raftkv.replica.state.changes import HASH_VERSION, StateHash, hash_state
 from raftkv.replica.state.state_machine import applied_position, set_applied_position
-from raftkv.store import cluster_version
 from raftkv.store.engine import META, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.store.mvcc import Importer, Store
 from raftkv.store.mvcc.records import COMPACTED, NUMBER

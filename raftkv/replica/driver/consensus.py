@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from raftkv import errors
+from raftkv.protocol.cluster_version import BASE_VERSION, OPERATION_VERSIONS
 from raftkv.raft import RaftNode
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
@@ -13,7 +14,6 @@ from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.entries import Proposal
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
-from raftkv.store.cluster_version import BASE_VERSION, OPERATION_VERSIONS
 
 WRAPPER_BYTES: Final = 1 << 10
 """Allowance for what a proposal adds to its request: the ID and the caller."""

@@ -8,10 +8,10 @@ import logging
 from collections.abc import Collection, Mapping
 
 from raftkv.pb import log_pb2
+from raftkv.protocol import cluster_version
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
 from raftkv.replica.runtime.failures import UnknownEntry
-from raftkv.store import cluster_version
 from raftkv.store.mvcc import Store
 
 logger = logging.getLogger(__name__)

@@ -27,7 +27,10 @@ from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.asgi import Scope
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
+    REFUSAL_LOG_SECONDS,
+    LogThrottle,
     announcement,
+    check_cluster_version,
     claimed_cluster,
     claimed_history,
     claimed_sender,
@@ -106,6 +109,7 @@ class PeerPort:
         self._hook = hook
         self._listeners = listeners
         self._scope = scope
+        self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
         self._announcements: dict[tuple[NodeId, Announcement], float] = {}
         """Time of the last stream (the loop's clock) for each caller and its URLs, oldest first."""
 
@@ -147,6 +151,8 @@ class PeerPort:
 
         async def refuse(batches: Requests, context: Context) -> bytes:
             self._note_urls(context)
+            if claimed_sender(context):
+                check_cluster_version(context, self._refusals)
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no usable data")
 
         own = {DESCRIBE: Method.unary(answer), MESSAGES: Method.client_stream(refuse, limited=False)}

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from raftkv.pb.peer_pb2 import KnownMembers, RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
+from raftkv.protocol import cluster_version
 from raftkv.replica.members.replacement import listed_at
 from raftkv.replica.runtime.failures import AUTO_REJOIN_HINT, explain_conflict
 from raftkv.server.assembly import replica_options
@@ -22,7 +23,6 @@ from raftkv.server.restore.offers import Offers, decided_token, read_offers
 from raftkv.server.start.cases import Case
 from raftkv.server.start.directory import Directory
 from raftkv.server.start.survey import Cluster, Survey
-from raftkv.store import cluster_version
 from raftkv.store.engine import StoreDamaged
 
 CALLERS_SECONDS = 2.0
@@ -239,7 +239,8 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
         return Decision(Case.NO_ANSWER, _advised(config, survey, f"no member of {name} serves"))
     own = listed_at(known.members, urls)
     proof = _proof_of_start(directory, cluster, known, own) if own else ""
-    if problem := cluster_version.too_new(name, cluster.known.cluster_version):
+    version = cluster.known.cluster_version
+    if cluster.lists and (problem := cluster_version.too_new(name, version) or cluster_version.too_old(name, version)):
         return Decision(Case.TOO_OLD, problem, proof=proof)
 
     # Has this process lost the data of a current member?

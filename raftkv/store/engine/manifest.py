@@ -13,7 +13,7 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import storage_pb2
-from raftkv.store import cluster_version
+from raftkv.protocol import cluster_version
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.view import META, Tables
 from raftkv.system.disk import Disk

@@ -11,6 +11,7 @@ from typing import Protocol
 from urllib.parse import quote, unquote
 
 from raftkv import errors
+from raftkv.protocol import cluster_version
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
@@ -21,6 +22,8 @@ from raftkv.transport.peer.histories import is_agreed, same_history
 logger = logging.getLogger(__name__)
 
 CLUSTER_ID = "x-raftkv-cluster-id"
+CLUSTER_VERSION = "x-raftkv-cluster-version"
+"""Highest cluster version that the caller supports."""
 HISTORY = "x-raftkv-history"
 TOOK_PART = "x-raftkv-took-part"
 """Present if the caller knows that the recipient has learned the ID of their restored history."""
@@ -83,6 +86,19 @@ def claimed_history(context: Context) -> str:
     return str(context.metadata.get(HISTORY, ""))
 
 
+def check_cluster_version(context: Context, refusals: "LogThrottle") -> None:
+    """Refuse a member that would apply the log differently, and log that as often as `refusals` allows.
+
+    Raises:
+        StatusError: FAILED_PRECONDITION if its cluster version is too old.
+    """
+    number = _hexadecimal(context.metadata.get(CLUSTER_VERSION))
+    if problem := cluster_version.too_old(f"member {claimed_sender(context):x}", number):
+        if refusals.allows(problem):
+            logger.warning("refused a call from %s: %s", context.peer, problem)
+        raise StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
+
+
 class PeerAuthenticator:
     """Identifies one member in its calls, and admits calls from its own cluster and history that are meant for it."""
 
@@ -122,6 +138,7 @@ class PeerAuthenticator:
         """Return the metadata that identifies this member as the caller, and the intended recipient."""
         return (
             (CLUSTER_ID, f"{self.cluster_id:x}"),
+            (CLUSTER_VERSION, f"{cluster_version.SUPPORTED_VERSION:x}"),
             (HISTORY, self.claim),
             (FROM, f"{self.member_id:x}"),
             (TO, f"{to:x}"),
@@ -198,11 +215,12 @@ class PeerAuthenticator:
 
         Raises:
             ClusterIDMismatch: the caller belongs to another cluster.
-            StatusError: FAILED_PRECONDITION if it belongs to another history, addresses another member, or has the ID
-                of this one although `or_itself` is not set.
+            StatusError: FAILED_PRECONDITION if its cluster version is too old, or if it belongs to another history,
+                addresses another member, or has the ID of this one although `or_itself` is not set.
         """
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
         if cluster == self.cluster_id and sender:
+            check_cluster_version(context, self._refusals)
             self.check_history(claimed_history(context), sender, context.peer)
             self._check_not_restored_again(sender, context)
             if to == self.member_id and (or_itself or sender != self.member_id):

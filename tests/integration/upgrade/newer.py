@@ -17,7 +17,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorP
 import raftkv
 from raftkv.load.tasks import Task
 from raftkv.pb import descriptors, rpc_pb2
-from raftkv.store import cluster_version
+from raftkv.protocol import cluster_version
 
 KEY = "appended"
 VERSION = "99.0.0"

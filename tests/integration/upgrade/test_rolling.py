@@ -14,8 +14,8 @@ import pytest
 from raftkv import __version__
 from raftkv.client import Client, ClientError
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.protocol.cluster_version import SUPPORTED_VERSION as OLD
 from raftkv.raft import EntryKind
-from raftkv.store.cluster_version import SUPPORTED_VERSION as OLD
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program, until
 from raftkv.tools.doctor.pages import MetricsPage

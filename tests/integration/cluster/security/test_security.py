@@ -20,7 +20,7 @@ from raftkv.server.api import audit_log
 from raftkv.system import logs
 from raftkv.testing import until
 from raftkv.transport.peer import paths
-from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
+from raftkv.transport.peer.authentication import FROM, PeerAuthenticator
 from tests.integration.cluster.audit_log import await_line, lines, of
 from tests.integration.cluster.http_pages import get
 from tests.support.programs.processes import CALL_SECONDS, Cluster, cluster, free_ports
@@ -187,7 +187,7 @@ def test_every_write_of_a_large_transaction_is_audited(root, tmp_path):
 
 def test_changes_from_peers_are_audited(member, root, tmp_path):
     header = root.call(rpcs.STATUS, pb.StatusRequest()).header
-    claims = ((CLUSTER_ID, f"{header.cluster_id:x}"), (FROM, "b"), (TO, f"{header.member_id:x}"))
+    claims = PeerAuthenticator(header.cluster_id, 0xB, str).metadata(header.member_id)
     add = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
     address = member.peer_url.removeprefix("http://")
     codes(address, paths.CHANGE_MEMBERS, peer_pb2.MemberChange(add=add), 2, claims)

@@ -10,6 +10,7 @@ import pytest
 from raftkv.pb.log_pb2 import Lineage
 from raftkv.pb.peer_pb2 import Description, KnownMembers, RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
+from raftkv.protocol.cluster_version import BASE_VERSION
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.server.datadir.identity import DataLost, Identity, RestoredToken, derived_identity, member_id
@@ -63,6 +64,7 @@ def running(
     knows: str = "",
     **known: Any,
 ) -> Description:
+    known.setdefault("cluster_version", BASE_VERSION)
     return Description(
         identity=identity(name, founders, history, token).message(),
         known_peers=map(id_of, knows),
@@ -174,6 +176,7 @@ ROWS = [
     row(Case.OTHER_TOKEN, "wiped", [AUTO, OTHER_TOKEN], EMPTY, cluster("bc")),
     row(Case.AMBIGUOUS, "two leaders", [AUTO], EMPTY, cluster("b") | cluster("c", history="forced-1")),
     row(Case.TOO_OLD, "a newer cluster", [AUTO], EMPTY, cluster("bc", cluster_version=1000)),
+    row(Case.TOO_OLD, "a cluster of development builds", [AUTO], EMPTY, cluster("bc", cluster_version=0)),
     row(Case.TOOK_PART, "a slow witness", [], EMPTY, empty("b") | cluster("c", "ABc", knows="a")),
     row(Case.NO_LEADER, "wiped", [AUTO], EMPTY, LEADERLESS),
     row(Case.REPLACEABLE, "another token", [AUTO, EXISTING, OTHER_TOKEN], EMPTY, cluster("bc")),

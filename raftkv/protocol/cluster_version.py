@@ -9,10 +9,12 @@ replicated state (`raftkv.replica.state.versions`), and rises only when all memb
 
 from typing import Final
 
-BASE_VERSION: Final = 1
-"""Cluster version of every new cluster. It is implied when a message or a store names no version."""
-SUPPORTED_VERSION = 1
-"""Highest cluster version of this release, which also supports all lower ones."""
+UNNAMED_VERSION: Final = 1
+"""Cluster version of a peer that names none. Development builds had it, and their states differ from each other."""
+BASE_VERSION: Final = 2
+"""Cluster version of every new cluster. It is implied when a log entry or a store names no version."""
+SUPPORTED_VERSION = 2
+"""Highest cluster version of this release, which supports all from `BASE_VERSION` on."""
 
 _BASE_OPERATIONS = (
     "put delete_range txn compaction alarm lease_grant lease_revoke lease_expiry lease_checkpoints "
@@ -35,6 +37,20 @@ def encode(number: int) -> bytes:
 def decode(value: bytes | None) -> int:
     """Return the cluster version in a value of `META_KEY`, which may be missing."""
     return int.from_bytes(value, "big") if value else BASE_VERSION
+
+
+def too_old(what: str, number: int) -> str | None:
+    """Return an error message with the remedy if the member or cluster `what` is below `BASE_VERSION`, otherwise None.
+
+    `number` is the cluster version that it has named, or 0.
+    """
+    if number >= BASE_VERSION:
+        return None
+    return (
+        f"{what} has cluster version {number or UNNAMED_VERSION}, and cannot work with a build of raftkv that needs at "
+        f"least {BASE_VERSION}. Nothing is damaged: run the same build on all members. To upgrade, use `raftctl "
+        "snapshot save`, and then `raftctl snapshot restore` of the newer build"
+    )
 
 
 def too_new(what: str, number: int) -> str | None:
