@@ -1,84 +1,36 @@
 """Real members are upgraded to a version with a newer log operation, and rolled back in time or too late."""
 
-import contextlib
-import itertools
 import shutil
 import sys
-import threading
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from raftkv import __version__
-from raftkv.client import Client, ClientError
+from raftkv.client import ClientError
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.cluster_version import SUPPORTED_VERSION as OLD
 from raftkv.raft import EntryKind
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program, until
-from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.remedies import Remedy
-from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.store_files import append_to_log
 from tests.integration.upgrade.newer import KEY, VERSION
+from tests.integration.upgrade.steps import cluster_version, files, load, metrics, run
 from tests.support.builders.salvaging import Source, keys_at
 from tests.support.builders.salvaging import load as load_snapshot
 from tests.support.paths import ROOT
 from tests.support.programs import raftctl as programs
-from tests.support.programs.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.programs.processes import START_SECONDS, Process, cluster
 from tests.support.remedies import advised, wait_gone
 
 NEWER = Program.python("tests.integration.upgrade.newer", PYTHONPATH=str(ROOT))
 NEW = OLD + 1
-READY = "ready to serve client requests"
 TOO_NEW = f"has cluster version {NEW}, but this release of raftkv supports only cluster versions up to {OLD}"
-
-
-@contextlib.contextmanager
-def load(running: Cluster) -> Iterator[dict[str, int]]:
-    """Write through every member, and yield the revision of each acknowledged key."""
-    acknowledged: dict[str, int] = {}
-    ended = threading.Event()
-
-    def write(member: Process) -> None:
-        with Client(member.endpoint, timeout=2.0) as client:
-            for number in itertools.takewhile(lambda _: not ended.wait(0.005), itertools.count()):
-                key = f"load/{member}/{number}"
-                with contextlib.suppress(ClientError):
-                    acknowledged[key] = client.put(key, key)
-
-    with ThreadPoolExecutor(len(running.members)) as pool:
-        writers = [pool.submit(write, member) for member in running.members]
-        try:
-            yield acknowledged
-        finally:
-            ended.set()
-    for writer in writers:
-        writer.result()
-
-
-def metrics(member: Process) -> MetricsPage:
-    return MetricsPage(get(member, "/metrics")[1])
-
-
-def cluster_version(member: Process) -> float:
-    return metrics(member).total("raftkv_cluster_version")
 
 
 def versions(member: Process) -> list[str]:
     return sorted(labels["version"] for labels, _ in metrics(member).samples("raftkv_member_cluster_version"))
-
-
-def run(member: Process, program: Program) -> None:
-    """Start a member with a program, and wait until it has published its version."""
-    if member.running():
-        member.stop()
-    starts = member.log().count(READY)
-    member.start(program)
-    until(lambda: member.log().count(READY) > starts or not member.running(), f"{member} is ready", START_SECONDS)
-    assert member.running(), member.log()
 
 
 def check_refused(member: Process) -> None:
@@ -148,10 +100,6 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
             # Members compare their state at each start, also with those of the other version.
             assert "differ" not in member.log()
             assert not (member.data / "member/quarantine").exists()
-
-
-def files(member: Process) -> dict[Path, bytes]:
-    return {path: path.read_bytes() for path in member.data.rglob("*") if path.is_file()}
 
 
 def test_an_older_version_refuses_the_data_and_the_cluster_and_destroys_nothing(tmp_path: Path) -> None:
