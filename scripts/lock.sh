@@ -31,6 +31,7 @@ lower_bounds | lock lowest -
 lock protoc --group protoc
 lock site --group site -c requirements/dev.lock
 echo 'cibuildwheel>=4.4' | lock wheels -
+echo atheris==3.0.0 | lock fuzz -
 
 # The programs of tests/interop/programs, without the large dependencies that those tests do not use.
 excluded=$(mktemp)

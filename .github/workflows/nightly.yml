@@ -29,7 +29,7 @@ jobs:
           - --ignore=tests/integration/cluster --ignore=tests/interop --ignore=tests/integration/damage --ignore=tests/integration/partition
     steps:
       - uses: actions/checkout@v5
-        with: {persist-credentials: false}
+        with: {persist-credentials: false, fetch-depth: 0} # The upgrade tests build earlier commits.
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run install soak
         env:
@@ -61,6 +61,19 @@ jobs:
         with: {python-version: "3.11"}
       - run: make test COMPILED=1 PYTHON=python3.11 ARGS=--hypothesis-profile=search
       - run: make test SUITE=slow COMPILED=1 PYTHON=python3.11 ARGS="--hypothesis-profile=search --ignore=tests/simulation/search --ignore=tests/simulation/model"
+
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.11"}
+      - run: PYTHON=python3.11 scripts/fuzz.sh 3600
+      - uses: actions/upload-artifact@v5
+        if: failure()
+        with: {name: fuzz, path: build/fuzz/*.*}
 
   # This runs at night, because a new advisory must not fail an unrelated commit.
   vulnerabilities:
