@@ -12,8 +12,8 @@ from itertools import islice
 from google.protobuf.message import DecodeError
 
 from raftkv.pb import storage_pb2
+from raftkv.protocol import cluster_version
 from raftkv.protocol.checksum import crc32c
-from raftkv.store import cluster_version
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.view import META, Tables
 from raftkv.system.disk import Disk
