@@ -202,7 +202,20 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
     gc.disable()
     library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
     gc.freeze()
+    modernize_throw(Path("build/misc_ops.c"))
     build(library, shims, target)
+
+
+def modernize_throw(runtime: Path) -> None:
+    """Make a compiled `await` call `throw(error)`, in this build's copy of mypyc's runtime. Exit if that has changed.
+
+    mypyc 2.4 passes a cancellation on with `throw(type, error, traceback)`, which warns since Python 3.12. Where
+    warnings are errors, the warning would replace the cancellation. The error already has its traceback.
+    """
+    code, arguments = runtime.read_text(encoding="utf-8"), "(_m, type, value, traceback, NULL)"
+    if code.count(arguments) != 1:
+        sys.exit(f"mypyc's {runtime.name} has changed: adapt or remove `modernize_throw` in scripts/compile.py")
+    runtime.write_text(code.replace(arguments, "(_m, value, NULL)"), encoding="utf-8")
 
 
 def build(library: "Extension", shims: Sequence["Extension"], target: Path) -> None:
