@@ -12,7 +12,7 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings, strategies
 
 from raftkv.system.build_info import COMPILED
 from raftkv.system.resources import raise_file_limit
@@ -81,6 +81,9 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
 
     They live until the end, and each full collection would traverse them. What tests create is collected as usual.
     """
+    # At its first use, Hypothesis asks the collector what refers to its random generator, and warns if nothing does.
+    # Since Python 3.14, the freeze would hide that object.
+    given(strategies.none())(lambda _: None)()
     gc.disable()
     try:
         if "tests/unit" in session.config.args:
