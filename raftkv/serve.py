@@ -167,6 +167,9 @@ def _tune_interpreter() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS, 3, 2)
+    if not gc.get_threshold()[2]:
+        # This is the incremental collector of some releases of Python 3.14, which skips every second collection.
+        gc.set_threshold(YOUNG_OBJECTS // 2)
     gc.callbacks.append(_set_aside)
     sys.setswitchinterval(0.0005)
     # Freeing a large block raises glibc's mmap and trim thresholds (mallopt(3)). Otherwise glibc would return the
@@ -181,11 +184,15 @@ def _limit_young_objects(cpu_seconds: float) -> None:
     one that was freed, so one collection would later visit the objects of all clients.
     """
     is_busy = time.process_time() - cpu_seconds > BUSY_SECONDS / 10
-    # No bytecode may run while the list exists: another thread could not finish a tuple that is in it (bpo-15108).
-    if is_busy and sum(map(len, map(gc.get_objects, [0]))) > YOUNG_OBJECTS:
+    if is_busy and _count_young_objects() > YOUNG_OBJECTS:
         gc.collect(1 if gc.get_count()[1] >= gc.get_threshold()[1] else 0)
     pause = BUSY_SECONDS if is_busy else IDLE_SECONDS
     asyncio.get_running_loop().call_later(pause, _limit_young_objects, time.process_time())
+
+
+def _count_young_objects() -> int:
+    # No bytecode may run while the list exists: another thread could not finish a tuple that is in it (bpo-15108).
+    return sum(map(len, map(gc.get_objects, [0])))
 
 
 def _collect_garbage() -> None:
@@ -199,8 +206,10 @@ def _set_aside(phase: str, info: dict[str, int]) -> None:
 
     Such a collection means that the heap grows, for example with new clients, whose objects are thus visited only once.
     If there is garbage, the survivors may be calls in progress that will leave cycles too. Freezing would leak them.
+    The incremental collector also reports the collections that it skips, after which the young objects remain.
     """
-    if phase == "stop" and (info["generation"] == 2 or info["collected"] < YOUNG_OBJECTS // 100):
+    few = YOUNG_OBJECTS // 100
+    if phase == "stop" and (info["generation"] == 2 or (info["collected"] < few and _count_young_objects() < few)):
         gc.freeze()
 
 
