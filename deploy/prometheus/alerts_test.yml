@@ -1,6 +1,6 @@
 # promtool test rules deploy/prometheus/alerts_test.yml
 # Each check lists all alerts that fire, so it also shows that the others are silent.
-rule_files: [alerts.yml]
+rule_files: [../helm/raftkv/files/alerts.yml]
 evaluation_interval: 1m
 tests:
   - name: a restart is quiet, then one of three is down, then two

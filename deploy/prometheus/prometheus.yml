@@ -3,7 +3,7 @@ global:
   scrape_interval: 15s
   evaluation_interval: 15s
 
-rule_files: [alerts.yml]
+rule_files: [../helm/raftkv/files/alerts.yml]
 
 scrape_configs:
   - job_name: raftkv

@@ -30,7 +30,7 @@ PROMETHEUS, PROMTOOL = (
 )
 needs_prometheus = pytest.mark.skipif(not (PROMETHEUS and PROMTOOL), reason="prometheus or promtool is not installed")
 DIRECTORY = ROOT / "deploy/prometheus"
-RULES = yaml.safe_load((DIRECTORY / "alerts.yml").read_text())["groups"][0]["rules"]
+RULES = yaml.safe_load((ROOT / "deploy/helm/raftkv/files/alerts.yml").read_text())["groups"][0]["rules"]
 Query = Callable[[str], list[dict[str, str]]]
 
 
@@ -61,6 +61,7 @@ def prometheus(directory: Path, targets: list[str]) -> Iterator[Query]:
     """Run Prometheus with the example configuration, but with short intervals and alerts that fire at once. Yield a
     function that returns the labels of the results of a query."""
     config = yaml.safe_load((DIRECTORY / "prometheus.yml").read_text())
+    config["rule_files"] = ["alerts.yml"]
     config["global"] = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
     config["scrape_configs"][0]["static_configs"][0]["targets"] = targets
     rules = {"groups": [{"name": "raftkv", "rules": [rule | {"for": "0s"} for rule in RULES]}]}

@@ -12,7 +12,6 @@ import yaml
 from raftkv.client import Client
 from tests.packaging.deploy.chart import CHART, EVERYTHING, MONITORING, NAMESPACE, helm, needs_helm, render, the
 from tests.packaging.deploy.pods import installed
-from tests.support.paths import ROOT
 from tests.support.programs.processes import CALL_SECONDS
 
 pytestmark = needs_helm
@@ -113,8 +112,7 @@ def test_the_service_monitor_finds_each_member_once_even_if_it_is_not_ready() ->
 
 
 def test_the_rules_are_the_shared_alerts_for_the_job_of_the_release() -> None:
-    shared = ROOT / "deploy/prometheus/alerts.yml"
-    assert shared.resolve() == (CHART / "files/alerts.yml").resolve()
+    shared = CHART / "files/alerts.yml"
     objects = render("shop", monitoring=MONITORING)
     (endpoint,) = the("ServiceMonitor", objects)["spec"]["endpoints"]
     (job,) = (one["replacement"] for one in endpoint["relabelings"] if one["targetLabel"] == "job")
