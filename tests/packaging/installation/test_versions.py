@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.packaging.platforms.site import emulating
 from tests.support import client_guide
 from tests.support.paths import ROOT
-from tests.support.programs.installation import Installation, environment, install, interpreter, pins
+from tests.support.programs.installation import Installation, environment, install, interpreter, pins, run
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.servers import serve
 
@@ -120,3 +121,9 @@ def test_the_lowest_versions_pass_the_tests_of_their_callers(lowest: Installatio
 def test_a_version_of_python_runs_a_cluster(version: str, pure_wheel: Path, tmp_path: Path) -> None:
     """The oldest Python runs only in `make test SUITE=soak`, because the tests of the lowest versions also use it."""
     check(install(tmp_path / "venv", pure_wheel, python=interpreter(version)), tmp_path)
+
+
+@pytest.mark.parametrize("system", ["darwin", "win32"])
+def test_the_emulated_systems_have_thread_pools_on_the_newest_python(system: str, tmp_path: Path) -> None:
+    program = "import asyncio; asyncio.run(asyncio.to_thread(print, 'OK'))"
+    assert run(interpreter(NEWEST_PYTHON), "-c", program, cwd=tmp_path, **emulating(system)) == "OK\n"
