@@ -4,6 +4,7 @@ import contextlib
 import functools
 import os
 import sys
+import time
 from collections.abc import Callable
 
 from raftkv.system.platforms import UnsupportedSystem, require_unix
@@ -158,10 +159,17 @@ def process_exists(pid: int) -> bool:
     return True
 
 
+def lacks_proc() -> bool:
+    """Return whether this is Linux without /proc, as in a chroot. Other systems do not need it."""
+    return sys.platform == "linux" and not os.path.exists("/proc/self")
+
+
 def is_stopped(pid: int) -> bool:
-    """Return whether all threads of a process are stopped by a signal."""
+    """Return whether all threads of a process are stopped by a signal. Linux without /proc knows only children."""
     if sys.platform == "linux":
         try:
+            if lacks_proc():
+                return os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None
             for thread in os.listdir(f"/proc/{pid}/task"):
                 with open(f"/proc/{pid}/task/{thread}/status", "rb") as status:
                     if b"state:\tt" not in status.read().lower():
@@ -177,11 +185,10 @@ def cpu_mark(pid: int) -> str:
     """Return a text that changes whenever a process has computed for about 10 ms; empty if that is unknown."""
     if sys.platform == "linux":
         try:
-            with open(f"/proc/{pid}/stat", "rb") as stat:
-                user_ticks, system_ticks = stat.read().rpartition(b")")[2].split()[11:13]
+            # This is the clock of clock_getcpuclockid(3), which Python lacks.
+            return str(time.clock_gettime_ns(~pid << 3 | 2) // 10_000_000)
         except OSError:
             return ""
-        return str(int(user_ticks) + int(system_ticks))
     else:
         return output_of("ps", "-o", "time=", "-p", str(pid)).strip()
 

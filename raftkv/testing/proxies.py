@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import asdict, replace
 from functools import partial
 
+from raftkv.system.processes import lacks_proc
 from raftkv.testing.addresses import Address, Ports
 from raftkv.testing.host import Guest
 from raftkv.testing.links import Link, MemberFactory, Undo
@@ -21,7 +22,12 @@ class Proxies:
         """Start the proxies. `seed` determines their random decisions.
 
         Without `taps`, data passes unread: faults of messages have no effect, and the members may be etcd's.
+
+        Raises:
+            OSError: this is Linux without /proc.
         """
+        if lacks_proc():
+            raise OSError("the proxies of a test cluster cannot tell the members apart without /proc: mount it")
         self._callbacks = Callbacks()
         self._numbers = itertools.count()
         self._final_counts: Counter[tuple[str, str]] = Counter()

@@ -5,11 +5,17 @@ import re
 
 import pytest
 
+from raftkv.system.processes import lacks_proc
+
+needs_proc = pytest.mark.skipif(lacks_proc(), reason="on Linux, this needs /proc")
+"""For tests of what Linux offers only in /proc. `.ci/newcomer` finds this name, and repeats them with /proc."""
 ACCEPTED = (
     # The test does not apply to one of its variants.
     "needs plain Python: ",
     "etcd supports RangeStream since 3.7",
     "uWSGI is built for another Python",
+    "on Linux, this needs /proc",
+    "only Linux has these files",
     # The machine does not allow it, although all programs are installed.
     "a private one fails: ",
     "not permitted here: ",

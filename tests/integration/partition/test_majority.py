@@ -4,8 +4,10 @@ import pytest
 
 from raftkv.client import ClientError
 from raftkv.testing import Cluster, until
+from tests.support.skips import needs_proc
 
 
+@needs_proc
 def test_only_the_majority_serves_during_a_partition_and_all_agree_afterwards() -> None:
     with Cluster(3) as cluster:
         old = cluster.leader()
@@ -25,3 +27,10 @@ def test_only_the_majority_serves_during_a_partition_and_all_agree_afterwards() 
             with member.client() as client:
                 assert until(lambda: client.get("before"), f"{member} serves reads").value == b"kept"
                 assert until(lambda: client.get("during"), f"{member} serves reads").value == b"kept"
+
+
+def test_proxies_refuse_to_start_on_linux_without_proc(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They would drop every connection between the members."""
+    monkeypatch.setattr("raftkv.testing.proxies.lacks_proc", lambda: True)
+    with pytest.raises(OSError, match="without /proc: mount it"), Cluster(3):
+        pass

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.system.memory import anonymous_bytes, available_bytes, limit_bytes, release_free_memory
+from tests.support.skips import needs_proc
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these files")
 V2 = {"memory.max": "900\n", "memory.current": "800\n", "memory.stat": "anon 1\nactive_file 20\ninactive_file 3\n"}
@@ -59,6 +60,7 @@ def test_the_tightest_limit_counts(
     assert (limit_bytes(tmp_path), available_bytes(tmp_path)) == (limit, left)
 
 
+@needs_proc
 def test_freed_memory_no_longer_counts() -> None:
     release_free_memory()
     before = anonymous_bytes()

@@ -20,6 +20,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from tests.support.builders.store_steps import apply_put
+from tests.support.descriptors import open_files, removed_but_open
 from tests.support.replica.environment import THREADS, make_environment
 
 
@@ -35,13 +36,13 @@ def at_once(work: Callable[[], None], done: Callable[[BaseException | None], Non
     asyncio.get_running_loop().call_soon(done, None)
 
 
-def open_files(directory: Path) -> set[str]:
-    targets = (Path(os.path.realpath(link)) for link in Path("/proc/self/fd").iterdir())
-    return {target.name for target in targets if target.parent == directory.resolve()}
+def open_names(directory: Path) -> set[str]:
+    opened = open_files()
+    return {path.name for path in directory.iterdir() if any(os.path.samestat(path.stat(), one) for one in opened)}
 
 
 async def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> None:
-    directory = tmp_path / "store"
+    directory, unrelated = tmp_path / "store", removed_but_open()
     store, rng = Store(Backend(str(directory))), random.Random(1)
     store.backend.tidy()
     membership = Membership(store)
@@ -59,18 +60,20 @@ async def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Pat
     for key in (b"a", b"a", b"b"):
         apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value"))
     await components.flusher.flushed()
-    before = open_files(directory)
+    before = open_names(directory)
     store.compact(store.revision)
     while store.compaction_step():
         pass
     await components.reclaimer.defragment()
-    after = open_files(directory)
+    after, leaked = open_names(directory), removed_but_open() - unrelated
     store.backend.close()
     wal.close()
     assert after == {path.name for path in directory.glob("*.seg")} != before
+    assert not leaked
 
 
 async def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path: Path) -> None:
+    unrelated = removed_but_open()
     store, rng, held = Store(Backend(str(tmp_path / "store"))), random.Random(1), []
     store.backend.tidy()
     membership = Membership(store)
@@ -97,6 +100,6 @@ async def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tm
     for job in held:
         at_once(*job)
     assert not list(tmp_path.glob("wal/*.retired"))
-    assert not any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
+    assert removed_but_open() <= unrelated
     store.backend.close()
     wal.close()

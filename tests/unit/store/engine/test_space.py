@@ -1,10 +1,9 @@
 """The space, the files and the descriptors of compacted history are freed."""
 
 import gc
-import os
 import random
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import cycle, islice
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from raftkv.store.engine import Backend, Packer, Unpacker, View
 from raftkv.store.mvcc import Events, Store, keyspace
 from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend, reclaim
+from tests.support.descriptors import removed_but_open
 from tests.unit.store.engine import stores
 from tests.unit.store.engine.stores import files, new_store, open_store, put, small_store, state
 
@@ -161,21 +161,13 @@ def test_the_digest_depends_on_the_records_but_not_on_their_layout() -> None:
     assert len({digest_of((b"a", b"1"), (b"b", b"1"), last) for last in lasts}) == len(lasts)
 
 
-def removed_but_open(directory: Path) -> int:
-    links = []
-    for entry in os.scandir("/proc/self/fd"):
-        with suppress(FileNotFoundError):
-            links.append(os.readlink(entry.path))
-    return sum(link.startswith(str(directory)) and link.endswith("(deleted)") for link in links)
-
-
-@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="no /proc")
 @pytest.mark.parametrize("reader", [Backend.view, Packer])
 @pytest.mark.parametrize("replaced", [False, True])
 def test_a_removed_file_is_closed_after_its_last_reader(
     reader: Callable[[Backend], View | Packer], replaced: bool, tmp_path: Path
 ) -> None:
     """Without the garbage collector, which a member runs rarely."""
+    unrelated = removed_but_open()
     with closing(open_backend(tmp_path)) as backend:
         store = Store(backend)
         put(store, b"abc")
@@ -191,7 +183,7 @@ def test_a_removed_file_is_closed_after_its_last_reader(
                 compact(store, store.revision)
                 reclaim(backend)
                 store.flush()
-            assert removed_but_open(tmp_path) == 1
+            assert len(removed_but_open() - unrelated) == 1
             if isinstance(opened, View):
                 assert list(opened.records()) == records
             else:
@@ -199,6 +191,6 @@ def test_a_removed_file_is_closed_after_its_last_reader(
             opened.close()
             if not replaced:
                 store.flush()
-            assert removed_but_open(tmp_path) == 0
+            assert removed_but_open() <= unrelated
         finally:
             gc.enable()

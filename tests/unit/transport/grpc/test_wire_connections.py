@@ -2,10 +2,8 @@
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 from h2.errors import ErrorCodes
@@ -14,6 +12,7 @@ from h2.settings import SettingCodes
 from raftkv.protocol.status import Code
 from raftkv.system.listening import listen
 from raftkv.transport.http import MAX_STREAMS, HttpServer
+from tests.support.descriptors import open_files
 from tests.unit.transport.grpc.hosting import wired
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect, message
@@ -31,15 +30,10 @@ async def test_the_server_speaks_first_and_allows_any_number_of_streams() -> Non
         assert wire.h2.remote_settings[SettingCodes.MAX_CONCURRENT_STREAMS] == MAX_STREAMS
 
 
-def descriptors() -> int:
-    return len(list(Path("/proc/self/fd").iterdir()))
-
-
-@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="counts descriptors in /proc")
 async def test_connections_that_send_nothing_leave_nothing() -> None:
     async with wired() as (service, wire):
         await is_alive(wire)
-        before = descriptors()
+        before = len(open_files())
         address, port = service.address.rsplit(":", 1)
         dials = [socket.create_connection((address, int(port))) for _ in range(60)]
         for number, dial in enumerate(dials):
@@ -53,7 +47,7 @@ async def test_connections_that_send_nothing_leave_nothing() -> None:
                 dial.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
             dial.close()
         async with asyncio.timeout(WAIT_SECONDS):
-            while descriptors() > before:
+            while len(open_files()) > before:
                 await is_alive(wire)
 
 

@@ -37,6 +37,8 @@ from tests.unit.transport.http.sockets import (
 
 
 def resident_bytes() -> int:
+    if not Path("/proc/self/statm").exists():
+        pytest.skip("reads memory from /proc")
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
@@ -49,7 +51,6 @@ def bounded(megabytes: int) -> Iterator[None]:
 
 
 pytestmark = [
-    pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="reads memory from /proc"),
     pytest.mark.loop("asyncio", "uvloop"),
     pytest.mark.deadline(100),
 ]
