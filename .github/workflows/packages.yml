@@ -1,4 +1,4 @@
-# Builds the wheels and the image. Nothing is published.
+# Builds the wheels, the source archive and the images. Nothing is published.
 name: Packages
 
 on:
@@ -30,8 +30,30 @@ jobs:
           path: dist/release/*.whl
           if-no-files-found: error
 
-  image:
+  source:
     runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: scripts/source_archive.sh
+        env: {PYTHON: python3.13}
+      - run: python -m pip install dist/release/*.tar.gz
+      - run: raftkv --version | grep compiled && raftkv sim --seeds 3
+      - uses: actions/upload-artifact@v5
+        with:
+          name: source
+          path: dist/release/*.tar.gz
+          if-no-files-found: error
+
+  image:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.system }}
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
@@ -42,3 +64,9 @@ jobs:
       - run: make test SUITE=real PYTHON=python3.13 ARGS=tests/interop/test_compose.py
       - run: make test SUITE=soak PYTHON=python3.13 ARGS=tests/interop/test_compose.py
       - run: make partition COMPOSE=1
+      - run: docker save --output raftkv-image.tar raftkv
+      - uses: actions/upload-artifact@v5
+        with:
+          name: image-${{ matrix.system }}
+          path: raftkv-image.tar
+          if-no-files-found: error

@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 import tarfile
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -95,9 +96,19 @@ connection.logger.error("failed")
 @pytest.fixture
 def source(tmp_path: Path) -> Path:
     """The source distribution."""
-    program = f"import os, setuptools.build_meta as b; os.chdir({str(ROOT)!r}); b.build_sdist({str(tmp_path)!r})"
-    run(sys.executable, "-c", program)
+    run(ROOT / "scripts/source_archive.sh", tmp_path)
     return next(tmp_path.glob("*.tar.gz"))
+
+
+def test_the_source_archive_installs_every_file(
+    source: Path, pure_wheel: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This installs plain Python. A soak test compiles the archive."""
+    monkeypatch.setenv("CC", "no-cc")
+    check_cluster(source, "plain Python")
+    (site,) = Path.cwd().glob("venv/lib/*/site-packages")
+    with zipfile.ZipFile(pure_wheel) as wheel:
+        assert [name for name in wheel.namelist() if not (site / name).exists()] == []
 
 
 def test_a_build_without_a_compiler_is_plain_and_says_so_on_the_terminal(source: Path) -> None:
