@@ -14,8 +14,8 @@ jobs:
     # .ci/install installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
     container:
       image: python:3.11-bookworm
-      options: --privileged --init
-      volumes: [/tmp]
+      options: --privileged --init --shm-size 4g
+      volumes: [/tmp, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
       # The checkout belongs to the runner's user, so git would refuse it in the container, which runs as root.
       env: {GIT_CONFIG_COUNT: 1, GIT_CONFIG_KEY_0: safe.directory, GIT_CONFIG_VALUE_0: "*"}
     timeout-minutes: 360
@@ -30,10 +30,32 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
+      # A runner promises only 14 GB of free disk. These toolkits of its image are not needed.
+      - run: find /unused -mindepth 2 -delete
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run install soak
         env:
           ARGS: ${{ matrix.tests }}
+          # The default of 16 needs 45 GB of disk.
+          TEST_SOAK_GIB: 8
+
+  # .ci/run checks the oldest and the newest Python. 3.14.2 is here for its incremental garbage collector.
+  versions:
+    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13", "3.14.2", "3.14"]
+    # Hiding /proc needs privileges.
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged --init --shm-size 4g
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: .ci/newcomer "$(echo ${{ matrix.python }} | cut -d . -f 1,2)"
+      - run: make test SUITE=slow ARGS=tests/unit/test_garbage_collection.py
 
   seeds:
     runs-on: ubuntu-24.04

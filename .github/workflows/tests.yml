@@ -18,14 +18,16 @@ jobs:
     # .ci/install installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
     container:
       image: python:3.11-bookworm
-      options: --privileged --init
-      volumes: [/tmp]
+      options: --privileged --init --shm-size 4g
+      volumes: [/tmp, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
       # The checkout belongs to the runner's user, so git would refuse it in the container, which runs as root.
       env: {GIT_CONFIG_COUNT: 1, GIT_CONFIG_KEY_0: safe.directory, GIT_CONFIG_VALUE_0: "*"}
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
+      # A runner promises only 14 GB of free disk. These toolkits of its image are not needed.
+      - run: find /unused -mindepth 2 -delete
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
@@ -37,7 +39,12 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      - run: make test SUITE=portable PYTHON=python3.13
+      # The tests of the client build etcd, and GitHub's Macs have no Go in PATH.
+      - uses: actions/setup-go@v6
+        with: {go-version: stable, cache: false}
+      - run: make test PYTHON=python3.13
+      - run: make test COMPILED=1
+      - run: make test SUITE=portable
       - run: make sim ARGS="--seeds 20"
 
   windows-client:
