@@ -47,8 +47,8 @@ def too_old(what: str, number: int) -> str | None:
     if number >= BASE_VERSION:
         return None
     return (
-        f"{what} has cluster version {number or UNNAMED_VERSION}, and cannot work with a build of raftkv that needs at "
-        f"least {BASE_VERSION}. Nothing is damaged: run the same build on all members. To upgrade, use `raftctl "
+        f"{what} has cluster version {number or UNNAMED_VERSION}, but newer builds of raftkv need at least "
+        f"{BASE_VERSION}. Nothing is damaged: run the same build on all members. To upgrade, use `raftctl "
         "snapshot save`, and then `raftctl snapshot restore` of the newer build"
     )
 

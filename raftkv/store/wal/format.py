@@ -200,8 +200,7 @@ def decode_header(path: str, reader: Reader) -> tuple[SegmentHeader, int]:
     if record is None or record.type is not RecordType.SEGMENT:
         raise CorruptLog(path, 0, "the segment header is damaged")
     (version,) = _VERSION.unpack(record.fields)
-    # Version 2 has the same layout, but some of its builds take the record of a new identity for damage.
-    if version not in (2, FORMAT_VERSION):
+    if version != FORMAT_VERSION:
         raise UnsupportedLog(path, f"format version {version} (expected {FORMAT_VERSION})")
     if len(record.data) < _SEGMENT.size:
         raise CorruptLog(path, 0, "the segment header is damaged")

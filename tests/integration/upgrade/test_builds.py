@@ -20,8 +20,8 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 
 PINNED = "7c1e6fa1b4084675d29e25512e870bf8d55e6589"
 """The first commit with cluster version 2. If the upgrade fails, follow docs/decisions/0032 instead of moving this."""
-TOO_OLD = "6661c3c5ca09dbead222c534f3b46a065a1c8dfc"
-"""A commit with cluster version 1."""
+TOO_OLD = "9e0f085c2fe253899b8617560c5745fdb435092a"
+"""A late commit with cluster version 1. Its store has the same format as that of `PINNED`."""
 COMPARED = "compared with"
 
 
