@@ -201,7 +201,7 @@ class OsDisk:
             return file.read()
 
     def rename(self, source: str, target: str) -> None:
-        os.replace(source, target)  # noqa: TID251
+        files.rename(source, target)
 
     def remove(self, path: str) -> None:
         os.remove(path)

@@ -7,6 +7,7 @@ import os
 import struct
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from typing import BinaryIO
 
@@ -27,7 +28,10 @@ _this_thread = threading.local()
 
 
 def open_file(path: "str | os.PathLike[str]", flags: int, mode: int = 0o600) -> int:
-    """Like `os.open`, but also on Windows the file keeps its line ends, and can be renamed or removed while open."""
+    """Like `os.open`, but also on Windows the file keeps its line ends, and can be renamed or removed while open.
+
+    Windows ignores `mode`: a new file gets the access list of its directory.
+    """
     if sys.platform == "win32":
         return windows.open_file(os.fspath(path), flags)
     else:
@@ -37,6 +41,15 @@ def open_file(path: "str | os.PathLike[str]", flags: int, mode: int = 0o600) -> 
 def open_to_sync(path: str) -> int:
     """Return a descriptor of a file or a directory for `sync`. On Windows, that needs the permission to write."""
     return open_file(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
+
+
+def rename(source: str, target: "str | os.PathLike[str]") -> None:
+    """Like `os.replace`. On Windows, it waits up to 2 s for a program that has a file open, such as a virus scanner."""
+    for _ in range(40 if sys.platform == "win32" else 0):
+        with contextlib.suppress(PermissionError):
+            return os.replace(source, target)
+        time.sleep(0.05)
+    return os.replace(source, target)
 
 
 def path_of_url(url: str) -> str:
@@ -104,7 +117,7 @@ def replacing(path: "str | os.PathLike[str]", prefix: str = "", *, keep_access: 
             yield file
             file.flush()
             sync(fd)
-        os.replace(unfinished, path)
+        rename(unfinished, path)
     except BaseException:
         # Not OSError, which includes the TimeoutError of an application's signal handler.
         with contextlib.suppress(FileNotFoundError):

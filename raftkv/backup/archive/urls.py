@@ -10,7 +10,7 @@ from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.s3 import S3Bucket
 from raftkv.system import files
 
-_FORMS = "use file:///absolute/path or s3://bucket/prefix"
+_FORMS = f"use {files.url_of_path(os.path.abspath('/absolute/path'))} or s3://bucket/prefix"
 _S3 = re.compile(r"s3://([\w.-]+)((?:/(?!\.\.?(?:/|$))[\w.=+-]+)*)/?", re.ASCII)
 
 

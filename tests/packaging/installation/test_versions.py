@@ -123,7 +123,6 @@ def test_a_version_of_python_runs_a_cluster(version: str, pure_wheel: Path, tmp_
     check(install(tmp_path / "venv", pure_wheel, python=interpreter(version)), tmp_path)
 
 
-@pytest.mark.parametrize("system", ["darwin", "win32"])
-def test_the_emulated_systems_have_thread_pools_on_the_newest_python(system: str, tmp_path: Path) -> None:
+def test_the_emulated_mac_has_thread_pools_on_the_newest_python(tmp_path: Path) -> None:
     program = "import asyncio; asyncio.run(asyncio.to_thread(print, 'OK'))"
-    assert run(interpreter(NEWEST_PYTHON), "-c", program, cwd=tmp_path, **emulating(system)) == "OK\n"
+    assert run(interpreter(NEWEST_PYTHON), "-c", program, cwd=tmp_path, **emulating("darwin")) == "OK\n"

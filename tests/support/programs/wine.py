@@ -50,8 +50,8 @@ def python(root: Path, *arguments: str) -> "subprocess.CompletedProcess[str]":
     """
     if sys.platform != "linux" or platform.machine() != "x86_64":
         pytest.skip("Wine needs Linux on x86-64")
-    if refusal := subprocess.run([*_UNSHARE, "true"], capture_output=True, text=True, check=False).stderr:
-        pytest.skip(f"namespaces need root: {refusal}")
+    if os.geteuid():
+        pytest.skip("namespaces need root")
     lock = ROOT / "requirements/dev.lock"
     mounted = (
         _wine() / "usr",

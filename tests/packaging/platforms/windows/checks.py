@@ -18,6 +18,7 @@ import venv
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -147,6 +148,21 @@ def test_every_module_can_be_imported() -> None:
                 importlib.import_module(module.name)
 
 
+def test_the_version_has_no_warning() -> None:
+    printed = subprocess.check_output([sys.executable, "-m", "raftkv", "--version"], stderr=subprocess.STDOUT)
+    assert b"plain Python" in printed
+    assert b"uvloop" not in printed
+
+
+def test_a_rename_waits_for_another_reader(monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("new").write_text("new")
+    with open("old", "w") as scanner:
+        monkeypatch.setattr("raftkv.system.files.time", SimpleNamespace(sleep=lambda _: scanner.close()))
+        OsDisk().rename("new", "old")
+        assert scanner.closed
+    assert Path("old").read_text() == "new"
+
+
 def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path) -> None:
     # `test_windows.py` opens this directory on Linux.
     data, endpoint = tmp_path.parent / "killed", f"127.0.0.1:{address.ports.client}"
@@ -180,6 +196,7 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
         assert b"os_fd_limit 512" in fetch(f"http://{endpoint}/metrics")
         member.kill()
 
+    assert b"after" in raftctl("wal", "dump", str(data))
     raftctl("snapshot", "salvage", str(data), "salvaged.db")
     assert raftctl("snapshot", "read-etcd", "salvaged.db", "get", "last") == b"last\nwrite\n"
     raftctl("hashkv", "saved.db")
