@@ -317,9 +317,10 @@ class Attachment:
                 self._recorded = Launch.read(self._directory.launch) or self._recorded
                 self._working = Launch.read(self._directory.working) or self._working
                 self._ensure_supervisor()
+                has_relayed_all = self._relay()
                 if self._socket.is_link:
                     self._socket.repair()
-                if self._relay() and is_subscribed and not self._closing.is_set():
+                if has_relayed_all and is_subscribed and not self._closing.is_set():
                     self._subscription.wait(_LINK_SECONDS if self._socket.is_link else _IDLE_SECONDS)
                     # A dying supervisor may lose its connections a moment before its lock.
                     pause = _WAITING_POLL_SECONDS
