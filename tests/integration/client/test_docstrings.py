@@ -73,7 +73,8 @@ def test_an_example_prints_what_its_comments_say(
     with empty_store(name, tmp_path) as endpoints, contextlib.chdir(tmp_path):
         monkeypatch.setenv("RAFTCTL_ENDPOINTS", endpoints)
         if name.startswith("Async"):
-            asyncio.run(run())
+            with asyncio.Runner() as runner:
+                runner.run(run())
         else:
             assert not code.co_flags & inspect.CO_COROUTINE
             with package.Client(timeout=CALL_SECONDS) as client:

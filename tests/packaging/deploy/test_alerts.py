@@ -61,6 +61,7 @@ def prometheus(directory: Path, targets: list[str]) -> Iterator[Query]:
     """Run Prometheus with the example configuration, but with short intervals and alerts that fire at once. Yield a
     function that returns the labels of the results of a query."""
     config = yaml.safe_load((DIRECTORY / "prometheus.yml").read_text())
+    assert all((DIRECTORY / name).is_file() for name in config["rule_files"])
     config["rule_files"] = ["alerts.yml"]
     config["global"] = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
     config["scrape_configs"][0]["static_configs"][0]["targets"] = targets
