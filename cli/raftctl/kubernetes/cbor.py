@@ -20,7 +20,7 @@ def load(value: bytes) -> Any:
 
     Raises:
         ValueError: the value is damaged, or contains something that JSON cannot express.
-        ImportError: cbor2 is missing or too old, because it is no dependency on Intel Macs.
+        ImportError: cbor2 is missing or too old, because it is not installed by default on Intel Macs.
     """
     import cbor2
 
