@@ -196,7 +196,7 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
         assert b"os_fd_limit 512" in fetch(f"http://{endpoint}/metrics")
         member.kill()
 
-    assert b"after" in raftctl("wal", "dump", str(data))
+    assert b"after" in python("-m", "raftkv", "wal", "dump", str(data))
     raftctl("snapshot", "salvage", str(data), "salvaged.db")
     assert raftctl("snapshot", "read-etcd", "salvaged.db", "get", "last") == b"last\nwrite\n"
     raftctl("hashkv", "saved.db")
