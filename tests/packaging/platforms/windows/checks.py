@@ -105,6 +105,13 @@ def address() -> Iterator[Address]:
         yield Address(ports)
 
 
+@pytest.fixture
+def addresses(address: Address) -> Iterator[list[Address]]:
+    """The addresses of a member that is killed twice. Under Wine, a killed process's port sometimes stays in use."""
+    with reserved_ports() as second, reserved_ports() as third:
+        yield [address, Address(second), Address(third)] if "WINEPATH" in os.environ else 3 * [address]
+
+
 def python(*arguments: str, stdin: bytes = b"", status: int = 0) -> bytes:
     """Run Python, and return its stdout, or its stderr if it has to fail."""
     command = [sys.executable, *arguments]
@@ -163,11 +170,15 @@ def test_a_rename_waits_for_another_reader(monkeypatch: pytest.MonkeyPatch) -> N
     assert Path("old").read_text() == "new"
 
 
-def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path) -> None:
+def test_a_member_keeps_its_data(start: Start, addresses: list[Address], tmp_path: Path) -> None:
+    def serve(*flags: str) -> tuple[Running, str]:
+        address = addresses.pop()
+        return start("raftkv", *flags, *address.flags()), f"127.0.0.1:{address.ports.client}"
+
     # `test_windows.py` opens this directory on Linux.
-    data, endpoint = tmp_path.parent / "killed", f"127.0.0.1:{address.ports.client}"
-    command = ("raftkv", f"--data-dir={data}", *address.flags(), "--snapshot-count=20", "--snapshot-catchup-entries=1")
-    member = start(*command)
+    data = tmp_path.parent / "killed"
+    flags = (f"--data-dir={data}", "--snapshot-count=20", "--snapshot-catchup-entries=1")
+    member, endpoint = serve(*flags)
     member.expect("(?s)durability on Windows is unproven.*clients on")
     assert "chmod" not in member.output()
     assert b"is in use" in raftctl("defrag", f"--data-dir={data}", status=1)
@@ -187,7 +198,7 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
         client.put("last", "write")
         member.kill()
 
-    member = start(*command)
+    member, endpoint = serve(*flags)
     member.expect("clients on")
     with Client(endpoint, timeout=BOUND_SECONDS) as client:
         assert contents(client) == {"large": large, "small": BINARY, "last": b"write"}
@@ -201,7 +212,7 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
     assert raftctl("snapshot", "read-etcd", "salvaged.db", "get", "last") == b"last\nwrite\n"
     raftctl("hashkv", "saved.db")
     raftctl("snapshot", "restore", "saved.db", "--data-dir=restored")
-    member = start("raftkv", "--data-dir=restored", *address.flags())
+    member, endpoint = serve("--data-dir=restored")
     member.expect("clients on")
     with Client(endpoint, timeout=BOUND_SECONDS) as client:
         assert contents(client) == {"large": large, "small": BINARY}
