@@ -36,8 +36,6 @@ jobs:
       - run: .ci/run install soak
         env:
           ARGS: ${{ matrix.tests }}
-          # The default of 16 needs 45 GB of disk.
-          TEST_SOAK_GIB: 8
 
   # .ci/run checks the oldest and the newest Python. 3.14.2 is here for its incremental garbage collector.
   versions:
