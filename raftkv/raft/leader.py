@@ -363,6 +363,9 @@ class Leader:
                 # follower's own hint does not match, its commit index does.
                 hint = message.hint_index if message.hint_index < message.index else message.commit
             if progress.rejected(message.index, hint):
+                if self._config.fetches_entries and hint < self._log.snapshot_index and not progress.has_capacity:
+                    # `_fetch` needs a report on the follower's disk. A failover must not wait a tick for it.
+                    self._send_heartbeats((message.sender,), b"")
                 self._send_append(message.sender)
         else:
             self._append_accepted(message, progress)

@@ -10,6 +10,7 @@ from raftkv.raft import AppendEntries, Message
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.failover import GAP_SECONDS
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import PUT, begin, call, put, wait_serving
@@ -217,3 +218,16 @@ def test_a_read_of_the_log_counts_as_memory(absence: Absence) -> None:
     assert cluster.run_until(lambda: memory.own_bytes > limit, 10.0, STEP_SECONDS)
     cluster.run_for(10.0)
     assert memory.own_bytes < limit
+
+
+@pytest.mark.slow
+def test_a_new_leader_waits_for_no_heartbeat_to_send_compacted_entries(absence: Absence) -> None:
+    cluster, link = absence.cluster, (absence.leader.number, absence.absent.number)
+    cluster.network.cuts.update([link])
+    absence.write(MISSED)
+    log = absence.absent.process.replica.node.log
+    held = log.last_index
+    cluster.kill(absence.leader.number, power=False)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 10.0, step=STEP_SECONDS)
+    assert cluster.leader().replica.node.log.snapshot_index > held
+    assert cluster.run_until(lambda: log.last_index > held, GAP_SECONDS, step=STEP_SECONDS)
