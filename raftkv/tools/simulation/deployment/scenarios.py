@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 
 from raftkv.backup.archive import Catalog
+from raftkv.backup.archive.manifests import UNKNOWN_SILENCE_SECONDS, read_manifests
 from raftkv.backup.archiver import Problem
 from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import rpc_pb2
@@ -541,6 +542,10 @@ def _restore_archive(deployment: Deployment, machines: Sequence[Machine], timeli
     deployment.config = replace(deployment.config, restore_from=url, restore_timeline=timeline)
     configure(machines, initial_cluster=listing(machines), restore_from=url, restore_timeline=timeline)
     deployment.service = Service(datacenter, machines, old)
+    timelines = Catalog.read(datacenter.bucket).timelines
     datacenter.start(*machines)
+    if timelines.keys() - read_manifests(datacenter.bucket, timelines).keys():
+        # A leader has stopped before it wrote a manifest, so the restore cannot know that its pauses are short.
+        datacenter.run_until(lambda: all(map(serves, machines)), UNKNOWN_SILENCE_SECONDS)
     deployment.check()
     return old
