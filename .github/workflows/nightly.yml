@@ -33,7 +33,16 @@ jobs:
       # A runner promises only 14 GB of free disk. These toolkits of its image are not needed.
       - run: find /unused -mindepth 2 -delete
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run install soak
+      - run: .ci/run install
+      - name: Fit the large store to the disk
+        # Its full size of 16 GiB needs 45 GB.
+        run: |
+          gib=$(($(df --output=avail -BGB /tmp | tr -dc 0-9) / 3))
+          if [ "$gib" -lt 16 ]; then
+            echo "::warning::This runner's disk holds a large store of only $gib GiB, instead of 16."
+            echo "TEST_SOAK_GIB=$gib" >>"$GITHUB_ENV"
+          fi
+      - run: .ci/run soak
         env:
           ARGS: ${{ matrix.tests }}
 
