@@ -19,6 +19,7 @@ from raftctl.startup import when_ready
 from raftkv.backup.snapshot import EtcdFile, OfflineError, Summary, examine, range_of_file
 from raftkv.client import ClientError
 from raftkv.system.progress_bars import progress_bars
+from raftkv.tools.doctor.wording import plural
 
 if TYPE_CHECKING:
     from raftkv.client import Client, Snapshot
@@ -217,7 +218,7 @@ def restore(
     for note in (*done.notes, repeated):
         print(f"Note: {note}", file=sys.stderr)
     member = f"member {done.member_id:x} of cluster {done.cluster_id:x}"
-    print(f"Restored {done.keys} keys at revision {done.revision} to {done.data_dir}: {member}")
+    print(f"Restored {plural(done.keys, 'key')} at revision {done.revision} to {done.data_dir}: {member}")
 
 
 @snapshot.command("salvage", arguments="DATA_DIR FILE")
@@ -257,7 +258,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
     sys.stdout.flush()
     for note in report.notes:
         print(f"Note: {note}", file=sys.stderr)
-    saved = f"{report.keys} keys at revision {report.revision} to {path}"
+    saved = f"{plural(report.keys, 'key')} at revision {report.revision} to {path}"
     if not report.complete:
         raise Failure(
             f"salvaged {saved}, but not everything: check the listed findings before you restore it", INCOMPLETE

@@ -285,7 +285,7 @@ def test_a_directory_that_was_restored_is_not_overwritten(saved: Saved, tmp_path
 def test_a_backup_without_a_hash_is_restored_with_skip_hash_check(files: Path, saved: Saved) -> None:
     done = raftctl("snapshot", "restore", "--skip-hash-check", str(files / "no-hash"), "--data-dir", str(files / "d"))
     assert done.returncode == 0, done.stderr
-    assert f"Restored {len(saved.keys)} keys at revision {saved.revision} ".encode() in done.stdout
+    assert f"Restored {len(saved.keys):,} keys at revision {saved.revision} ".encode() in done.stdout
 
 
 def test_the_directory_of_an_interrupted_restore_is_rejected(saved: Saved, tmp_path: Path) -> None:
