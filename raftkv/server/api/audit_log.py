@@ -99,11 +99,13 @@ class RotatingFile:
         self._size = os.fstat(opened).st_size
 
     def _rotate(self) -> None:
-        for number in range(self._backups - 1, 0, -1):
+        # Shift only up to a gap. Otherwise each retry of a failed rotation would drop another backup.
+        gaps = (number for number in range(1, self._backups) if not os.path.exists(f"{self._path}.{number}"))
+        for number in range(next(gaps, self._backups) - 1, 0, -1):
             with contextlib.suppress(FileNotFoundError):
-                os.replace(f"{self._path}.{number}", f"{self._path}.{number + 1}")  # noqa: TID251
+                files.rename(f"{self._path}.{number}", f"{self._path}.{number + 1}")
         if self._backups:
-            os.replace(self._path, f"{self._path}.1")  # noqa: TID251
+            files.rename(self._path, f"{self._path}.1")
         else:
             os.unlink(self._path)
         self._open()

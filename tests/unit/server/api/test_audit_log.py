@@ -1,6 +1,7 @@
 """The file of the audit log: complete lines in order, none of them lost silently."""
 
 import asyncio
+import contextlib
 import errno
 import json
 import logging
@@ -13,6 +14,7 @@ import pytest
 
 from raftkv.server.api import audit_log
 from raftkv.server.api.audit_log import AuditLog, RotatingFile
+from raftkv.system import files
 
 
 def lines(*files: Path) -> list[dict[str, Any]]:
@@ -52,6 +54,26 @@ def test_files_are_rotated_by_size_and_the_oldest_is_deleted(tmp_path: Path) -> 
     found = [(tmp_path / name).read_text().split() for name in ("a.2", "a.1", "a")]
     assert found == [["2...", "3..."], ["4...", "5..."], ["6...", "7..."]]
     assert len(list(tmp_path.iterdir())) == 3
+
+
+def test_a_rotation_that_is_retried_loses_no_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path, rename = str(tmp_path / "a"), files.rename
+
+    def refuse_the_open_file(source: str, target: str) -> None:
+        if source == path:
+            raise PermissionError(source)
+        rename(source, target)
+
+    with contextlib.closing(RotatingFile(path, max_bytes=1, backups=3)) as file:
+        for number in range(4):
+            file.append(b"%d" % number)
+        with monkeypatch.context() as patch:
+            patch.setattr(files, "rename", refuse_the_open_file)
+            for _ in range(3):
+                with pytest.raises(PermissionError):
+                    file.append(b"4")
+        file.append(b"4")
+    assert [(tmp_path / name).read_text() for name in ("a.3", "a.2", "a.1", "a")] == ["1", "2", "3", "4"]
 
 
 def test_an_existing_file_is_continued(tmp_path: Path) -> None:
