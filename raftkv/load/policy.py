@@ -1,6 +1,7 @@
 """The limits of a member, each with its derivation (docs/explanations/overload.md).
 
 Other modules compare their counts with these limits. `make lint` refuses a fraction of the budget anywhere else.
+Costs and the sizes of objects are estimates. Round numbers are choices, and their docstrings say what they allow.
 
     memory limit = the program + the budget + the reserve + the entries on their way through Raft
                    64 MiB        6/8          1/8           1/8 of the rest
@@ -16,10 +17,10 @@ BASE_BYTES: Final = 64 << 20
 MIN_LIMIT_BYTES: Final = 192 << 20
 """Lowest limit that has room for the reserve. A member with less has a budget of half its limit, and may be killed."""
 DEFAULT_BYTES: Final = 2 << 30
-"""Memory that clients may hold if the member has no limit."""
+"""Memory that clients may hold if the member has no limit: as much as etcd's default quota."""
 
 SMALL_BYTES: Final = 64 << 10
-"""Size up to which a request may use the budget's reserve."""
+"""Size up to which a request may use the budget's reserve. It holds nearly any Kubernetes object."""
 CALL_BYTES: Final = 4 << 10
 """Estimated memory of a unary call that waits, without its messages."""
 STREAM_BYTES: Final = 16 << 10
@@ -40,7 +41,7 @@ A connection that crowds out others gets no second place, because its reads woul
 MAX_KEPT_BYTES = 32 << 20
 """Maximum size of the shared ranges kept for later calls. A larger one is shared only while calls wait for it."""
 SMALL_PROPOSAL_BYTES = 16 << 10
-"""Size up to which a proposal is never refused for lack of memory."""
+"""Size up to which a proposal is never refused for lack of memory, so that leases and deletions go on."""
 MAX_SUBMITTED_BYTES = 8 << 20
 """Upper limit on `Limits.submitted_bytes`, because the leader may have less memory than this member."""
 
@@ -54,16 +55,16 @@ MAX_OUTPUT_BYTES: Final = 1 << 20
 """Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
 have no flow-control window and would pile up."""
 MAX_UNSENT_BYTES: Final = 256 << 10
-"""Maximum bytes of a response that wait for the client. Above it, the application waits."""
+"""Maximum bytes of a response that wait for the client. Above these 16 frames, the application waits."""
 TLS_BYTES = 32 << 10
 """Memory of a connection's TLS state, without what the client has sent in the handshake."""
 MAX_HANDSHAKES = 1024
 """Maximum handshakes of a listener that have TLS state: 32 MiB."""
 SILENT_SECONDS = 4.0
-"""Time for which a client must have kept the server waiting before its handshake is dropped in favour of another."""
+"""Silence after which a handshake is dropped in favour of another. In a storm, honest clients are slow too."""
 
 ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
-"""Memory of the calls and buffers of all unauthenticated connections in a large budget."""
+"""Memory of the calls and buffers of all unauthenticated connections in a large budget: 16 at their cap."""
 ONE_UNAUTHENTICATED_BYTES: Final = 16 << 20
 """Memory of one of them. The largest request fits, so that its expired token is reported."""
 WAITING_EIGHTHS: Final = 4
@@ -84,13 +85,13 @@ SHRUNK_EIGHTHS: Final = 4
 WAIT_SECONDS = 10.0
 """Longest wait for memory. A call then fails with UNAVAILABLE, so that its client can try another member."""
 EVICT_SECONDS: Final = 1.0
-"""Interval at which a waiting call starts the evictor."""
+"""Interval at which a waiting call starts the evictor: ten attempts within `WAIT_SECONDS`."""
 STALLED_SECONDS: Final = 3.0
-"""Time for which a client must read nothing during a shortage, before it is evicted."""
+"""Time for which a client must read nothing during a shortage, before it is evicted; well below `WAIT_SECONDS`."""
 READ_SECONDS = 60.0
 """Maximum time in which a client may read nothing of a large or complete response, even without a shortage."""
 BODY_SECONDS = 60.0
-"""Maximum time from the first to the last byte of a request message, whose memory is reserved meanwhile."""
+"""Maximum time to receive a request message, whose memory is reserved meanwhile. 1.5 MiB then need 26 KiB/s."""
 
 OVERTAKING_CALLS: Final = (
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -157,13 +158,13 @@ class Limits:
 
         # The parts of the reserve
         self.urgent_bytes = reserve // 4
-        """The part of the reserve for urgent calls."""
+        """The part of the reserve for urgent calls. Calls have half of the reserve, and these have half of that."""
         self.small_bytes = reserve * 3 // 16
-        """The part for other small calls."""
+        """The part for other small calls: the rest of that half, after the locks."""
         self.lock_bytes = reserve // 16
-        """The part for calls that wait for locks and elections."""
+        """The part for calls that wait for locks and elections. It is small, because they may keep it forever."""
         self.page_bytes = reserve // 2
-        """The part for pages, and so the size up to which a response is a page."""
+        """The part for pages, and so the largest size of a page. At 256 MiB, it holds 500 keys of 24 KiB."""
 
         # Memory that exists before anybody can ask for it
         self.waiting_bytes = min(reserve // 4, MAX_WAITING_BYTES)
@@ -186,7 +187,7 @@ class Limits:
 
         # One client
         self.one_client_bytes = max(budget // 2, reserve)
-        """Memory of a connection's requests and buffers, above which its bulk calls wait."""
+        """Memory of a connection's requests and buffers, above which its bulk calls wait. Half stays for others."""
         self.others_bytes = budget // 8
         """Free memory that a connection must leave once it holds over half of what the index leaves."""
 
@@ -194,11 +195,11 @@ class Limits:
         self.min_unauthenticated_bytes = reserve // 4
         """Memory of unauthenticated connections on a full member: probes and new clients are among them."""
         self.all_unauthenticated_bytes = max(min(budget // 4, ALL_UNAUTHENTICATED_BYTES), reserve // 4)
-        """Memory of their calls and buffers."""
+        """Memory of their calls and buffers: at most half as much as one client may hold."""
         self.one_unauthenticated_bytes = min(self.all_unauthenticated_bytes // 2, ONE_UNAUTHENTICATED_BYTES)
-        """Memory of one of them."""
+        """Memory of one of them. Half stays for the others."""
         self.max_unauthenticated_bytes = budget // 2
-        """Their memory including the connections themselves."""
+        """Their memory including the connections themselves: as much as one client may hold."""
 
         # Calls that wait until the member serves
         self.all_early_bytes = budget // 2
@@ -224,7 +225,7 @@ class Limits:
 
     def cap_bytes(self, priority: Priority) -> int:
         """Return the memory of a connection's requests and buffers, above which its calls of a priority wait."""
-        # Nothing else that the connection does may keep out its small calls, nor these its urgent ones.
+        # Bulk calls must not block small calls, and small calls must not block urgent ones.
         extra = {Priority.URGENT: self.reserve_bytes, Priority.SMALL: self.reserve_bytes - self.urgent_bytes}
         return self.one_client_bytes + extra.get(priority, self.part_bytes(priority))
 
@@ -279,13 +280,13 @@ TASK_COST: Final = 3 * REQUEST_COST
 ACCEPT_COST = 1000
 """Cost of an accept. It includes the connection's first read, which follows in a later iteration."""
 PUT_COST: Final = 64
-"""Cost of a put, from its proposal to its response."""
+"""Cost of a put, from its proposal to its response. It is a lower bound."""
 END_COST: Final = 50
-"""Cost of waking or unwinding the task of a call."""
+"""Cost of waking or unwinding the task of a call: 200 take about 10 ms."""
 STREAM_COST: Final = 500
 """Cost of starting or ending a streaming call."""
 SENT_BYTES_PER_UNIT: Final = 420
-"""Number of bytes that cost one unit to send with TLS."""
+"""Number of bytes that cost one unit to send with TLS: 4 MiB take about 10 ms."""
 RESPONSES_PER_INPUT: Final = 4
 """Growth of `LARGE_RESPONSES` for each unit of `INPUT`, because a request costs more than receiving it."""
 WORK_PER_ARRIVAL: Final = 2
@@ -332,15 +333,17 @@ unit, and one more per 64 bytes. The remaining data waits in the scheduler's gro
 BATCH_WORK: Final = FLOODS.cost // REQUEST_COST
 """Work units of one turn in that group."""
 FRAMES_PER_WORK = 2.5
-"""Number of frames, of any size, that cost one work unit."""
+"""Number of frames, of any size, that cost one work unit. A small request has two or three."""
+SETTINGS_BYTES_PER_WORK: Final = 1 << 10
+"""Bytes of a SETTINGS frame that cost one work unit: 170 settings."""
 FIRST_READ_WORK: Final = 16
 """Work units for the first data of a connection. They are fewer than `ITERATION_WORK`, because a flooding client could
 get a new budget by opening a new connection."""
 MAX_PACED_REQUESTS: Final = 8
 """Maximum streaming requests of a connection that wait for their turn. More start at once, within the work budget."""
 MAX_PACED_BYTES: Final = 4 << 10
-"""Maximum body of a request that waits for its turn."""
+"""Maximum body of a request that waits for its turn. It is small, because it is not counted meanwhile."""
 ITERATION_EVENTS = 256
-"""Maximum h11 events of an HTTP/1 connection in one event-loop iteration."""
+"""Maximum h11 events of an HTTP/1 connection in one iteration: two for each of `ITERATION_WORK` requests."""
 ITERATION_BYTES = 512 << 10
 """Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""

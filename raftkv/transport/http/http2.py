@@ -5,7 +5,7 @@ from collections import deque
 from typing import Final, Generic, TypeVar
 
 from raftkv.load.accounts import Account
-from raftkv.load.policy import FRAMES_PER_WORK, MAX_OUTPUT_BYTES
+from raftkv.load.policy import FRAMES_PER_WORK, MAX_OUTPUT_BYTES, SETTINGS_BYTES_PER_WORK
 from raftkv.transport.http import frames
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.limits import ServerLoad
@@ -13,8 +13,6 @@ from raftkv.transport.http.limits import ServerLoad
 MAX_BLOCK_BYTES = 256 << 10
 MAX_BLOCK_FRAMES: Final = 128
 """Maximum frames of one header block. 16 hold the largest block; a flood of tiny ones costs us more than the sender."""
-SETTINGS_BYTES_PER_WORK: Final = 1 << 10
-"""Bytes of a SETTINGS frame that cost one work unit (see `policy.ITERATION_WORK`)."""
 _WRITE_BYTES: Final = 192 << 10
 """Buffered bytes that trigger a write to the socket."""
 
