@@ -4,6 +4,7 @@
 """
 
 import contextlib
+import ctypes
 import importlib
 import json
 import os
@@ -35,13 +36,14 @@ BINARY = b"\xff\r\n\x1a\n"
 """Bytes that text mode would change."""
 LONG_TIMEOUTS = ("--dial-timeout=120s", "--command-timeout=120s")
 SIGNALLED = """
-import pathlib, runpy, signal, sys, threading, time
+import os, pathlib, runpy, signal, sys, threading, time
 
 def wait(directory):
     while not (found := list(directory.glob("SIG*"))):
-        time.sleep(0.1)
+        time.sleep(0.01)
     signal.raise_signal(signal.Signals[found[0].name])
 
+signal.signal(signal.SIGABRT, lambda *_: os.kill(os.getpid(), 9))
 threading.Thread(target=wait, args=[pathlib.Path(sys.argv.pop(1))], daemon=True).start()
 runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """
@@ -70,6 +72,17 @@ class Running:
         """Raise a signal, and return the exit status."""
         (self._directory / name).touch()
         return self.process.wait(BOUND_SECONDS)
+
+    def crash(self) -> None:
+        """End the process with TerminateProcess, which runs no cleanup, so that another one can take its ports.
+
+        If a process is killed during a `select` that returns at once, Wine 10's server may keep its sockets listening.
+        So there, the main thread makes the call itself, in a signal handler, which never runs inside `select`.
+        """
+        if hasattr(ctypes.CDLL("ntdll"), "wine_get_version"):
+            assert self.signal("SIGABRT") == 9
+        else:
+            self.kill()
 
     def kill(self) -> None:
         self.process.kill()
@@ -103,13 +116,6 @@ def _in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def address() -> Iterator[Address]:
     with reserved_ports() as ports:
         yield Address(ports)
-
-
-@pytest.fixture
-def addresses(address: Address) -> Iterator[list[Address]]:
-    """The addresses of a member that is killed twice. Under Wine, a killed process's port sometimes stays in use."""
-    with reserved_ports() as second, reserved_ports() as third:
-        yield [address, Address(second), Address(third)] if "WINEPATH" in os.environ else 3 * [address]
 
 
 def python(*arguments: str, stdin: bytes = b"", status: int = 0) -> bytes:
@@ -170,15 +176,11 @@ def test_a_rename_waits_for_another_reader(monkeypatch: pytest.MonkeyPatch) -> N
     assert Path("old").read_text() == "new"
 
 
-def test_a_member_keeps_its_data(start: Start, addresses: list[Address], tmp_path: Path) -> None:
-    def serve(*flags: str) -> tuple[Running, str]:
-        address = addresses.pop()
-        return start("raftkv", *flags, *address.flags()), f"127.0.0.1:{address.ports.client}"
-
+def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path) -> None:
     # `test_windows.py` opens this directory on Linux.
-    data = tmp_path.parent / "killed"
-    flags = (f"--data-dir={data}", "--snapshot-count=20", "--snapshot-catchup-entries=1")
-    member, endpoint = serve(*flags)
+    data, endpoint = tmp_path.parent / "killed", f"127.0.0.1:{address.ports.client}"
+    command = ("raftkv", f"--data-dir={data}", *address.flags(), "--snapshot-count=20", "--snapshot-catchup-entries=1")
+    member = start(*command)
     member.expect("(?s)durability on Windows is unproven.*clients on")
     assert "chmod" not in member.output()
     assert b"is in use" in raftctl("defrag", f"--data-dir={data}", status=1)
@@ -196,23 +198,23 @@ def test_a_member_keeps_its_data(start: Start, addresses: list[Address], tmp_pat
         Path("saved.db").write_text("an older snapshot")
         raftctl(f"--endpoints={endpoint}", "snapshot", "save", "saved.db")
         client.put("last", "write")
-        member.kill()
+        member.crash()
 
-    member, endpoint = serve(*flags)
+    member = start(*command)
     member.expect("clients on")
     with Client(endpoint, timeout=BOUND_SECONDS) as client:
         assert contents(client) == {"large": large, "small": BINARY, "last": b"write"}
         client.put("after", "the restart")
         data.with_suffix(".hash").write_text(str(client.admin.hash_keys().hash))
         assert b"os_fd_limit 512" in fetch(f"http://{endpoint}/metrics")
-        member.kill()
+        member.crash()
 
     assert b"after" in python("-m", "raftkv", "wal", "dump", str(data))
     raftctl("snapshot", "salvage", str(data), "salvaged.db")
     assert raftctl("snapshot", "read-etcd", "salvaged.db", "get", "last") == b"last\nwrite\n"
     raftctl("hashkv", "saved.db")
     raftctl("snapshot", "restore", "saved.db", "--data-dir=restored")
-    member, endpoint = serve("--data-dir=restored")
+    member = start("raftkv", "--data-dir=restored", *address.flags())
     member.expect("clients on")
     with Client(endpoint, timeout=BOUND_SECONDS) as client:
         assert contents(client) == {"large": large, "small": BINARY}
