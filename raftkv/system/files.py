@@ -4,6 +4,7 @@ import contextlib
 import errno
 import functools
 import os
+import stat
 import struct
 import sys
 import threading
@@ -307,6 +308,11 @@ def lock_holder(fd: int) -> int | None:
                 if fields[1] == "FLOCK" and fields[5] == place and int(fields[4]) > 0:
                     return int(fields[4])
     return None
+
+
+def permission_bits(path: str) -> int:
+    """Return the mode of a file as chmod takes it; 0 on Windows, where access lists decide instead."""
+    return 0 if sys.platform == "win32" else stat.S_IMODE(os.stat(path).st_mode)
 
 
 def copy_owner(source: str, target: str) -> None:

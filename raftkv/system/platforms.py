@@ -2,9 +2,7 @@
 
 import sys
 
-IS_UNIX = sys.platform != "win32"
-"""Whether files have modes, and directories can be locked."""
-WINDOWS_WARNING = (
+_WINDOWS_WARNING = (
     "durability on Windows is unproven, so a power failure may lose acknowledged writes: use this member only for "
     "development, and Linux for data that matters"
 )
@@ -18,6 +16,11 @@ class UnsupportedSystem(OSError):
             f"{what} needs Linux or macOS: use WSL or Docker. "
             "A member for development, the `raftkv` fixture, the client and raftctl run on Windows"
         )
+
+
+def durability_warnings() -> list[str]:
+    """Return what a member has to say about the safety of its data on this system, one line each."""
+    return [_WINDOWS_WARNING] if sys.platform == "win32" else []
 
 
 def require_unix(what: str) -> None:

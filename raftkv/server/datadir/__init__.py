@@ -1,6 +1,6 @@
 """The data directory: its lock, its files, and how it is created or restored.
 
-- `data_dir`, `directory_lock`: the layout of the directory, and the lock that keeps other processes out.
+- `data_dir`: the layout of the directory, and locking it.
 - `identity`: the IDs of the member and its cluster. `host_names` matches peer URLs by their addresses.
 - `first_start`: creates the log and the store, and checks them at later starts.
 - `known_peers`: the record of which other members have taken part.

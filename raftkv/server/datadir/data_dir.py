@@ -3,7 +3,7 @@
 As in etcd, all data of a member is in the subdirectory `member`, so that scripts which test for, move, replace or
 delete it have the effect that they intend (docs/decisions/0018). Other programs may keep files beside it.
 
-One process at a time may change that subdirectory (`raftkv.server.datadir.directory_lock`). A refused start leaves the
+One process at a time may change that subdirectory (`raftkv.system.directory_lock`). A refused start leaves the
 disk unchanged: everything this process created is removed again, unless it has also created a log or a marker file.
 """
 
@@ -15,8 +15,7 @@ import stat
 import tempfile
 
 from raftkv.server.config import StartError
-from raftkv.server.datadir import directory_lock
-from raftkv.system import files, platforms
+from raftkv.system import directory_lock, files, platforms
 from raftkv.system.disk import MORE_FILES, Disk, OsDisk
 
 MEMBER = "member"
@@ -81,13 +80,11 @@ class DataDir:
     def warnings(self) -> list[str]:
         """Return what is unusual about the locked directory, one line each."""
         found = [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
-        if not platforms.IS_UNIX:
-            return [*found, platforms.WINDOWS_WARNING]
         # Others may list the outer directory, because all data is in the inner one.
         for path, forbidden in ((self.root, stat.S_IWOTH), (self.path, stat.S_IRWXO)):
-            if (mode := stat.S_IMODE(os.stat(path).st_mode)) & forbidden:
+            if (mode := files.permission_bits(path)) & forbidden:
                 found.append(f"{path} is open to all users of this machine (mode {mode:o}): run `chmod o= {path}`")
-        return found
+        return found + platforms.durability_warnings()
 
     def lock(self, *, read_only: bool = False) -> None:
         """Create the directory if it is missing, and lock it.

@@ -8,8 +8,8 @@ import pytest
 
 from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.directory_lock import FILE, DirectoryLock
 from raftkv.system import files
+from raftkv.system.directory_lock import FILE, DirectoryLock
 
 
 def test_a_file_that_its_holder_removes_between_open_and_flock_does_not_count(

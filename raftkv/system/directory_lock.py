@@ -12,8 +12,9 @@ Windows cannot lock a directory. Instead, it refuses to delete the file while an
 
 import contextlib
 import os
+import sys
 
-from raftkv.system import files, platforms
+from raftkv.system import files
 
 FILE = "lock"
 
@@ -45,7 +46,7 @@ class DirectoryLock:
             BlockingIOError: another process holds the lock.
             OSError: the file cannot be opened, or the file system has no locks (ENOLCK).
         """
-        if platforms.IS_UNIX:
+        if sys.platform != "win32":
             self._lock(files.open_directory(self._directory), shared=shared)
         while True:
             try:
@@ -68,7 +69,7 @@ class DirectoryLock:
 
     def release(self, *, keep_file: bool) -> None:
         """Release the lock. Unless `keep_file` is set, remove a file that `acquire` has created. Safe to call twice."""
-        if not platforms.IS_UNIX:
+        if sys.platform == "win32":
             self._close()
         if self._created and not keep_file:
             with contextlib.suppress(OSError):
