@@ -221,6 +221,22 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
     assert member.signal("SIGBREAK") == 0
 
 
+def test_a_member_starts_below_a_folder_that_it_cannot_sync(tmp_path: Path) -> None:
+    if sys.platform == "win32":
+        import _winapi
+
+        # Wine does not enforce access lists for root. A handle that admits only readers causes the same exception.
+        (parent := tmp_path / "Users").mkdir()
+        share_read, open_directory = 1, 1 << 25
+        handle = _winapi.CreateFile(str(parent), 1, share_read, 0, _winapi.OPEN_EXISTING, open_directory, 0)
+        with pytest.raises(PermissionError):
+            OsDisk().sync_directory(str(parent))
+        for _ in range(2):
+            with HostedMember(flags=[f"--data-dir={parent}/data"]) as member:
+                member.client(timeout=BOUND_SECONDS).put("key", "value")
+        _winapi.CloseHandle(handle)
+
+
 def test_file_urls_have_a_drive(start: Start, address: Address, tmp_path: Path) -> None:
     archive, log = (f"file:///{tmp_path.as_posix()}/{name}" for name in ("archive", "log"))
     endpoint = f"127.0.0.1:{address.ports.client}"
