@@ -70,6 +70,8 @@ class SimulatedCluster:
         """Number of times that a fault has damaged the end of a log."""
         self.lost_change = 0
         """Index of a committed membership change that a new leader lacks because all its voters lost it; 0: none."""
+        self.leader_without_change: NodeId | None = None
+        """That leader."""
         self._judged: set[tuple[int, NodeId]] = set()
         """Term and ID of the leaders that have already been checked for a lost change."""
         self.stops = 0
@@ -459,6 +461,7 @@ class SimulatedCluster:
         if not self.lost_change and node.role is Role.LEADER and (node.term, node.id) not in self._judged:
             self._judged.add((node.term, node.id))
             self.lost_change = lost_change(node, self.invariants, self.machine_of)
+            self.leader_without_change = node.id if self.lost_change else None
         return bool(self.lost_change)
 
     def message_accepted(self, message: Message) -> None:
