@@ -67,7 +67,7 @@ class Ticker:
         self._stalled_leader = stalled_leader
         self._timer: asyncio.TimerHandle | None = None
         self._delay = 0.0
-        """Fraction of a tick by which the scheduled one is late. The next one makes up for it."""
+        """Fraction of a tick by which the scheduled one is late. After a timeout, the next one makes up for it."""
         self._ticked_at = self._loop.time()
         self._is_resting = False
         """Whether the next tick is postponed."""
@@ -138,6 +138,9 @@ class Ticker:
         node = self._node
         self._is_resting, self._has_ticked = False, True
         node.report_disk(self._disk.tick())
+        if self._delay and not node.times_out_next:
+            # The election timer was reset meanwhile. Making up for the delay would shorten its new timeout.
+            self._delay = 0.0
         node.tick()
         self.ticks += 1
         self._schedule()
