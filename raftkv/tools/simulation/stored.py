@@ -77,9 +77,10 @@ def _check_member(cluster: SimulatedCluster, member: NodeId, data: StoredData) -
         # A fault has destroyed its data, and it will get another ID.
         return
     index = cluster.invariants.acknowledged_index(member)
+    lost_tail = log is not None and log.recovering
     # Winning ends a recovery, even if all voters have lost a membership change. The run stops there.
-    lost_tail = log is not None and (log.recovering or (log.losses > 0 and member == cluster.leader_without_change))
-    if index and not lost_tail and not log_holds(log, index, committed[index - 1].term):
+    won_without_tail = log is not None and log.losses > 0 and member == cluster.leader_without_change
+    if index and not (lost_tail or won_without_tail) and not log_holds(log, index, committed[index - 1].term):
         raise Violation(f"I7: the disk of member {machine.number} lacks entry {index}, which it has acknowledged")
     if log is None:
         return

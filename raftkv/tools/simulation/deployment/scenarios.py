@@ -545,7 +545,7 @@ def _restore_archive(deployment: Deployment, machines: Sequence[Machine], timeli
     timelines = Catalog.read(datacenter.bucket).timelines
     datacenter.start(*machines)
     if timelines.keys() - read_manifests(datacenter.bucket, timelines).keys():
-        # A leader has stopped before it wrote a manifest, so the restore cannot know that its pauses are short.
+        # A leader can stop before it has written a manifest. The restore must then assume long pauses.
         datacenter.run_until(lambda: all(map(serves, machines)), UNKNOWN_SILENCE_SECONDS)
     deployment.check()
     return old
