@@ -1,7 +1,7 @@
 """The limits of a member, each with its derivation (docs/explanations/overload.md).
 
 Other modules compare their counts with these limits. `make lint` refuses a fraction of the budget anywhere else.
-Costs and the sizes of objects are estimates. Round numbers are choices, and their docstrings say what they allow.
+Costs and the sizes of objects are estimates. A round number without a calculation is a choice.
 
     memory limit = the program + the budget + the reserve + the entries on their way through Raft
                    64 MiB        6/8          1/8           1/8 of the rest
@@ -55,7 +55,7 @@ MAX_OUTPUT_BYTES: Final = 1 << 20
 """Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
 have no flow-control window and would pile up."""
 MAX_UNSENT_BYTES: Final = 256 << 10
-"""Maximum bytes of a response that wait for the client. Above these 16 frames, the application waits."""
+"""Maximum bytes of a response that wait for the client: 16 full frames. Above it, the application waits."""
 TLS_BYTES = 32 << 10
 """Memory of a connection's TLS state, without what the client has sent in the handshake."""
 MAX_HANDSHAKES = 1024
@@ -64,7 +64,7 @@ SILENT_SECONDS = 4.0
 """Silence after which a handshake is dropped in favour of another. In a storm, honest clients are slow too."""
 
 ALL_UNAUTHENTICATED_BYTES: Final = 256 << 20
-"""Memory of the calls and buffers of all unauthenticated connections in a large budget: 16 at their cap."""
+"""Memory of the calls and buffers of all unauthenticated connections in a large budget: 16 times the cap of one."""
 ONE_UNAUTHENTICATED_BYTES: Final = 16 << 20
 """Memory of one of them. The largest request fits, so that its expired token is reported."""
 WAITING_EIGHTHS: Final = 4
@@ -164,7 +164,7 @@ class Limits:
         self.lock_bytes = reserve // 16
         """The part for calls that wait for locks and elections. It is small, because they may keep it forever."""
         self.page_bytes = reserve // 2
-        """The part for pages, and so the largest size of a page. At 256 MiB, it holds 500 keys of 24 KiB."""
+        """The part for pages, and so their largest size: 500 keys of 24 KiB, with a memory limit of 256 MiB."""
 
         # Memory that exists before anybody can ask for it
         self.waiting_bytes = min(reserve // 4, MAX_WAITING_BYTES)
@@ -342,7 +342,7 @@ get a new budget by opening a new connection."""
 MAX_PACED_REQUESTS: Final = 8
 """Maximum streaming requests of a connection that wait for their turn. More start at once, within the work budget."""
 MAX_PACED_BYTES: Final = 4 << 10
-"""Maximum body of a request that waits for its turn. It is small, because it is not counted meanwhile."""
+"""Maximum body of a request that waits for its turn. A login or the first message of a stream fits."""
 ITERATION_EVENTS = 256
 """Maximum h11 events of an HTTP/1 connection in one iteration: two for each of `ITERATION_WORK` requests."""
 ITERATION_BYTES = 512 << 10

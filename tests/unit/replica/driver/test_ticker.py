@@ -14,6 +14,8 @@ from tests.support.replica.follower import (
     Follower,
 )
 
+TICK_SECONDS = 2.0
+
 
 class Counter:
     """A component that counts its ticks."""
@@ -30,7 +32,7 @@ def ticker_of(one: Follower, component: Counter) -> Ticker:
         one.disk,
         [component],
         stalled_leader=StalledLeaderPolicy(one.node),
-        tick_seconds=2.0,
+        tick_seconds=TICK_SECONDS,
         rng=random.Random(1),
         proposals=one.proposals,
         timeout_error=errors.Timeout,
@@ -67,6 +69,6 @@ async def test_a_postponed_election_does_not_shorten_the_next_timeout() -> None:
     delayed = component.ticks + 1
     while component.ticks < delayed:
         await asyncio.sleep(0.01)
-    await asyncio.sleep(1.98)
+    await asyncio.sleep(0.99 * TICK_SECONDS)
     ticker.cancel()
     assert component.ticks == delayed
