@@ -332,8 +332,7 @@ class LeaseManager:
             if not self._lessor.has_due(due_at):
                 # After a long iteration, renewals that arrived in time may still be in their sockets. Let them in.
                 due_at = self._lessor.now()
-                for _ in range(ARRIVAL_ITERATIONS):
-                    await asyncio.sleep(0)
+                await self._let_renewals_arrive()
                 continue
             before, created = created, self._created()
             size = min(EXPIRY_BATCH_KEYS + 2 * (created - before), MAX_EXPIRY_BATCH_KEYS)
@@ -344,6 +343,15 @@ class LeaseManager:
             if (marks or self._lessor.clock_is_due(self._store)) and not await self._checkpoint(marks):
                 return
             await asyncio.sleep(BATCH_PAUSE_SECONDS)
+
+    async def _let_renewals_arrive(self) -> None:
+        """Wait until the sockets have been read, their data has had its turn, and its renewals have started."""
+        # The first of these may end before the event loop has read any socket.
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        await self._scheduler.groups.input.admit(0)
+        for _ in range(ARRIVAL_ITERATIONS):
+            await asyncio.sleep(0)
 
     def _created(self) -> int:
         """Return the number of puts and grants that were applied here."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from raftkv import errors
+from raftkv.load.policy import INPUT
 from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.overload import Overloaded
@@ -65,6 +66,7 @@ class Member:
             lease_observer=self.lessor,
         )
         self.reads: list[asyncio.Future[None]] = []
+        self.scheduler = ReadScheduler()
         self.leases = LeaseManager(
             self.node,
             self.state.leases,
@@ -74,7 +76,7 @@ class Member:
             apply_committed=self.apply_committed,
             peers=PeerClient(group.call, url=str),
             forwarder=Forwarder(self.node, poll_until, OPTIONS.request_seconds),
-            scheduler=ReadScheduler(),
+            scheduler=self.scheduler,
             between_entries=self.state.between_entries,
             log_is_slow=lambda: False,
             counts=self.store.counts,
@@ -414,6 +416,21 @@ async def test_a_renewal_that_arrived_during_a_long_iteration_precedes_the_expir
     for _ in range(4):
         await asyncio.sleep(0)
     assert await group.members[1].leases.renew(7) == 2
+
+
+async def test_a_renewal_behind_the_input_of_other_connections_precedes_the_expiry() -> None:
+    group = Group()
+    leader = group.members[1]
+    await group.grant(7, 2)
+    await group.run(1.5)
+    group.iteration_seconds = 0.9
+    leader.leases.tick()
+    for _ in range(20):
+        leader.scheduler.groups.input.run(lambda: INPUT.cost)
+    await leader.scheduler.groups.input.admit(1)
+    for _ in range(4):
+        await asyncio.sleep(0)
+    assert await leader.leases.renew(7) == 2
 
 
 async def test_idle_leases_are_checkpointed_together() -> None:
