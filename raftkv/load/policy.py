@@ -20,7 +20,7 @@ DEFAULT_BYTES: Final = 2 << 30
 """Memory that clients may hold if the member has no limit: as much as etcd's default quota."""
 
 SMALL_BYTES: Final = 64 << 10
-"""Size up to which a request may use the budget's reserve. It holds nearly any Kubernetes object."""
+"""Size up to which a request may use the budget's reserve. It is meant for typical Kubernetes objects."""
 CALL_BYTES: Final = 4 << 10
 """Estimated memory of a unary call that waits, without its messages."""
 STREAM_BYTES: Final = 16 << 10
@@ -273,6 +273,8 @@ SLICE_COST: Final = 40_000
 
 REQUEST_COST: Final = 10
 """Cost of receiving a small request: one work unit of an HTTP/2 connection."""
+RECEIVE_COST: Final = 4 * REQUEST_COST
+"""Minimum cost of a connection's new data. A lone request needs its own system calls and TLS record."""
 MESSAGE_COST = 20
 """Cost of handling a message of a stream. Splitting it off and queueing it costs one unit."""
 TASK_COST: Final = 3 * REQUEST_COST
@@ -282,11 +284,11 @@ ACCEPT_COST = 1000
 PUT_COST: Final = 64
 """Cost of a put, from its proposal to its response. It is a lower bound."""
 END_COST: Final = 50
-"""Cost of waking or unwinding the task of a call: 200 take about 10 ms."""
+"""Estimated cost of waking or unwinding the task of a call."""
 STREAM_COST: Final = 500
 """Cost of starting or ending a streaming call."""
 SENT_BYTES_PER_UNIT: Final = 420
-"""Number of bytes that cost one unit to send with TLS: 4 MiB take about 10 ms."""
+"""Number of bytes that cost one unit to send with TLS, at an estimated 10 ms for 4 MiB."""
 RESPONSES_PER_INPUT: Final = 4
 """Growth of `LARGE_RESPONSES` for each unit of `INPUT`, because a request costs more than receiving it."""
 WORK_PER_ARRIVAL: Final = 2

@@ -21,6 +21,7 @@ from raftkv.load.policy import (
     ITERATION_WORK,
     MAX_PACED_BYTES,
     MAX_PACED_REQUESTS,
+    RECEIVE_COST,
     REQUEST_COST,
     STREAM_COST,
     TASK_COST,
@@ -238,7 +239,7 @@ class Connection(StreamOwner):
             return 0
         cost = self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK)
         self.load.scheduler.received(cost)
-        return max(cost, REQUEST_COST)
+        return max(cost, RECEIVE_COST)
 
     def _count_input(self) -> None:
         account = self.account

@@ -8,7 +8,16 @@ import socket
 
 import pytest
 
-from raftkv.load.policy import ACCEPT_COST, BATCH_WORK, FLOODS, FRAMES_PER_WORK, HANDSHAKES, INPUT, REQUEST_COST
+from raftkv.load.policy import (
+    ACCEPT_COST,
+    BATCH_WORK,
+    FLOODS,
+    FRAMES_PER_WORK,
+    HANDSHAKES,
+    INPUT,
+    RECEIVE_COST,
+    REQUEST_COST,
+)
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
@@ -84,6 +93,18 @@ async def test_connections_within_their_budgets_share_a_limit() -> None:
     while (before := len(app.requests)) < 100 * 40:
         await run_iterations(1)
         assert (len(app.requests) - before) * (REQUEST_COST + connection.TASK_COST) <= 2 * INPUT.cost
+
+
+async def test_lone_frames_of_many_connections_are_spread_over_iterations() -> None:
+    load = ServerLoad()
+    clients = [Client(App(), load=load) for _ in range(400)]
+    await run_iterations(10)
+    for client in clients:
+        client.send(PING)
+    at_once = sum(map(answered, clients))
+    assert at_once <= INPUT.cost // RECEIVE_COST
+    await run_iterations(10)
+    assert at_once + sum(map(answered, clients)) == len(clients)
 
 
 async def test_earlier_work_does_not_add_up_to_a_huge_batch() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import END_COST, ENDINGS, MAX_PACED_BYTES, STREAM_COST, STREAMS, Limits
+from raftkv.load.policy import END_COST, ENDINGS, INPUT, MAX_PACED_BYTES, STREAM_COST, STREAMS, Limits
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
@@ -24,6 +24,13 @@ def crowd(app: App, load: ServerLoad) -> list[Client]:
     for client in clients:
         client.send(client.headers(1, POST, end=False))
     return clients
+
+
+async def read_crowd(load: ServerLoad) -> None:
+    """Wait until the input of a crowd has been read. Most of its streams still wait then."""
+    while load.scheduler.input.left < INPUT.cost // 2:
+        await run_iterations(1)
+    assert len(load.scheduler.streams.waiting) > CLIENTS // 2
 
 
 async def test_streams_start_and_end_in_slices() -> None:
@@ -110,6 +117,7 @@ async def test_complete_requests_overtake_waiting_streams() -> None:
     load = ServerLoad()
     app = App(wait)
     clients = crowd(app, load)
+    await read_crowd(load)
     whole, split = Client(App(), load=load), Client(App(), load=load)
     whole.send(whole.headers(1, GET))
     split.send(split.headers(1, POST, end=False))
@@ -135,6 +143,7 @@ async def read_forever(requests: Requests, context: Context) -> bytes:
 async def test_an_urgent_or_large_request_overtakes_waiting_streams_and_keeps_its_order(second: str) -> None:
     load, app = ServerLoad(urgent_paths=frozenset({"/urgent"})), App(wait)
     crowd(App(wait), load)
+    await read_crowd(load)
     client = Client(app, load=load)
     client.send(client.headers(1, call("/first"), end=False))
     client.send(client.headers(3, call(f"/{second}"), end=False))
