@@ -183,10 +183,11 @@ def _limit_young_objects(cpu_seconds: float) -> None:
     """Collect the young generation if it is large, and repeat that. `cpu_seconds` is the CPU time at the last call.
 
     Python's threshold counts only the net growth. While clients replace their streams, each new object follows a frozen
-    one that was freed, so one collection would later visit the objects of all clients.
+    one that was freed, so one collection would later visit the objects of all clients. The limit is half of
+    `YOUNG_OBJECTS`, because counting the objects visits them too.
     """
     is_busy = time.process_time() - cpu_seconds > BUSY_SECONDS / 10
-    if is_busy and _count_young_objects() > YOUNG_OBJECTS:
+    if is_busy and _count_young_objects() > YOUNG_OBJECTS // 2:
         gc.collect(1 if gc.get_count()[1] >= gc.get_threshold()[1] else 0)
     pause = BUSY_SECONDS if is_busy else IDLE_SECONDS
     asyncio.get_running_loop().call_later(pause, _limit_young_objects, time.process_time())
