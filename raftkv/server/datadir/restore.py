@@ -240,7 +240,7 @@ def take_over(
                 "--bump-revision that stays below 10^14"
             )
     if lost := sum(map(len, leases.orphans.values())):
-        restored.notes.append(f"{lost} keys refer to leases that are not in the snapshot: they will not expire")
+        restored.notes.append(f"keys that will not expire, because their leases are not in the snapshot: {lost}")
     restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)
     if not identity.history:
         # The hash includes compacted records until they are removed, and a copied store may be halfway through that.
