@@ -15,6 +15,7 @@ from raftkv.tools.simulation.liveness import excuse
 from raftkv.tools.simulation.log_faults import LogFaults
 from raftkv.tools.simulation.options import MEMBER_CHANGES, Options
 from raftkv.tools.simulation.run import Simulation
+from raftkv.tools.simulation.stored import _check_member, read_data
 from tests.simulation.calls import call, get, put
 
 
@@ -60,6 +61,24 @@ def test_a_run_is_excused_if_all_voters_of_a_change_have_lost_it(cluster: Simula
     cluster.run_for(5.0)
     assert f"membership change in entry {change} have lost it" in excuse(cluster)
     assert cluster.processes() == []
+
+
+def test_only_the_winner_of_such_a_run_may_lack_entries_on_its_disk(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (change,) = cluster.invariants.committed_by
+    lose_entries(cluster, after=change - 1)
+    cluster.start(0)
+    cluster.run_for(5.0)
+    # As a former leader, it has sent no acknowledgement of its own.
+    monkeypatch.setattr(cluster.invariants, "acknowledged_index", lambda _: change)
+    winner, data = cluster.leader_without_change, read_data(cluster.machines[0])
+    # This run has stopped before the end of the recovery reached the disk.
+    data.log.recovering = False
+    _check_member(cluster, winner, data)
+    cluster.leader_without_change = None
+    with pytest.raises(Violation, match=r"^I7: the disk of member 0 lacks"):
+        _check_member(cluster, winner, data)
 
 
 def test_the_members_of_such_a_run_are_compared_with_the_model_before_they_stop(cluster: SimulatedCluster) -> None:
