@@ -223,18 +223,18 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
 
 def test_a_member_starts_below_a_folder_that_it_cannot_sync(tmp_path: Path) -> None:
     if sys.platform == "win32":
-        import _winapi
-
+        kernel = ctypes.WinDLL("kernel32")
+        kernel.CreateFileW.restype = ctypes.c_void_p
         # Wine does not enforce access lists for root. A handle that admits only readers causes the same exception.
         (parent := tmp_path / "Users").mkdir()
-        share_read, open_directory = 1, 1 << 25
-        handle = _winapi.CreateFile(str(parent), 1, share_read, 0, _winapi.OPEN_EXISTING, open_directory, 0)
+        share_read, open_existing, open_directory = 1, 3, 1 << 25
+        handle = kernel.CreateFileW(str(parent), 1, share_read, None, open_existing, open_directory, None)
         with pytest.raises(PermissionError):
             OsDisk().sync_directory(str(parent))
         for _ in range(2):
             with HostedMember(flags=[f"--data-dir={parent}/data"]) as member:
                 member.client(timeout=BOUND_SECONDS).put("key", "value")
-        _winapi.CloseHandle(handle)
+        kernel.CloseHandle(ctypes.c_void_p(handle))
 
 
 def test_file_urls_have_a_drive(start: Start, address: Address, tmp_path: Path) -> None:
