@@ -38,7 +38,10 @@ jobs:
         # Its full size of 16 GiB needs 45 GB.
         run: |
           gib=$(($(df --output=avail -BGB /tmp | tr -dc 0-9) / 3))
-          if [ "$gib" -lt 16 ]; then
+          if [ "$gib" -lt 2 ]; then
+            echo "::error::The large store needs at least 6 GB of free disk. Use a larger runner."
+            exit 1
+          elif [ "$gib" -lt 16 ]; then
             echo "::warning::This runner's disk holds a large store of only $gib GiB, instead of 16."
             echo "TEST_SOAK_GIB=$gib" >>"$GITHUB_ENV"
           fi
