@@ -1,7 +1,7 @@
 """Measure what thousands of clients cost, each with a connection, a lease and a watch.
 
 Each mode has its own size and steps, which options override:
-  tls        3,000 agents with client certificates: join, rest, fanout, list
+  tls        3,000 agents with client certificates: join, rest, fanout, list, own-list
   json       500 agents of the JSON gateway: join, fanout, list
   passwords  150 agents with one password: join, restart
 """

@@ -314,10 +314,10 @@ CHECKS: Final = Share(2_000)
 """The first steps of the checks of transactions and renewals, which no read may delay."""
 LONG_READS: Final = Share(2_000, growth=5.0)
 """The later steps of reads and checks. It keeps pace with applied puts."""
-SHARED_RANGES: Final = Share(10_000)
-"""Responses from a shared body: 4 MiB, or 128 small ones."""
+SHARED_RANGES: Final = Share(2_500, growth=4.0)
+"""Responses from a shared body: 1 MiB, or 32 small ones. More would delay `INPUT`. It keeps pace with applied puts."""
 JSON_RANGES: Final = Share(10_000)
-"""The same for the gateway's calls that have waited for one conversion."""
+"""Responses to the gateway's calls that have waited for one conversion: 4 MiB."""
 LARGE_RESPONSES: Final = Share(500, growth=9.0)
 """Portions of 512 KiB, of which each response may send at least one. It keeps pace with `INPUT`."""
 WATCH_STREAMS: Final = Share(10_000)

@@ -128,8 +128,9 @@ class Scheduler:
 
     def applied(self, puts: int) -> None:
         """Let the shares grow that keep pace with writes."""
-        if self.long_reads.waiting:
-            self.long_reads.earned += puts * policy.PUT_COST
+        for group in (self.long_reads, self.shared_ranges):
+            if group.waiting:
+                group.earned += puts * policy.PUT_COST
         self._grow_arrivals(puts * policy.PUT_COST)
 
     def _grow_arrivals(self, cost: int) -> None:

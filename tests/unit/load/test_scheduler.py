@@ -92,3 +92,11 @@ async def test_a_failing_step_does_not_strand_the_others() -> None:
     scheduler.input.defer(lambda: 1 // 0)
     await scheduler.input.admit(1)
     assert len(errors) == 1
+
+
+async def test_shared_ranges_keep_pace_with_puts() -> None:
+    scheduler, share = Scheduler(), policy.SHARED_RANGES
+    scheduler.shared_ranges.defer(lambda: 1)
+    assert scheduler.shared_ranges.renew() == share.cost
+    scheduler.applied(1000)
+    assert scheduler.shared_ranges.renew() == share.growth * share.cost > share.cost

@@ -422,7 +422,8 @@ async def test_unread_responses_pause_reading() -> None:
     while client.transport.reading and stream < 400_000:
         client.send(client.headers(stream, GET))
         stream += 2
-        if stream % 99 == 0:
+        # An exhausted share would also pause reading.
+        if not client.connection.load.scheduler.input.has_room():
             await run_iterations()
     await run_iterations()
     assert not client.transport.reading
