@@ -315,7 +315,7 @@ CHECKS: Final = Share(2_000)
 LONG_READS: Final = Share(2_000, growth=5.0)
 """The later steps of reads and checks. It keeps pace with applied puts."""
 SHARED_RANGES: Final = Share(2_500, growth=4.0)
-"""Responses from a shared body: 1 MiB, or 32 small ones. More would delay `INPUT`. It keeps pace with applied puts."""
+"""Responses from a shared body: 1 MiB, or 32 small ones. It leaves time for `INPUT`, and grows with applied puts."""
 JSON_RANGES: Final = Share(10_000)
 """Responses to the gateway's calls that have waited for one conversion: 4 MiB."""
 LARGE_RESPONSES: Final = Share(500, growth=9.0)

@@ -70,13 +70,13 @@ def test_only_the_winner_of_such_a_run_may_lack_entries_on_its_disk(
     lose_entries(cluster, after=change - 1)
     cluster.start(0)
     cluster.run_for(5.0)
-    # As a former leader, it has sent no acknowledgement of its own.
+    # As a former leader, member 0 has sent no acknowledgement of its own.
     monkeypatch.setattr(cluster.invariants, "acknowledged_index", lambda _: change)
     winner, data = cluster.leader_without_change, read_data(cluster.machines[0])
     # This run has stopped before the end of the recovery reached the disk.
     data.log.recovering = False
     _check_member(cluster, winner, data)
-    cluster.leader_without_change = None
+    (cluster.leader_without_change,) = cluster.members.keys() - {winner}
     with pytest.raises(Violation, match=r"^I7: the disk of member 0 lacks"):
         _check_member(cluster, winner, data)
 

@@ -62,12 +62,13 @@ from raftkv.serve import _limit_young_objects
 
 async def main():
     streams = [[] for _ in range(100_000)]
-    for number in range(len(streams)):
+    gc.collect()
+    for number in range(15_000):
         streams[number] = []
-    assert len(gc.get_objects(generation=0)) > 50_000
+    assert len(gc.get_objects(generation=0)) > 14_000
     _limit_young_objects(0.0)
     print(len(gc.get_objects(generation=0)))
 
 asyncio.run(main())
 """
-    assert printed_by(program) < YOUNG_OBJECTS
+    assert printed_by(program) < YOUNG_OBJECTS // 2

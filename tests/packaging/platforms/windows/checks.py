@@ -229,6 +229,7 @@ def test_a_member_starts_below_a_folder_that_it_cannot_sync(tmp_path: Path) -> N
         (parent := tmp_path / "Users").mkdir()
         share_read, open_existing, open_directory = 1, 3, 1 << 25
         handle = kernel.CreateFileW(str(parent), 1, share_read, None, open_existing, open_directory, None)
+        assert handle != ctypes.c_void_p(-1).value
         with pytest.raises(PermissionError):
             OsDisk().sync_directory(str(parent))
         for _ in range(2):
