@@ -273,8 +273,8 @@ SLICE_COST: Final = 40_000
 
 REQUEST_COST: Final = 10
 """Cost of receiving a small request: one work unit of an HTTP/2 connection."""
-RECEIVE_COST: Final = 4 * REQUEST_COST
-"""Minimum cost of a connection's new data. A lone request needs its own system calls and TLS record."""
+LONE_COST: Final = 4 * REQUEST_COST
+"""Cost of a request or stream message that arrives alone, and so needs its own system calls and TLS record."""
 MESSAGE_COST = 20
 """Cost of handling a message of a stream. Splitting it off and queueing it costs one unit."""
 TASK_COST: Final = 3 * REQUEST_COST

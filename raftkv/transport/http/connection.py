@@ -19,9 +19,9 @@ from raftkv.load.policy import (
     BATCH_WORK,
     FIRST_READ_WORK,
     ITERATION_WORK,
+    LONE_COST,
     MAX_PACED_BYTES,
     MAX_PACED_REQUESTS,
-    RECEIVE_COST,
     REQUEST_COST,
     STREAM_COST,
     TASK_COST,
@@ -239,7 +239,8 @@ class Connection(StreamOwner):
             return 0
         cost = self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK)
         self.load.scheduler.received(cost)
-        return max(cost, RECEIVE_COST)
+        # Pings and window updates use no work unit. They must stay cheap, because each watch event can cause them.
+        return max(cost, LONE_COST) if cost else REQUEST_COST
 
     def _count_input(self) -> None:
         account = self.account

@@ -15,7 +15,7 @@ from raftkv.load.policy import (
     FRAMES_PER_WORK,
     HANDSHAKES,
     INPUT,
-    RECEIVE_COST,
+    LONE_COST,
     REQUEST_COST,
 )
 from raftkv.system.listening import listen
@@ -95,14 +95,19 @@ async def test_connections_within_their_budgets_share_a_limit() -> None:
         assert (len(app.requests) - before) * (REQUEST_COST + connection.TASK_COST) <= 2 * INPUT.cost
 
 
-async def test_lone_frames_of_many_connections_are_spread_over_iterations() -> None:
+async def test_lone_requests_cost_more_than_pings() -> None:
     load = ServerLoad()
     clients = [Client(App(), load=load) for _ in range(400)]
     await run_iterations(10)
     for client in clients:
         client.send(PING)
+    assert sum(map(answered, clients)) > 3 * INPUT.cost // LONE_COST
+    await run_iterations(10)
+    for client in clients:
+        client.received()
+        client.send(PING, client.headers(1, GET))
     at_once = sum(map(answered, clients))
-    assert at_once <= INPUT.cost // RECEIVE_COST
+    assert at_once <= 1 + INPUT.cost // (LONE_COST + connection.TASK_COST)
     await run_iterations(10)
     assert at_once + sum(map(answered, clients)) == len(clients)
 

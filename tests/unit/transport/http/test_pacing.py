@@ -4,7 +4,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import END_COST, ENDINGS, INPUT, MAX_PACED_BYTES, STREAM_COST, STREAMS, Limits
+from raftkv.load.policy import END_COST, ENDINGS, INPUT, LONE_COST, MAX_PACED_BYTES, STREAM_COST, STREAMS, Limits
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
@@ -80,6 +80,16 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
     for client in clients:
         client.send(frames.frame(frames.DATA, 0, 1, bytes(5) * 50))
     return handled
+
+
+async def test_a_message_for_an_idle_handler_counts_as_a_lone_request() -> None:
+    load = ServerLoad()
+    client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
+    client.send(client.headers(1, call("/s/Plain"), end=False))
+    await run_iterations()
+    before = load.scheduler.input.spent
+    client.send(frames.frame(frames.DATA, 0, 1, bytes(5)))
+    assert load.scheduler.input.spent - before >= LONE_COST
 
 
 async def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
