@@ -174,9 +174,10 @@ class Requests:
         if self._callback is not None:
             self._callback(message)
             return
-        if self._idle and not self._waiting:
+        if not self._waiting:
+            # Even for a busy handler, this message may get no turn in `bursts`.
             self._scheduler.input.spend(LONE_COST)
-            if self._try_take is not None and self._try_take(message):
+            if self._idle and self._try_take is not None and self._try_take(message):
                 return
         self._waiting.append(message)
         self._waiting_bytes += len(message)

@@ -1,5 +1,7 @@
 """Streams that many connections open or lose at once are spread over iterations, and other requests overtake them."""
 
+import asyncio
+
 import pytest
 
 from raftkv import errors
@@ -82,9 +84,10 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
     return handled
 
 
-async def test_a_message_for_an_idle_handler_counts_as_a_lone_request() -> None:
-    load = ServerLoad()
-    client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
+@pytest.mark.parametrize("busy", [False, True])
+async def test_a_lone_message_costs_as_much_as_a_lone_request(busy: bool) -> None:
+    load, handler = ServerLoad(), (lambda *_: asyncio.Event().wait()) if busy else read_forever
+    client = Client(GrpcApp({"/s/Plain": Method.client_stream(handler)}, load=load), load=load)
     client.send(client.headers(1, call("/s/Plain"), end=False))
     await run_iterations()
     before = load.scheduler.input.spent
