@@ -276,9 +276,11 @@ class RaftNode:
         counts = self.vote_is_durable and not self.recovering and self.id in self.conf_state.voters
         return self.term if counts else 0
 
-    @_guarded
     def sole_read_index(self) -> int | None:
         """Return the index at which a read is linearizable right now in a cluster of one, otherwise None."""
+        # A query cannot damage the node's state, and `_guarded` would add 2% to every get.
+        if self._poison is not None:
+            raise self._poison
         return None if self._leading is None else self._leading.sole_read_index()
 
     @_guarded

@@ -79,7 +79,8 @@ def single_message(body: bytes, max_bytes: int) -> bytes | None:
     This is the fast path for nearly all unary requests.
     """
     size = len(body) - PREFIX_BYTES
-    if 0 <= size <= max_bytes and body.startswith(_PREFIX.pack(0, size)):
+    # Compiled, indexing creates no objects, unlike `_PREFIX.unpack_from`.
+    if 0 <= size <= max_bytes and not body[0] and (body[1] << 24 | body[2] << 16 | body[3] << 8 | body[4]) == size:
         return body[PREFIX_BYTES:]
     return None
 

@@ -685,6 +685,8 @@ def test_a_broken_invariant_poisons_the_node() -> None:
         group.nodes[1].step(AppendEntries(2, 1, 1, 0, 0, [], 0))
     with pytest.raises(InvariantViolation):
         group.nodes[1].tick()
+    with pytest.raises(InvariantViolation):
+        group.nodes[1].sole_read_index()
 
 
 @pytest.mark.parametrize("disk_ticks", [0, 3])

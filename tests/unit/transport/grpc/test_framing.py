@@ -113,6 +113,8 @@ def test_a_single_message_is_one_uncompressed_frame() -> None:
     whole = frame(b"abc", 9)
     for body in (b"", b"\0", whole[:-1], whole + b"\0", b"\1" + whole[1:]):
         assert single_message(body, 9) is None
+    large = bytes(0x01020304)  # Each byte of this length differs.
+    assert single_message(frame(large, len(large)), len(large)) == large
 
 
 def compressed(data: bytes) -> bytes:
