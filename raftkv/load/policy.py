@@ -272,11 +272,11 @@ SLICE_COST: Final = 40_000
 """Cost of all groups in one iteration. The rest of a heartbeat interval is for applying, and for low estimates."""
 
 REQUEST_COST: Final = 10
-"""Cost of receiving a small request: one work unit of an HTTP/2 connection."""
+"""Cost of receiving a small request (one work unit of HTTP/2), a DATA frame, or a read with only control frames."""
 LONE_COST: Final = 4 * REQUEST_COST
-"""Cost of a request or stream message that arrives alone, and so needs its own system calls and TLS record."""
+"""Minimum cost of a read with requests or data, for its system calls and TLS record. Trials chose the factor."""
 MESSAGE_COST = 20
-"""Cost of handling a message of a stream. Splitting it off and queueing it costs one unit."""
+"""Cost of handling a message in `BURSTS`. Splitting it off and queueing it costs one unit."""
 TASK_COST: Final = 3 * REQUEST_COST
 """Cost of starting or cancelling the task of a request."""
 ACCEPT_COST = 1000
@@ -315,7 +315,7 @@ CHECKS: Final = Share(2_000)
 LONG_READS: Final = Share(2_000, growth=5.0)
 """The later steps of reads and checks. It keeps pace with applied puts."""
 SHARED_RANGES: Final = Share(2_500, growth=4.0)
-"""Responses from a shared body: 1 MiB, or 32 small ones. It leaves time for `INPUT`, and grows with applied puts."""
+"""Responses from a shared body: 1 MiB, or 32 small ones. It keeps pace with applied puts."""
 JSON_RANGES: Final = Share(10_000)
 """Responses to the gateway's calls that have waited for one conversion: 4 MiB."""
 LARGE_RESPONSES: Final = Share(500, growth=9.0)

@@ -345,8 +345,8 @@ class LeaseManager:
             await asyncio.sleep(BATCH_PAUSE_SECONDS)
 
     async def _let_renewals_arrive(self) -> None:
-        """Wait until the renewals that are in the sockets have started, unless a group other than `input` has them."""
-        # Yield twice, because the first may return before the event loop has read any socket.
+        """Wait until `input` has processed the renewals in the sockets. Those in other groups may start later."""
+        # Yield twice, because the first sleep may return before the event loop has read any socket.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         await self._scheduler.groups.input.admit(0)

@@ -8,7 +8,7 @@ from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
 from raftkv.load.grants import Grant
-from raftkv.load.policy import LONE_COST, MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES, UNCOUNTED_BYTES
+from raftkv.load.policy import MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES, UNCOUNTED_BYTES
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import Disconnected
@@ -174,11 +174,8 @@ class Requests:
         if self._callback is not None:
             self._callback(message)
             return
-        if not self._waiting:
-            # Even for a busy handler, this message may get no turn in `bursts`.
-            self._scheduler.input.spend(LONE_COST)
-            if self._idle and self._try_take is not None and self._try_take(message):
-                return
+        if self._idle and not self._waiting and self._try_take is not None and self._try_take(message):
+            return
         self._waiting.append(message)
         self._waiting_bytes += len(message)
         self._scheduler.input.spend(1)

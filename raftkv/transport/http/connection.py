@@ -116,6 +116,8 @@ class Connection(StreamOwner):
         self._lingering_close: LingeringClose | None = None
         self._complete_reads = 0
         """Number of reads that completed a frame."""
+        self._data_frames = 0
+        """Number of DATA frames in the latest read."""
         self._frame_timer: asyncio.TimerHandle | None = None
         """Timeout of an incomplete frame or header block."""
         self._incomplete = (0, 0)
@@ -237,9 +239,12 @@ class Connection(StreamOwner):
         """Process data with the connection's own budget. Return the cost."""
         if self.closed or self.account.closed:
             return 0
+        self._data_frames = 0
         cost = self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK)
         self.load.scheduler.received(cost)
-        # Pings and window updates use no work unit. They must stay cheap, because each watch event can cause them.
+        # Messages on open streams have no header block, and so use no work unit.
+        cost = max(cost, self._data_frames * REQUEST_COST)
+        # Pings and window updates must stay cheap, because each watch event can cause them.
         return max(cost, LONE_COST) if cost else REQUEST_COST
 
     def _count_input(self) -> None:
@@ -311,6 +316,7 @@ class Connection(StreamOwner):
         return True
 
     def _receive_data(self, flags: int, stream_id: int, payload: bytes) -> None:
+        self._data_frames += 1
         size = len(payload)
         self._receive_window -= size
         if self._receive_window < 0:
@@ -357,8 +363,9 @@ class Connection(StreamOwner):
         self.account.identify(request.scope)
         header_bytes = request.header_bytes
         grant = Grant(self.account, Priority.SMALL, lasts=True) if header_bytes > SMALL_HEADER_BYTES else None
+        # Halve the count, because mypyc is slow to multiply an integer as large as the default limit.
         if (
-            len(self._streams) + len(self._running) >= 2 * self._max_streams
+            (len(self._streams) + len(self._running)) // 2 >= self._max_streams
             or len(self._streams) >= self._max_streams
             or (grant is not None and not grant.try_resize(HEADER_COPIES * header_bytes))
         ):

@@ -6,7 +6,17 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import END_COST, ENDINGS, INPUT, LONE_COST, MAX_PACED_BYTES, STREAM_COST, STREAMS, Limits
+from raftkv.load.policy import (
+    END_COST,
+    ENDINGS,
+    INPUT,
+    LONE_COST,
+    MAX_PACED_BYTES,
+    REQUEST_COST,
+    STREAM_COST,
+    STREAMS,
+    Limits,
+)
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
@@ -84,15 +94,21 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
     return handled
 
 
-@pytest.mark.parametrize("busy", [False, True])
-async def test_a_lone_message_costs_as_much_as_a_lone_request(busy: bool) -> None:
-    load, handler = ServerLoad(), (lambda *_: asyncio.Event().wait()) if busy else read_forever
-    client = Client(GrpcApp({"/s/Plain": Method.client_stream(handler)}, load=load), load=load)
-    client.send(client.headers(1, call("/s/Plain"), end=False))
+@pytest.mark.parametrize("streams", [1, 50])
+async def test_a_read_pays_for_each_message_but_at_least_the_minimum(streams: int) -> None:
+    load, ids = ServerLoad(), range(1, 2 * streams, 2)
+    busy = Method.client_stream(lambda *_: asyncio.Event().wait())
+    client = Client(GrpcApp({"/s/Plain": busy}, load=load), load=load)
+    client.send(*[client.headers(stream, call("/s/Plain"), end=False) for stream in ids])
     await run_iterations()
+    for _ in range(2):
+        before = load.scheduler.input.spent
+        client.send(*[frames.frame(frames.DATA, 0, stream, bytes(5)) for stream in ids])
+        # Queueing a message costs one more unit.
+        assert load.scheduler.input.spent - before == max(LONE_COST, streams * REQUEST_COST) + streams
     before = load.scheduler.input.spent
-    client.send(frames.frame(frames.DATA, 0, 1, bytes(5)))
-    assert load.scheduler.input.spent - before >= LONE_COST
+    client.send(frames.number_frame(frames.WINDOW_UPDATE, 0, 1))
+    assert 0 < load.scheduler.input.spent - before < LONE_COST
 
 
 async def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
