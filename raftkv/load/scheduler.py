@@ -29,7 +29,7 @@ Step = Callable[[], int]
 class Group:
     """One kind of work: its queue, and its room in this iteration."""
 
-    def __init__(self, share: policy.Share, renew_soon: Callable[[], None]) -> None:
+    def __init__(self, share: policy.Share, scheduler: "Scheduler") -> None:
         self.share = share
         self.left = share.cost
         """Cost that may still be spent in this iteration. The last step may exceed it."""
@@ -37,7 +37,7 @@ class Group:
         self.earned = 0
         """Cost up to which the next share grows."""
         self.waiting: deque[Step] = deque()
-        self._renew_soon = renew_soon
+        self._scheduler = scheduler
         self._paused = False
 
     def has_room(self) -> bool:
@@ -49,7 +49,7 @@ class Group:
         self.left -= cost
         self.spent += cost
         if self.needs_renewal():
-            self._renew_soon()
+            self._scheduler.renew_soon()
 
     def run(self, step: Step) -> None:
         """Run a step now if there is room, and otherwise in its turn."""
@@ -61,7 +61,7 @@ class Group:
     def defer(self, step: Step) -> None:
         """Add a step to the end of the queue."""
         self.waiting.append(step)
-        self._renew_soon()
+        self._scheduler.renew_soon()
 
     async def admit(self, cost: int) -> None:
         """Wait for the turn of work that the caller does itself, and count it."""
@@ -118,7 +118,7 @@ class Scheduler:
         self._arrivals = [self.urgent_streams, self.streams, self.handshakes]
 
     def _add(self, share: policy.Share) -> Group:
-        self._groups.append(Group(share, self._renew_soon))
+        self._groups.append(Group(share, self))
         return self._groups[-1]
 
     def received(self, cost: int) -> None:
@@ -150,7 +150,8 @@ class Scheduler:
             end(call)
         return (stop - start) * policy.END_COST
 
-    def _renew_soon(self) -> None:
+    def renew_soon(self) -> None:
+        """Renew the shares and run the queues in the next iteration."""
         if not self._scheduled:
             asyncio.get_running_loop().call_soon(self._iterate)
             self._scheduled = True
@@ -171,7 +172,7 @@ class Scheduler:
             # Schedule last, so that the tasks which these steps have woken run before the next steps.
             self._scheduled = False
             if any(group.needs_renewal() for group in self._busy_groups()):
-                self._renew_soon()
+                self.renew_soon()
 
 
 def _admit(admitted: asyncio.Event, cost: int) -> int:

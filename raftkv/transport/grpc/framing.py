@@ -111,16 +111,17 @@ class Deframer:
         buffer += data
         messages, flags = [], []
         offset = 0
-        while len(buffer) - offset >= PREFIX_BYTES:
-            compressed, length = _PREFIX.unpack_from(buffer, offset)
-            if length > self._max_bytes:
-                raise _too_large("received message larger", length, self._max_bytes)
-            end = offset + PREFIX_BYTES + length
-            if end > len(buffer):
-                break
-            messages.append(bytes(memoryview(buffer)[offset + PREFIX_BYTES : end]))
-            flags.append(compressed)
-            offset = end
+        with memoryview(buffer) as view:
+            while len(buffer) - offset >= PREFIX_BYTES:
+                compressed, length = _PREFIX.unpack_from(buffer, offset)
+                if length > self._max_bytes:
+                    raise _too_large("received message larger", length, self._max_bytes)
+                end = offset + PREFIX_BYTES + length
+                if end > len(buffer):
+                    break
+                messages.append(view[offset + PREFIX_BYTES : end].tobytes())
+                flags.append(compressed)
+                offset = end
         del buffer[:offset]
         return map(self._inflate, messages, flags) if any(flags) else messages
 
