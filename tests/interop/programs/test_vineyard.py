@@ -95,6 +95,9 @@ def test_instances_share_objects_through_a_killed_leader(kind: str, vineyard: In
         a.put("one", 1)
 
         site.kill_leader(site.cluster.leader())
+        # vineyardd silently loses a transaction that it sends to a dead member, on etcd too. So let reads go first.
+        for _ in site.cluster.members:
+            assert a.objects() == b.objects() == {"one": 1}
 
         b.put("two", 2)
         assert a.objects() == b.objects() == {"one": 1, "two": 2}
