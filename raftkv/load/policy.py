@@ -272,9 +272,11 @@ SLICE_COST: Final = 40_000
 """Cost of all groups in one iteration. The rest of a heartbeat interval is for applying, and for low estimates."""
 
 REQUEST_COST: Final = 10
-"""Cost of receiving a small request (one work unit of HTTP/2), a DATA frame, or a read with only control frames."""
+"""Cost of receiving a small request: one work unit of an HTTP/2 connection. In `INPUT`, each DATA frame and each
+socket read cost at least as much."""
 LONE_COST: Final = 4 * REQUEST_COST
-"""Minimum cost of a read with requests or data, for its system calls and TLS record. Trials chose the factor."""
+"""Minimum cost of a socket read with a header block or a whole DATA frame, for its system calls and TLS record.
+The factor was tuned under a mixed overload."""
 MESSAGE_COST = 20
 """Cost of handling a message in `BURSTS`. Splitting it off and queueing it costs one unit."""
 TASK_COST: Final = 3 * REQUEST_COST

@@ -117,7 +117,7 @@ class Connection(StreamOwner):
         self._complete_reads = 0
         """Number of reads that completed a frame."""
         self._data_frames = 0
-        """Number of DATA frames in the latest read."""
+        """Number of DATA frames since `_process_new` last began."""
         self._frame_timer: asyncio.TimerHandle | None = None
         """Timeout of an incomplete frame or header block."""
         self._incomplete = (0, 0)
@@ -244,7 +244,7 @@ class Connection(StreamOwner):
         self.load.scheduler.received(cost)
         # Messages on open streams have no header block, and so use no work unit.
         cost = max(cost, self._data_frames * REQUEST_COST)
-        # Pings and window updates must stay cheap, because each watch event can cause them.
+        # Pings and window updates count as neither. They must stay cheap, because each watch event can cause them.
         return max(cost, LONE_COST) if cost else REQUEST_COST
 
     def _count_input(self) -> None:
@@ -363,7 +363,7 @@ class Connection(StreamOwner):
         self.account.identify(request.scope)
         header_bytes = request.header_bytes
         grant = Grant(self.account, Priority.SMALL, lasts=True) if header_bytes > SMALL_HEADER_BYTES else None
-        # Halve the count, because mypyc is slow to multiply an integer as large as the default limit.
+        # Divide instead of doubling the limit, because mypyc multiplies large integers slowly.
         if (
             (len(self._streams) + len(self._running)) // 2 >= self._max_streams
             or len(self._streams) >= self._max_streams

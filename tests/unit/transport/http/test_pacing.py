@@ -95,7 +95,7 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
 
 
 @pytest.mark.parametrize("streams", [1, 50])
-async def test_a_read_pays_for_each_message_but_at_least_the_minimum(streams: int) -> None:
+async def test_a_read_pays_for_each_data_frame_but_at_least_the_minimum(streams: int) -> None:
     load, ids = ServerLoad(), range(1, 2 * streams, 2)
     busy = Method.client_stream(lambda *_: asyncio.Event().wait())
     client = Client(GrpcApp({"/s/Plain": busy}, load=load), load=load)
