@@ -1,5 +1,6 @@
 """The simulation reaches the rare paths of the store, and excuses only what a fault of the disk explains."""
 
+import contextlib
 import errno
 from collections import Counter
 from collections.abc import Iterator
@@ -7,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.server.config.settings import StartError
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.watch import backlog
@@ -95,6 +97,20 @@ def test_a_full_store_neither_stops_a_member_nor_justifies_a_stop(cluster: Simul
     machine.process.stopped("full", machine.disk.failures[0])
     with pytest.raises(Violation, match="I24"):
         cluster.run_for(1.0)
+
+
+def test_only_a_full_disk_justifies_the_refusal_to_create_a_log() -> None:
+    with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=1))) as cluster:
+        machine = cluster.machines[0]
+        machine.disk.leave_free(cluster.options.segment_bytes - 1)
+        cluster.start(0)
+        cluster.run_for(1.0)
+        assert cluster.stops == 1
+        refusal = StartError(f"cannot use {machine.data_dir.wal}/0000000000000000.wal.tmp: no space left on device")
+        assert machine.explains(refusal)
+        assert not machine.explains(StartError("another reason"))
+        machine.disk.leave_free(cluster.options.segment_bytes)
+        assert not machine.explains(refusal)
 
 
 def test_damage_justifies_a_stop_only_in_the_file_that_a_fault_has_damaged(cluster: SimulatedCluster) -> None:

@@ -44,6 +44,7 @@ from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.server.start.cases import Case
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.wal import Wal, WalContents, WalError
+from raftkv.store.wal.log import segment_name
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
@@ -280,6 +281,9 @@ class Machine(Hardware):
             and (isinstance(error, StoreDamaged) or case is Case.DAMAGED_ALONE)
         ):
             return True
+        if isinstance(error, StartError) and f"{segment_name(0)}.tmp: no space" in str(error) and not self.disk.failed:
+            # A new log asks for the free space first, so no operation has failed.
+            return self.disk.free_bytes(self.data_dir.wal) < self.options.segment_bytes
         if self.process is None:
             faulty = self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
             return faulty and isinstance(error, (StartError, StoreDamaged, WalError))
