@@ -94,11 +94,12 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
     return handled
 
 
+@pytest.mark.parametrize("busy", [False, True])
 @pytest.mark.parametrize("streams", [1, 50])
-async def test_a_read_pays_for_each_data_frame_but_at_least_the_minimum(streams: int) -> None:
+async def test_a_read_pays_for_each_data_frame_but_at_least_the_minimum(streams: int, busy: bool) -> None:
     load, ids = ServerLoad(), range(1, 2 * streams, 2)
-    busy = Method.client_stream(lambda *_: asyncio.Event().wait())
-    client = Client(GrpcApp({"/s/Plain": busy}, load=load), load=load)
+    method = Method.client_stream((lambda *_: asyncio.Event().wait()) if busy else read_forever)
+    client = Client(GrpcApp({"/s/Plain": method}, load=load), load=load)
     client.send(*[client.headers(stream, call("/s/Plain"), end=False) for stream in ids])
     await run_iterations()
     for _ in range(2):
