@@ -42,6 +42,8 @@ MAX_KEPT_BYTES = 32 << 20
 """Maximum size of the shared ranges kept for later calls. A larger one is shared only while calls wait for it."""
 SMALL_PROPOSAL_BYTES = 16 << 10
 """Size up to which a proposal is never refused for lack of memory, so that leases and deletions go on."""
+MAX_PROPOSED_BYTES: Final = 256 << 20
+"""Total size of the proposals that wait for their results, above which a new one is refused."""
 MAX_SUBMITTED_BYTES = 8 << 20
 """Upper limit on `Limits.submitted_bytes`, because the leader may have less memory than this member."""
 
@@ -92,6 +94,47 @@ READ_SECONDS = 60.0
 """Maximum time in which a client may read nothing of a large or complete response, even without a shortage."""
 BODY_SECONDS = 60.0
 """Maximum time to receive a request message, whose memory is reserved meanwhile. 1.5 MiB then need 26 KiB/s."""
+
+# Watch streams
+
+QUEUE_BYTES = 256 << 10
+"""Size at which a queue is full. One batch of responses can exceed it, because a revision cannot be split."""
+RESUME_BYTES = QUEUE_BYTES // 2
+DEEP_QUEUE_BYTES = 4 << 20
+"""Size at which a deep queue is full. It holds the events of a busy event loop iteration."""
+PATIENCE_SECONDS = 5.0
+"""Time that a member waits for a client before it judges it. gRPC clients read up to several MiB between two updates of
+their flow-control window."""
+MAX_ABANDONED_STREAMS = 1000
+"""Maximum number of a connection's half-closed streams that stay open without a watcher."""
+
+# Renewals
+
+MAX_RENEWALS_IN_ORDER = 1024
+"""Number of unsent responses and waiting renewals, except those set aside, at which a stream stops reading."""
+SPARE_RENEWALS = 10_000
+"""Number of renewals that may be queued for the log in addition to one per lease."""
+
+# Logins, and users who may write no key
+
+MAX_WAITING_LOGINS = 32_768
+"""Maximum number of waiting calls that carry a password."""
+RESERVED_LOGINS = 16
+"""Number of waiting calls after which a host may fill only half of that maximum, and a connection only a quarter."""
+MAX_PROPOSED_LOGINS = 64
+"""Maximum number of logins on their way through the log, and therefore ahead of another client's write."""
+NO_PERMISSION_LOGINS = 1000
+"""Simple tokens that a user without any permission can get at once. Each takes a log entry, and may evict another."""
+NO_PERMISSION_LOGINS_PER_SECOND = 10.0
+"""Rate at which it can get more, which is enough for health checks."""
+READER_BYTES = 4 << 20
+"""Proposals that a user who may only read can make at once. A lease grant has about 50 bytes."""
+NO_PERMISSION_BYTES = 4 << 10
+"""The same for a user without any permission."""
+REFILL_SECONDS = 60.0
+"""Time in which a user regains that allowance."""
+
+# Priorities
 
 OVERTAKING_CALLS: Final = (
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -272,8 +315,8 @@ SLICE_COST: Final = 40_000
 """Cost of all groups in one iteration. The rest of a heartbeat interval is for applying, and for low estimates."""
 
 REQUEST_COST: Final = 10
-"""Cost of receiving a small request: one work unit of an HTTP/2 connection. In `INPUT`, each DATA frame and each
-socket read cost at least as much."""
+"""Cost of receiving a small request: one work unit of an HTTP/2 connection. In `INPUT`, it is also the minimum for a
+socket read, and per DATA frame."""
 LONE_COST: Final = 4 * REQUEST_COST
 """Minimum cost of a socket read with a header block or a whole DATA frame, for its system calls and TLS record.
 The factor was tuned under a mixed overload."""
@@ -328,6 +371,23 @@ WATCH_BYTES: Final = Share(32 << 10)
 """32 MiB of watch responses. It is a separate group, so that a full queue can be sent while other streams wait."""
 JSON_EVENTS: Final = Share(35_000)
 """Conversion of 6 MiB of watch responses. With less, the gateway's watchers would fall behind the writers."""
+
+# The notification of watchers, which the applier waits for, and the pauses in delivery to large groups of them
+
+WATCH_BUDGET: Final = 8_000
+"""Cost of the steps in one event loop iteration. It covers the events of the small writes applied in one iteration."""
+COST_PER_SECOND = 500_000
+"""Maximum cost that delivery may spend per second on average: 20,000 writes."""
+TIME_SHARE: Final = 1 / 3
+"""Maximum fraction of the time that the iterations with steps may take on average.
+
+These iterations also do the member's other work. So delivery slows down on a slow or crowded machine, and while
+thousands of clients reconnect. Their leases depend on their handshakes, whereas events can wait and share a write.
+"""
+MAX_STEP_SECONDS: Final = 0.1
+"""Longest time that counts for one step, so that a single stall does not delay events any further."""
+BURST_SECONDS: Final = 0.5
+"""Time for which unused cost is saved. An occasional change reaches thousands of streams without a pause."""
 
 # The turn of one connection
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import MAX_PROPOSED_BYTES, WATCH_BUDGET
 from raftkv.load.scheduler import Scheduler
 from raftkv.raft import Message, NodeId
-from raftkv.replica.driver.watches import WATCH_BUDGET
 from raftkv.replica.persistence.snapshot_transfer import SendSnapshot
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
@@ -87,7 +87,7 @@ class ReplicaOptions:
     bcrypt_cost: int = DEFAULT_COST
     quota_bytes: int = 0
     """Maximum size of the store; 0: etcd's default, below 0: no limit."""
-    max_pending_bytes: int = 256 << 20
+    max_pending_bytes: int = MAX_PROPOSED_BYTES
     """Maximum bytes of proposals that wait to be committed."""
     watch_fragment_bytes: int = 2 << 20
     """Size above which a watch response is split, for clients that ask for it."""

@@ -16,9 +16,9 @@ import pytest
 from google.protobuf import json_format
 
 from raftkv.client import Client, rpcs
+from raftkv.load.policy import PATIENCE_SECONDS
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.watch.hub import SMALL_GROUP
-from raftkv.store.watch.lag import PATIENCE_SECONDS
 from raftkv.testing import MemberGroup
 from tests.support.programs.processes import STABLE_LEADER
 from tests.support.programs.servers import KINDS, serve, serve_members

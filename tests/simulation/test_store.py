@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.config.settings import StartError
+from raftkv.server.config import StartError
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.watch import backlog

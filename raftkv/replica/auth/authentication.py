@@ -15,6 +15,13 @@ from contextlib import contextmanager
 from typing import Any
 
 from raftkv import errors
+from raftkv.load.policy import (
+    MAX_PROPOSED_LOGINS,
+    MAX_WAITING_LOGINS,
+    NO_PERMISSION_LOGINS,
+    NO_PERMISSION_LOGINS_PER_SECOND,
+    RESERVED_LOGINS,
+)
 from raftkv.load.scheduler import Scheduler
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
@@ -29,16 +36,6 @@ logger = logging.getLogger(__name__)
 
 TOKEN_NAMES = ("token", "authorization")
 """Names of the metadata that can hold a token."""
-MAX_WAITING = 32_768
-"""Maximum number of waiting calls that carry a password."""
-RESERVED_PER_CLIENT = 16
-"""Number of waiting calls after which a host may fill only half of `MAX_WAITING`, and a connection only a quarter."""
-MAX_PROPOSED_LOGINS = 64
-"""Maximum number of logins on their way through the log, and therefore ahead of another client's write."""
-NO_PERMISSION_LOGINS = 1000
-"""Simple tokens that a user without any permission can get at once. Each takes a log entry, and may evict another."""
-NO_PERMISSION_LOGINS_PER_SECOND = 10.0
-"""Rate at which it can get more, which is enough for health checks."""
 SIGNATURES_PER_ITERATION = 8
 """Maximum number of JSON web tokens issued per event loop iteration. An RSA signature takes about a millisecond."""
 
@@ -203,9 +200,9 @@ class Authenticator:
     def _admitted(self, origin: Origin) -> Iterator[None]:
         """Count a call as waiting, or raise `Overloaded`."""
         by_client, clients = self._waiting_by_client, (origin.group, origin)
-        limit = MAX_WAITING
+        limit = MAX_WAITING_LOGINS
         for client in clients:
-            if by_client[client] >= RESERVED_PER_CLIENT:
+            if by_client[client] >= RESERVED_LOGINS:
                 limit //= 2
         if self._waiting >= limit:
             raise Overloaded("logins are waiting")

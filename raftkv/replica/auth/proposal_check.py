@@ -9,6 +9,7 @@ import asyncio
 from functools import partial
 
 from raftkv import errors
+from raftkv.load.policy import NO_PERMISSION_BYTES, READER_BYTES, REFILL_SECONDS
 from raftkv.load.tasks import finish
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -22,13 +23,6 @@ from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.auth.permissions import ROOT
 from raftkv.store.mvcc.interval import EVERYTHING
 from raftkv.system.token_bucket import TokenBucket
-
-READER_BYTES = 4 << 20
-"""Proposals that a user who may only read can make at once. A lease grant has about 50 bytes."""
-NO_PERMISSION_BYTES = 4 << 10
-"""The same for a user without any permission."""
-REFILL_SECONDS = 60.0
-"""Time in which a user regains that allowance."""
 
 
 class ProposalCheck:

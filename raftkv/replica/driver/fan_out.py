@@ -8,23 +8,10 @@ The scheduler cannot do this. It only spreads work over iterations, and never le
 
 import asyncio
 from functools import partial
-from typing import Final
 
+from raftkv.load.policy import BURST_SECONDS, COST_PER_SECOND, MAX_STEP_SECONDS, TIME_SHARE
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.store.watch import WatchHub
-
-COST_PER_SECOND = 500_000
-"""Maximum cost that delivery may spend per second on average: 20,000 writes."""
-TIME_SHARE: Final = 1 / 3
-"""Maximum fraction of the time that the iterations with steps may take on average.
-
-These iterations also do the member's other work. So delivery slows down on a slow or crowded machine, and while
-thousands of clients reconnect. Their leases depend on their handshakes, whereas events can wait and share a write.
-"""
-MAX_STEP_SECONDS: Final = 0.1
-"""Longest time that counts for one step, so that a single stall does not delay events any further."""
-BURST_SECONDS: Final = 0.5
-"""Time for which unused cost is saved. An occasional change reaches thousands of streams without a pause."""
 
 
 class FanOut:

@@ -17,7 +17,7 @@ from typing import Final
 
 from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import MAX_SUBMITTED_BYTES, SMALL_PROPOSAL_BYTES
+from raftkv.load.policy import MAX_PROPOSED_BYTES, MAX_SUBMITTED_BYTES, SMALL_PROPOSAL_BYTES
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
@@ -69,7 +69,7 @@ class Proposals:
         timings: Timings | None = None,
         *,
         timeout_seconds: float,
-        max_pending_bytes: int = 256 << 20,
+        max_pending_bytes: int = MAX_PROPOSED_BYTES,
         memory: MemoryBudget | None = None,
     ) -> None:
         """Create an empty queue.

@@ -19,6 +19,7 @@ import enum
 from collections.abc import Callable
 from typing import Final
 
+from raftkv.load.policy import WATCH_BUDGET
 from raftkv.load.tasks import Task, advance
 from raftkv.replica.driver.fan_out import FanOut
 from raftkv.replica.runtime.fail_stop import FailStop
@@ -26,8 +27,6 @@ from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.watch import WatchHub
 
-WATCH_BUDGET: Final = 8_000
-"""Cost of the steps in one event loop iteration. It covers the events of the small writes applied in one iteration."""
 PARK_AFTER_SECONDS: Final = 0.1
 """Time after which a `sync` is parked, if it waits for the disk or the applier waits for it."""
 

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Final, Protocol
 
 from raftkv import errors
+from raftkv.load.policy import SPARE_RENEWALS
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
 
@@ -23,8 +24,6 @@ COLLECT_SECONDS = 0.1
 """Maximum time for which a periodic renewal waits for others."""
 RETRY_SECONDS = 0.1
 """Pause after the log has failed a batch."""
-SPARE_DEFERRED = 10_000
-"""Number of renewals that may be queued for the log in addition to one per lease."""
 
 Batch = dict["asyncio.Future[int]", tuple[int, Callable[[], None] | None]]
 """Renewals by their futures: the lease ID, and what to call if the renewal needs the log."""
@@ -81,7 +80,7 @@ class RenewalBatcher:
                 future.set_result(ttl)
 
     def _defer(self, future: "asyncio.Future[int]", lease_id: int, on_deferred: Callable[[], None] | None) -> None:
-        if len(self._deferred) >= self._count_leases() + SPARE_DEFERRED:
+        if len(self._deferred) >= self._count_leases() + SPARE_RENEWALS:
             future.set_exception(Overloaded("lease renewals are waiting for the log"))
             return
         self._deferred.add({future: (lease_id, None)})

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.policy import MAX_RENEWALS_IN_ORDER
 from raftkv.load.tasks import BATCH_ITEMS, finish
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
@@ -29,8 +30,6 @@ from raftkv.transport.grpc.waiter import Waiter
 _ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
 _TTL: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "TTL")
 
-MAX_RENEWALS_IN_ORDER = 1024
-"""Number of unsent responses and waiting renewals, except those set aside, at which a stream stops reading."""
 ORDER_SECONDS = 0.25
 """Time for which a renewal that needs the log keeps its place. A healthy cluster commits an entry much sooner."""
 

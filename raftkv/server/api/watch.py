@@ -12,6 +12,7 @@ from functools import partial
 
 from raftkv import errors
 from raftkv.load.accounts import Account
+from raftkv.load.policy import MAX_ABANDONED_STREAMS
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
@@ -27,8 +28,6 @@ from raftkv.store.watch.stream import cancel_reason
 from raftkv.transport.grpc import Context, Requests, without_messages
 
 _TOO_MANY_WATCHERS = "watchers exist for this member's memory limit"
-MAX_ABANDONED_STREAMS = 1000
-"""Maximum number of a connection's half-closed streams that stay open without a watcher."""
 
 
 class WatchService:

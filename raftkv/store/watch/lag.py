@@ -4,11 +4,8 @@ A full queue proves nothing: a member that catches up after a pause produces eve
 the time that the member waits for the client counts against it.
 """
 
+from raftkv.load.policy import PATIENCE_SECONDS
 from raftkv.system.resources import UNLIMITED
-
-PATIENCE_SECONDS = 5.0
-"""Time that a member waits for a client before it judges it. gRPC clients read up to several MiB between two updates of
-their flow-control window."""
 
 
 class Lag:

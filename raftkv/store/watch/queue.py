@@ -3,12 +3,8 @@
 from collections.abc import Callable
 
 from raftkv.load.memory import MemoryBudget
+from raftkv.load.policy import DEEP_QUEUE_BYTES, QUEUE_BYTES, RESUME_BYTES
 
-QUEUE_BYTES = 256 << 10
-"""Size at which a queue is full. One batch of responses can exceed it, because a revision cannot be split."""
-RESUME_BYTES = QUEUE_BYTES // 2
-DEEP_QUEUE_BYTES = 4 << 20
-"""Size at which a deep queue is full. It holds the events of a busy event loop iteration."""
 SEND_BYTES = 64 << 10
 SHARED_BYTES = 1 << 10
 """Minimum size of buffers that count once even if they are in several queues."""

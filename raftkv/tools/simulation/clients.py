@@ -12,9 +12,9 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from raftkv.load.policy import PATIENCE_SECONDS
 from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.store.watch.lag import PATIENCE_SECONDS
 from raftkv.testing.checkers.history import ClientOperation, FirstAnswer, History, WatchRecord, WatchSegment, marked
 from raftkv.testing.checkers.linearizability import FOREVER, Access
 from raftkv.testing.checkers.responses import LOGGED

@@ -282,7 +282,7 @@ class Machine(Hardware):
         ):
             return True
         if isinstance(error, StartError) and f"{segment_name(0)}.tmp: no space" in str(error) and not self.disk.failed:
-            # A new log asks for the free space first, so no operation has failed.
+            # A new log checks the free space first, so no operation has failed.
             return self.disk.free_bytes(self.data_dir.wal) < self.options.segment_bytes
         if self.process is None:
             faulty = self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))

@@ -244,7 +244,7 @@ class Connection(StreamOwner):
         self.load.scheduler.received(cost)
         # Messages on open streams have no header block, and so use no work unit.
         cost = max(cost, self._data_frames * REQUEST_COST)
-        # Pings and window updates count as neither. They must stay cheap, because each watch event can cause them.
+        # Pings and window updates are exempt from `LONE_COST`, because each watch event can cause them.
         return max(cost, LONE_COST) if cost else REQUEST_COST
 
     def _count_input(self) -> None:

@@ -17,7 +17,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.load.policy import LONG_READS, STREAM_BYTES
+from raftkv.load.policy import LONG_READS, QUEUE_BYTES, STREAM_BYTES
 from raftkv.load.tasks import Task
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -32,7 +32,6 @@ from raftkv.server.api.watch import WatchService
 from raftkv.server.gateway import Gateway, json_events
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
-from raftkv.store.watch.queue import QUEUE_BYTES
 from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.transport.grpc import App, Method

@@ -205,7 +205,7 @@ async def test_guesses_from_the_same_address_do_not_delay_clients_with_a_token(
     remembered: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The attackers use a connection for each guess, and fill all places that their host may use."""
-    monkeypatch.setattr(module, "MAX_WAITING", 400)
+    monkeypatch.setattr(module, "MAX_WAITING_LOGINS", 400)
     world = TwoUsers(simple())
     if remembered:
         assert await world.outcomes([world.log_in("ann", "right")]) == [True]
@@ -295,8 +295,8 @@ async def test_few_tokens_are_signed_in_one_iteration() -> None:
 
 @pytest.mark.loop("virtual")
 async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_WAITING", 6)
-    monkeypatch.setattr(module, "RESERVED_PER_CLIENT", 2)
+    monkeypatch.setattr(module, "MAX_WAITING_LOGINS", 6)
+    monkeypatch.setattr(module, "RESERVED_LOGINS", 2)
     world = TwoUsers(simple())
     for _ in range(2):
         logins = [world.log_in("ann", "wrong", host, str(port)) for port, host in enumerate("aaaabbbcc")]
@@ -308,7 +308,7 @@ async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(mo
 
 @pytest.mark.loop("virtual")
 async def test_one_connection_cannot_take_all_places_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_WAITING", 100)
+    monkeypatch.setattr(module, "MAX_WAITING_LOGINS", 100)
     world = TwoUsers(simple())
     wrong = [world.log_in("ann", f"wrong {n}", "proxy", "1") for n in range(100)]
     assert await world.outcomes([world.log_in("ann", "right", "proxy", "2")]) == [True]

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.policy import BURST_SECONDS, COST_PER_SECOND, TIME_SHARE, WATCH_BUDGET
 from raftkv.pb import rpc_pb2
-from raftkv.replica.driver.fan_out import BURST_SECONDS, COST_PER_SECOND, TIME_SHARE
-from raftkv.replica.driver.watches import WATCH_BUDGET
 from raftkv.store.watch import WatchStream
 from raftkv.store.watch.hub import WRITE_COST
 from tests.support.replica.controlled import ALL, Follower, follower, iterations, put

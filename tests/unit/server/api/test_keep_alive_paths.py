@@ -8,10 +8,10 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from raftkv.load.policy import MAX_RENEWALS_IN_ORDER
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.keep_alive import MAX_RENEWALS_IN_ORDER
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.gateway import Gateway
 from raftkv.store.auth import Caller

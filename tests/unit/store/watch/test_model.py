@@ -13,13 +13,13 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from raftkv.load.policy import PATIENCE_SECONDS
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc import index as key_index
 from raftkv.store.watch import event as watch_event
 from raftkv.store.watch import history as watch_history
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
-from raftkv.store.watch.lag import PATIENCE_SECONDS
 from raftkv.store.watch.stream import WATCHER_BYTES, WatchStream
 from raftkv.system.resources import UNLIMITED
 from tests.unit.store.watch.world import WatchedStore

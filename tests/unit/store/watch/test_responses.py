@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.load.policy import PATIENCE_SECONDS
 from raftkv.store.watch import queue as watch_queue
 from raftkv.store.watch.hub import SMALL_GROUP
-from raftkv.store.watch.lag import PATIENCE_SECONDS
 from tests.unit.store.watch.world import Client, WatchedStore, flat, revisions, watching
 
 VALUE = bytes(500)

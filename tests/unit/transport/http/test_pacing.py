@@ -96,7 +96,7 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
 
 @pytest.mark.parametrize("busy", [False, True])
 @pytest.mark.parametrize("streams", [1, 50])
-async def test_a_read_pays_for_each_data_frame_but_at_least_the_minimum(streams: int, busy: bool) -> None:
+async def test_a_socket_read_pays_for_each_data_frame_but_at_least_the_minimum(streams: int, busy: bool) -> None:
     load, ids = ServerLoad(), range(1, 2 * streams, 2)
     method = Method.client_stream((lambda *_: asyncio.Event().wait()) if busy else read_forever)
     client = Client(GrpcApp({"/s/Plain": method}, load=load), load=load)
