@@ -1,7 +1,7 @@
 """What a member does under too much load: which call waits, fails or is evicted.
 
 Memory:
-    policy              the priorities, and every limit with its derivation
+    policy              the priorities, and the limits on clients with their reasons
     grants              the rules by which a call gets memory; start here
     memory              the one count, and the loans from the reserve
     accounts            what one connection holds

@@ -1,4 +1,4 @@
-"""The limits of a member, each with its derivation (docs/explanations/overload.md).
+"""The limits of a member, and their derivations (docs/explanations/overload.md).
 
 Other modules compare their counts with these limits. `make lint` refuses a fraction of the budget anywhere else.
 Costs and the sizes of objects are estimates. A round number without a calculation is a choice.
@@ -98,20 +98,21 @@ BODY_SECONDS = 60.0
 # Watch streams
 
 QUEUE_BYTES = 256 << 10
-"""Size at which a queue is full. One batch of responses can exceed it, because a revision cannot be split."""
+"""Size at which a watch stream's queue is full. One batch can exceed it, because a revision cannot be split."""
 RESUME_BYTES = QUEUE_BYTES // 2
+"""Size at which a full queue accepts events again."""
 DEEP_QUEUE_BYTES = 4 << 20
-"""Size at which a deep queue is full. It holds the events of a busy event loop iteration."""
+"""Replaces `QUEUE_BYTES` for a stream that cannot send at once. It holds the events of a busy iteration."""
 PATIENCE_SECONDS = 5.0
-"""Time that a member waits for a client before it judges it. gRPC clients read up to several MiB between two updates of
-their flow-control window."""
+"""Time that a member waits for a client before it may count as slow. gRPC clients read up to several MiB between two
+updates of their flow-control window."""
 MAX_ABANDONED_STREAMS = 1000
 """Maximum number of a connection's half-closed streams that stay open without a watcher."""
 
 # Renewals
 
 MAX_RENEWALS_IN_ORDER = 1024
-"""Number of unsent responses and waiting renewals, except those set aside, at which a stream stops reading."""
+"""Number of unsent responses, and of renewals that wait to be answered in order, at which a stream stops reading."""
 SPARE_RENEWALS = 10_000
 """Number of renewals that may be queued for the log in addition to one per lease."""
 
@@ -127,7 +128,7 @@ NO_PERMISSION_LOGINS = 1000
 """Simple tokens that a user without any permission can get at once. Each takes a log entry, and may evict another."""
 NO_PERMISSION_LOGINS_PER_SECOND = 10.0
 """Rate at which it can get more, which is enough for health checks."""
-READER_BYTES = 4 << 20
+READ_ONLY_USER_BYTES = 4 << 20
 """Proposals that a user who may only read can make at once. A lease grant has about 50 bytes."""
 NO_PERMISSION_BYTES = 4 << 10
 """The same for a user without any permission."""
@@ -315,8 +316,8 @@ SLICE_COST: Final = 40_000
 """Cost of all groups in one iteration. The rest of a heartbeat interval is for applying, and for low estimates."""
 
 REQUEST_COST: Final = 10
-"""Cost of receiving a small request: one work unit of an HTTP/2 connection. In `INPUT`, it is also the minimum for a
-socket read, and per DATA frame."""
+"""Cost of receiving a small request: one work unit of an HTTP/2 connection. In `INPUT`, it is also the minimum for each
+socket read and each DATA frame."""
 LONE_COST: Final = 4 * REQUEST_COST
 """Minimum cost of a socket read with a header block or a whole DATA frame, for its system calls and TLS record.
 The factor was tuned under a mixed overload."""
@@ -332,6 +333,10 @@ END_COST: Final = 50
 """Estimated cost of waking or unwinding the task of a call."""
 STREAM_COST: Final = 500
 """Cost of starting or ending a streaming call."""
+CONFIRM_COST: Final = 2
+"""Cost of completing the future of a linearizable read, without the read itself."""
+SIGNATURE_COST: Final = 1000
+"""Cost of signing a token with RSA, the slowest method."""
 SENT_BYTES_PER_UNIT: Final = 420
 """Number of bytes that cost one unit to send with TLS, at an estimated 10 ms for 4 MiB."""
 RESPONSES_PER_INPUT: Final = 4
@@ -351,6 +356,10 @@ STREAMS: Final = Share(8 * STREAM_COST, growth=2.5)
 """Logins, and the start and end of streaming calls. They follow handshakes, and get the same time."""
 URGENT_STREAMS: Final = Share(8 * STREAM_COST, growth=2.5)
 """The same for lease renewals. Unlike a priority, a second group cannot starve the other streams."""
+SIGNATURES: Final = Share(8 * SIGNATURE_COST)
+"""JSON Web Tokens, for as many logins as `STREAMS` starts before it grows."""
+CONFIRMED_READS: Final = Share(1000 * CONFIRM_COST)
+"""Linearizable reads that have gathered, as in an election. It is too small to be cut, because renewals need it."""
 ENDINGS: Final = Share(200 * END_COST)
 """Calls that one event ends or wakes, such as a deadline or an election."""
 NEW_READS: Final = Share(2_000)
@@ -375,18 +384,18 @@ JSON_EVENTS: Final = Share(35_000)
 # The notification of watchers, which the applier waits for, and the pauses in delivery to large groups of them
 
 WATCH_BUDGET: Final = 8_000
-"""Cost of the steps in one event loop iteration. It covers the events of the small writes applied in one iteration."""
-COST_PER_SECOND = 500_000
-"""Maximum cost that delivery may spend per second on average: 20,000 writes."""
-TIME_SHARE: Final = 1 / 3
-"""Maximum fraction of the time that the iterations with steps may take on average.
+"""Cost of notifying watchers in one iteration. It covers the events of the small writes that one iteration applies."""
+FAN_OUT_RATE = 500_000
+"""Maximum cost that delivery may spend per second on average: 20,000 writes to sockets."""
+FAN_OUT_TIME_SHARE: Final = 1 / 3
+"""Maximum fraction of the time that the iterations with deliveries may take on average.
 
 These iterations also do the member's other work. So delivery slows down on a slow or crowded machine, and while
 thousands of clients reconnect. Their leases depend on their handshakes, whereas events can wait and share a write.
 """
-MAX_STEP_SECONDS: Final = 0.1
-"""Longest time that counts for one step, so that a single stall does not delay events any further."""
-BURST_SECONDS: Final = 0.5
+FAN_OUT_STEP_SECONDS: Final = 0.1
+"""Longest time that counts for one delivery, so that a single stall does not delay events any further."""
+FAN_OUT_SAVED_SECONDS: Final = 0.5
 """Time for which unused cost is saved. An occasional change reaches thousands of streams without a pause."""
 
 # The turn of one connection

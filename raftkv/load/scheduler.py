@@ -65,10 +65,10 @@ class Group:
 
     async def admit(self, cost: int) -> None:
         """Wait for the turn of work that the caller does itself, and count it."""
-        admitted = asyncio.Event()
+        admitted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # In compiled code, a nested function would form a reference cycle with this coroutine.
         self.run(partial(_admit, admitted, cost))
-        await admitted.wait()
+        await admitted
 
     def run_waiting(self) -> None:
         """Run the steps in the queue until no room is left."""
@@ -111,11 +111,13 @@ class Scheduler:
         self.shared_ranges = self._add(policy.SHARED_RANGES)
         self.json_ranges = self._add(policy.JSON_RANGES)
         self.large_responses = self._add(policy.LARGE_RESPONSES)
+        self.signatures = self._add(policy.SIGNATURES)
+        self.confirmed_reads = self._add(policy.CONFIRMED_READS)
         self.endings = self._add(policy.ENDINGS)
         self.urgent_streams = self._add(policy.URGENT_STREAMS)
         self.streams = self._add(policy.STREAMS)
         self.handshakes = self._add(policy.HANDSHAKES)
-        self._arrivals = [self.urgent_streams, self.streams, self.handshakes]
+        self._arrivals = [self.urgent_streams, self.streams, self.handshakes, self.signatures]
 
     def _add(self, share: policy.Share) -> Group:
         self._groups.append(Group(share, self))
@@ -175,8 +177,10 @@ class Scheduler:
                 self.renew_soon()
 
 
-def _admit(admitted: asyncio.Event, cost: int) -> int:
-    admitted.set()
+def _admit(admitted: asyncio.Future[None], cost: int) -> int:
+    if admitted.cancelled():
+        return 1
+    admitted.set_result(None)
     return cost
 
 

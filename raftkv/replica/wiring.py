@@ -301,7 +301,13 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
         memory=environment.memory,
     )
     reads = LinearizableReads(
-        node, environment.rng, runtime.slow_requests, runtime.timings, options.request_seconds, runtime.wakeup.set
+        node,
+        environment.rng,
+        runtime.slow_requests,
+        runtime.timings,
+        options.request_seconds,
+        runtime.wakeup.set,
+        environment.scheduler,
     )
     conf_changes = ConfChanges(
         node, membership, set_addresses=environment.set_addresses, on_removed=runtime.fail_stop.set_removed

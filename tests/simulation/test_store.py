@@ -69,7 +69,7 @@ def test_small_limits_let_events_wait_in_watch_backlogs(monkeypatch: pytest.Monk
         return EventBatch(responses)
 
     monkeypatch.setattr(backlog, "EventBatch", counted_batch)
-    limits: dict[str, float] = {"SMALL_GROUP": 0, "BACKLOG_BYTES": 2000, "COST_PER_SECOND": 100}
+    limits: dict[str, float] = {"SMALL_GROUP": 0, "BACKLOG_BYTES": 2000, "FAN_OUT_RATE": 100}
     assert run(Options(seed=1, seconds=5, rate=20, watchers=3, compactions=8, limits=limits)).violation == ""
     assert max(lengths) > 1
 

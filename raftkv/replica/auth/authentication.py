@@ -21,6 +21,7 @@ from raftkv.load.policy import (
     NO_PERMISSION_LOGINS,
     NO_PERMISSION_LOGINS_PER_SECOND,
     RESERVED_LOGINS,
+    SIGNATURE_COST,
 )
 from raftkv.load.scheduler import Scheduler
 from raftkv.pb import log_pb2
@@ -36,8 +37,6 @@ logger = logging.getLogger(__name__)
 
 TOKEN_NAMES = ("token", "authorization")
 """Names of the metadata that can hold a token."""
-SIGNATURES_PER_ITERATION = 8
-"""Maximum number of JSON web tokens issued per event loop iteration. An RSA signature takes about a millisecond."""
 
 
 class Authenticator:
@@ -61,7 +60,7 @@ class Authenticator:
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
             passwords: checks and hashes passwords.
-            scheduler: ends the streams of deleted users.
+            scheduler: paces signatures, and ends the streams of deleted users.
         """
         self._store = store
         self._tokens = tokens
@@ -69,9 +68,7 @@ class Authenticator:
         self._linearizable = linearizable
         self._passwords = passwords
         self._scheduler = scheduler
-        self._issuing = asyncio.Semaphore(
-            SIGNATURES_PER_ITERATION if isinstance(tokens, JwtTokens) else MAX_PROPOSED_LOGINS
-        )
+        self._issuing = asyncio.Semaphore(MAX_PROPOSED_LOGINS)
         self._waiting = 0
         self._waiting_by_client: Counter[tuple[str, bool] | Origin] = Counter()
         """Number of waiting calls of each `Origin.group`, and of each connection."""
@@ -156,6 +153,8 @@ class Authenticator:
                     else:
                         logger.warning("refused a login: unknown user, or no password set")
                     raise errors.AuthFailed
+                if isinstance(self._tokens, JwtTokens):
+                    await self._scheduler.signatures.admit(SIGNATURE_COST)
                 async with self._issuing:
                     # The password may have changed while this login waited.
                     if self._password_hash(name) == hashed and (token := await self._issue(name)):
@@ -172,9 +171,7 @@ class Authenticator:
         if isinstance(tokens, JwtTokens):
             if not tokens.can_sign:
                 raise StatusError(Code.UNKNOWN, "auth: token signing attempted with verify-only key")
-            # Keep the semaphore until the next iteration.
-            await asyncio.sleep(0)
-            return tokens.sign(name, revision) if revision == self._store.revision else None
+            return tokens.sign(name, revision)
         if self._store.user_permissions(name).empty:
             full = TokenBucket(NO_PERMISSION_LOGINS, NO_PERMISSION_LOGINS_PER_SECOND)
             if not self._allowances.setdefault(name, full).take(asyncio.get_running_loop().time()):

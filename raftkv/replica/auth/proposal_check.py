@@ -9,7 +9,7 @@ import asyncio
 from functools import partial
 
 from raftkv import errors
-from raftkv.load.policy import NO_PERMISSION_BYTES, READER_BYTES, REFILL_SECONDS
+from raftkv.load.policy import NO_PERMISSION_BYTES, READ_ONLY_USER_BYTES, REFILL_SECONDS
 from raftkv.load.tasks import finish
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -100,7 +100,7 @@ class ProposalCheck:
         if not (permissions.root or permissions.write):
             if proposal.operation == "lease_revoke":
                 self._check_creator(proposal.request.ID, user)
-            self._limit(proposal, user, NO_PERMISSION_BYTES if permissions.empty else READER_BYTES)
+            self._limit(proposal, user, NO_PERMISSION_BYTES if permissions.empty else READ_ONLY_USER_BYTES)
 
     def _check_creator(self, lease_id: int, user: str) -> None:
         """Protect a lease until its first key does. Otherwise any user could make the put of that key fail."""

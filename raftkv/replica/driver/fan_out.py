@@ -9,7 +9,7 @@ The scheduler cannot do this. It only spreads work over iterations, and never le
 import asyncio
 from functools import partial
 
-from raftkv.load.policy import BURST_SECONDS, COST_PER_SECOND, MAX_STEP_SECONDS, TIME_SHARE
+from raftkv.load.policy import FAN_OUT_RATE, FAN_OUT_SAVED_SECONDS, FAN_OUT_STEP_SECONDS, FAN_OUT_TIME_SHARE
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.store.watch import WatchHub
 
@@ -25,7 +25,7 @@ class FanOut:
         self._budget = budget
         self._running = False
         self._paid_until = float("-inf")
-        """Loop time (seconds) at which the steps so far are within `COST_PER_SECOND` and `TIME_SHARE`."""
+        """Loop time (seconds) at which the steps so far are within `FAN_OUT_RATE` and `FAN_OUT_TIME_SHARE`."""
 
     def start(self) -> None:
         """Deliver the hub's backlogs and run its chores, until none is left. Safe to call at any time."""
@@ -45,8 +45,8 @@ class FanOut:
 
     def _pay(self, cost: int, began: float) -> None:
         # A small step pays only for its part of the iterations, or other work would delay the events of a small group.
-        elapsed = min(self._loop.time() - began, MAX_STEP_SECONDS) * min(cost / self._budget, 1.0)
-        seconds = max(cost / COST_PER_SECOND, elapsed / TIME_SHARE)
-        self._paid_until = max(self._paid_until, began - BURST_SECONDS) + seconds
+        elapsed = min(self._loop.time() - began, FAN_OUT_STEP_SECONDS) * min(cost / self._budget, 1.0)
+        seconds = max(cost / FAN_OUT_RATE, elapsed / FAN_OUT_TIME_SHARE)
+        self._paid_until = max(self._paid_until, began - FAN_OUT_SAVED_SECONDS) + seconds
         self._running = False
         self.start()

@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.policy import CONFIRM_COST
+from raftkv.load.scheduler import Scheduler
 from raftkv.raft import RaftNode, ReadState
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 
@@ -30,8 +32,6 @@ LONG_ROUNDS = 32
 rounds long, but a long link all of them."""
 SPACING_SECONDS: Final = 0.002
 """Minimum time between the starts of overlapping rounds."""
-MAX_RELEASED: Final = 1000
-"""Maximum reads that complete at once. Many more may have gathered during an election."""
 MAX_ROUNDS = 64
 """Maximum number of ReadIndex rounds in flight."""
 _CONTEXT: Final = struct.Struct(">QQ")
@@ -65,6 +65,7 @@ class LinearizableReads:
         timings: Timings,
         timeout_seconds: float,
         wake: Callable[[], None],
+        scheduler: Scheduler,
     ) -> None:
         """Start without any waiting read.
 
@@ -75,6 +76,7 @@ class LinearizableReads:
             timings: the histograms to update.
             timeout_seconds: the timeout of a request.
             wake: schedules a call of `start_round`.
+            scheduler: spreads a backlog of confirmed reads over iterations.
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
@@ -83,6 +85,7 @@ class LinearizableReads:
         self._timeout = timeout_seconds
         self._life = rng.getrandbits(64)
         self._wake = wake
+        self._group = scheduler.confirmed_reads
         self._number = 0
         """Number of the last request."""
         self._sent_at = 0.0
@@ -97,7 +100,7 @@ class LinearizableReads:
         """Read index of the last round that a quorum has confirmed."""
         self._applied = 0
         self._releasing = False
-        """Whether the next iteration completes more reads."""
+        """Whether `_release_some` waits for its turn."""
         self.slow_rounds = 0
         """Number of rounds repeated because no response arrived in time."""
         self.failed = 0
@@ -153,22 +156,29 @@ class LinearizableReads:
     def applied(self, index: int) -> None:
         """Complete the reads that waited for this index to be applied."""
         self._applied = index
-        # Read indexes never decrease, so `_applying` is sorted.
-        left = MAX_RELEASED
-        while self._applying and self._applying[0][0] <= index and not self._releasing:
-            waiters = self._applying[0][1]
-            if len(waiters) > left:
-                self._release(waiters[:left])
-                del waiters[:left]
-                self._releasing = True
-                self._loop.call_soon(self._release_more)
-            else:
-                left -= len(waiters)
-                self._release(self._applying.pop(0)[1])
+        if self._has_ready() and not self._releasing:
+            self._releasing = True
+            self._group.run(self._release_some)
 
-    def _release_more(self) -> None:
-        self._releasing = False
-        self.applied(self._applied)
+    def _has_ready(self) -> bool:
+        # Read indexes never decrease, so `_applying` is sorted.
+        return bool(self._applying) and self._applying[0][0] <= self._applied
+
+    def _release_some(self) -> int:
+        """Complete as many reads as the group has room for, and queue again if more are ready. Return the cost."""
+        left = room = max(1, self._group.left // CONFIRM_COST)
+        while left and self._has_ready():
+            waiters = self._applying[0][1]
+            released = waiters[:left]
+            del waiters[:left]
+            if not waiters:
+                del self._applying[0]
+            left -= len(released)
+            self._release(released)
+        self._releasing = self._has_ready()
+        if self._releasing:
+            self._group.defer(self._release_some)
+        return (room - left) * CONFIRM_COST
 
     def leader_changed(self) -> None:
         """Repeat the request for the rounds in flight: the previous leader may never respond."""

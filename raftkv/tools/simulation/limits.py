@@ -34,7 +34,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "SERIES_BYTES": (event, (1, 100)),
     "LOOKUP_SHARE": (watch_history, (100.0,)),
     "SMALL_CHORE_COST": (hub, (0,)),
-    "COST_PER_SECOND": (fan_out, (100,)),
+    "FAN_OUT_RATE": (fan_out, (100,)),
     "LONG_RECORDS": (compression, (0,)),
     "INLINE_BYTES": (deltas, (0, 100)),
     "MAX_READ_BYTES": (snapshot, (4000,)),

@@ -64,7 +64,9 @@ class Follower:
         self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
         self.slow = SlowRequestLog(float, 1.0)
         self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
-        self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS, self.wakeup.set)
+        self.reads = LinearizableReads(
+            self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS, self.wakeup.set, Scheduler()
+        )
         self.leadership = Leadership(
             self.node, self.wakeup.set, poll_until, Scheduler(), timeout_seconds=TIMEOUT_SECONDS, election_ticks=10
         )

@@ -94,6 +94,24 @@ async def test_a_failing_step_does_not_strand_the_others() -> None:
     assert len(errors) == 1
 
 
+async def test_no_overload_cuts_the_share_of_confirmed_reads() -> None:
+    scheduler = Scheduler()
+    groups = [group for group in vars(scheduler).values() if isinstance(group, Group)]
+    spent = await spent_in_a_flood(*groups)
+    assert spent[groups.index(scheduler.confirmed_reads)] == policy.CONFIRMED_READS.cost
+
+
+async def test_cancelled_calls_do_not_use_up_a_share() -> None:
+    group = Scheduler().signatures
+    calls = [asyncio.create_task(group.admit(group.share.cost)) for _ in range(100)]
+    await asyncio.sleep(0)
+    for call in calls[:-1]:
+        call.cancel()
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert calls[-1].done()
+
+
 async def test_shared_ranges_keep_pace_with_puts() -> None:
     scheduler, share = Scheduler(), policy.SHARED_RANGES
     scheduler.shared_ranges.defer(lambda: 1)

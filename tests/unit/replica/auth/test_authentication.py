@@ -9,6 +9,7 @@ import bcrypt
 import pytest
 
 from raftkv import errors
+from raftkv.load.policy import SIGNATURE_COST, SIGNATURES
 from raftkv.load.scheduler import Scheduler
 from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
@@ -283,13 +284,25 @@ async def test_few_logins_of_a_storm_are_ahead_of_a_write() -> None:
 
 
 @pytest.mark.loop("virtual")
+async def test_a_login_fails_if_its_password_changes_while_it_waits_for_a_signature() -> None:
+    world = TwoUsers(JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0))
+    logins = [world.log_in("ann", "right") for _ in range(60)]
+    await world.run_bcrypt()
+    waiting = [login for login in logins if not login.done()]
+    world.store.revision += 1
+    world.hashes["ann"] = passwords.decode_hash(passwords.hash_password("new", COST))
+    assert set(await world.outcomes(waiting)) == {False}
+
+
+@pytest.mark.loop("virtual")
 async def test_few_tokens_are_signed_in_one_iteration() -> None:
     world = TwoUsers(JwtTokens(method="HS256", private=KEY, public=KEY, ttl_seconds=300, now=lambda: 1000.0))
     logins = [world.log_in("ann", "right") for _ in range(200)]
     await world.run_bcrypt()
+    assert not logins[-1].done()
     while (before := sum(login.done() for login in logins)) < len(logins):
         await asyncio.sleep(0)
-        assert sum(login.done() for login in logins) - before <= module.SIGNATURES_PER_ITERATION
+        assert sum(login.done() for login in logins) - before <= SIGNATURES.cost // SIGNATURE_COST
     assert await world.authenticator.identify({"token": logins[-1].result()}) == Caller("ann", 7)
 
 

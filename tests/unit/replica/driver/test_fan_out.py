@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.load.policy import BURST_SECONDS, COST_PER_SECOND, TIME_SHARE, WATCH_BUDGET
+from raftkv.load.policy import FAN_OUT_RATE, FAN_OUT_SAVED_SECONDS, FAN_OUT_TIME_SHARE, WATCH_BUDGET
 from raftkv.pb import rpc_pb2
 from raftkv.store.watch import WatchStream
 from raftkv.store.watch.hub import WRITE_COST
@@ -62,7 +62,7 @@ async def test_sustained_changes_share_writes(tmp_path: Path) -> None:
         await asyncio.sleep(0.2)
         assert member.api.hub.count() == (STREAMS, STREAMS, 0, 50 * STREAMS)
         assert {stream.queue.responses for stream in streams} == {1 + 50}
-        assert len(writes) * WRITE_COST <= (1.2 + BURST_SECONDS) * COST_PER_SECOND
+        assert len(writes) * WRITE_COST <= (1.2 + FAN_OUT_SAVED_SECONDS) * FAN_OUT_RATE
 
 
 @pytest.mark.slow
@@ -78,4 +78,4 @@ async def test_slow_writes_leave_time_for_other_work(tmp_path: Path) -> None:
             await member.apply(put(b"k"))
             await asyncio.sleep(0.1)
         writing_seconds = len(writes) * write_seconds
-        assert 0 < writing_seconds <= (clock() - began + 2 * BURST_SECONDS) * TIME_SHARE
+        assert 0 < writing_seconds <= (clock() - began + 2 * FAN_OUT_SAVED_SECONDS) * FAN_OUT_TIME_SHARE

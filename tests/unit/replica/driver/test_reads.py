@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv import errors
+from raftkv.load.policy import CONFIRM_COST, CONFIRMED_READS
 from raftkv.raft import Heartbeat, ReadIndex, ReadState
 from raftkv.replica.driver import reads
 from tests.support.replica.follower import Follower
@@ -106,13 +108,23 @@ async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None
 
 @pytest.mark.loop("virtual")
 async def test_a_backlog_of_reads_completes_over_several_iterations() -> None:
-    one = Follower()
-    backlog = [one.reads.wait() for _ in range(3 * reads.MAX_RELEASED)]
+    one, share = Follower(), CONFIRMED_READS.cost // CONFIRM_COST
+    backlog = [one.reads.wait() for _ in range(3 * share)]
     one.reads.confirmed([ReadState(*one.start_round(), 3)], 2)
     late = one.reads.wait()
     one.reads.confirmed([ReadState(*one.start_round(), 4)], 2)
     one.reads.applied(3)
     for iterations in (1, 2, 3):
-        assert sum(future.done() for future in backlog) == iterations * reads.MAX_RELEASED
+        assert sum(future.done() for future in backlog) == iterations * share
         await asyncio.sleep(0)
     assert not late.done()
+
+
+@pytest.mark.loop("virtual")
+async def test_a_backlog_of_confirmed_reads_fails_when_the_member_stops() -> None:
+    one, share = Follower(), CONFIRMED_READS.cost // CONFIRM_COST
+    *_, last = [one.reads.wait() for _ in range(share + 1)]
+    one.reads.confirmed([ReadState(*one.start_round(), 3)], 3)
+    one.reads.fail_all(errors.Stopped())
+    await asyncio.sleep(0)
+    assert isinstance(last.exception(), errors.Stopped)

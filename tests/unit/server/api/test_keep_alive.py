@@ -8,9 +8,10 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv import errors
+from raftkv.load.policy import MAX_RENEWALS_IN_ORDER
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
-from raftkv.server.api.keep_alive import MAX_RENEWALS_IN_ORDER, ORDER_SECONDS
+from raftkv.server.api.keep_alive import ORDER_SECONDS
 from raftkv.server.api.lease import LeaseService
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store

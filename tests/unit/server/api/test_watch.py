@@ -11,11 +11,12 @@ import pytest
 from raftkv.load.accounts import Account
 from raftkv.load.evictor import Evictor
 from raftkv.load.grants import ResponseGrant
+from raftkv.load.policy import MAX_ABANDONED_STREAMS
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import USER_AGENT
 from raftkv.protocol.overload import Overloaded
-from raftkv.server.api.watch import MAX_ABANDONED_STREAMS, WatchService
+from raftkv.server.api.watch import WatchService
 from raftkv.store.watch.stream import TOO_MANY
 from raftkv.transport.grpc.framing import PREFIX_BYTES
 from tests.support.replica.controlled import follower
