@@ -102,7 +102,7 @@ QUEUE_BYTES = 256 << 10
 RESUME_BYTES = QUEUE_BYTES // 2
 """Size at which a full queue accepts events again."""
 DEEP_QUEUE_BYTES = 4 << 20
-"""Replaces `QUEUE_BYTES` for a stream that cannot send at once. It holds the events of a busy iteration."""
+"""Replaces `QUEUE_BYTES` for the JSON gateway while memory is plentiful. It holds the events of a busy iteration."""
 PATIENCE_SECONDS = 5.0
 """Time that a member waits for a client before it may count as slow. gRPC clients read up to several MiB between two
 updates of their flow-control window."""
@@ -116,7 +116,7 @@ MAX_RENEWALS_IN_ORDER = 1024
 SPARE_RENEWALS = 10_000
 """Number of renewals that may be queued for the log in addition to one per lease."""
 
-# Logins, and users who may write no key
+# Logins, and users without write permission
 
 MAX_WAITING_LOGINS = 32_768
 """Maximum number of waiting calls that carry a password."""
@@ -357,9 +357,9 @@ STREAMS: Final = Share(8 * STREAM_COST, growth=2.5)
 URGENT_STREAMS: Final = Share(8 * STREAM_COST, growth=2.5)
 """The same for lease renewals. Unlike a priority, a second group cannot starve the other streams."""
 SIGNATURES: Final = Share(8 * SIGNATURE_COST)
-"""JSON Web Tokens, for as many logins as `STREAMS` starts before it grows."""
+"""Signing JSON Web Tokens. It matches the number of logins in the base share of `STREAMS`."""
 CONFIRMED_READS: Final = Share(1000 * CONFIRM_COST)
-"""Linearizable reads that have gathered, as in an election. It is too small to be cut, because renewals need it."""
+"""Linearizable reads that a quorum has confirmed. Renewals depend on this share, so it is kept too small to be cut."""
 ENDINGS: Final = Share(200 * END_COST)
 """Calls that one event ends or wakes, such as a deadline or an election."""
 NEW_READS: Final = Share(2_000)
