@@ -96,7 +96,7 @@ async def test_a_failing_step_does_not_strand_the_others() -> None:
 
 async def test_no_overload_cuts_the_share_of_confirmed_reads() -> None:
     scheduler = Scheduler()
-    groups = [group for group in vars(scheduler).values() if isinstance(group, Group)]
+    groups = scheduler._groups
     spent = await spent_in_a_flood(*groups)
     assert spent[groups.index(scheduler.confirmed_reads)] == policy.CONFIRMED_READS.cost
 
