@@ -64,7 +64,7 @@ class DiskMonitor:
 
     def __init__(self, *, election_ticks: int, tick_seconds: float, max_index_bytes: int = 0) -> None:
         """`max_index_bytes` is only passed on to the leader; 0: no limit."""
-        self._max_index_bytes = max_index_bytes
+        self.max_index_bytes = max_index_bytes
         self._election_ticks = election_ticks
         self._tick_seconds = tick_seconds
         self.log = WriteTimer()
@@ -111,7 +111,7 @@ class DiskMonitor:
         memory = MEMORY_ELECTIONS * self._election_ticks
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
-        recently, limit = self._remembered_ticks > 0, self._max_index_bytes
+        recently, limit = self._remembered_ticks > 0, self.max_index_bytes
         return DiskStatus(
             ticks, bool(problem), recently, self._full, self._damaged, self._has_capacity, limit, self.room_bytes
         )

@@ -178,6 +178,9 @@ class Nemesis(ArchiveFaults):
     def _end_pressure(self, process: Process) -> None:
         memory, held = process.memory, self._held_bytes.pop(process)
         memory.limits.max_index_bytes = Limits(memory.limits.max_bytes, limited=True).max_index_bytes
+        if process.machine.process is process:
+            # A real limit never changes, so a replica that has started meanwhile keeps a copy of the lowered one.
+            process.replica.components.disk.max_index_bytes = memory.limits.max_index_bytes
         if process.machine.running is process:
             process.loop.run_in(lambda: memory.release(held))
 
