@@ -2,6 +2,8 @@
 
 USER_AGENT = "raftkv-client"
 """The beginning of the user agent of raftkv's client."""
+OWN_HEADER_LIST_BYTES = (16 << 10) + 2379
+"""The SETTINGS_MAX_HEADER_LIST_SIZE by which a member recognises raftkv's client before its first request."""
 DRAIN_MESSAGE = "raftkv: use another member"
 """The beginning of the error message of a drained call. The call was not processed."""
 GO_RETRY_MESSAGE = "there is no connection available"

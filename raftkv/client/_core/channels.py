@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 from raftkv.client._core import causes
 from raftkv.client._core.tls import Credentials
 from raftkv.client.rpcs import A, Q, Rpc
-from raftkv.protocol.drain import USER_AGENT
+from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 
 MAX_TIMEOUT_SECONDS = 1e7
@@ -21,6 +21,8 @@ _OPTIONS = (
     # `failover` decides about all others.
     ("grpc.enable_retries", 1),
     ("grpc.primary_user_agent", USER_AGENT),
+    # Otherwise a member that does not serve yet would not complete the connection, not even for its status.
+    ("grpc.absolute_max_metadata_size", OWN_HEADER_LIST_BYTES),
     ("grpc.service_config_disable_resolution", 1),
     ("grpc.enable_http_proxy", 0),
     # Otherwise channels to the same address would share connections and back-off, even across a fork.

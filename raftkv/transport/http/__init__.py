@@ -10,6 +10,7 @@ In reading order:
     http2                     frame processing and flow control, shared by servers and clients
     connection, stream        the server side of an HTTP/2 connection, and one request on it
     limits                    protection from clients that send too much or read too little
+    prefaces                  keeps gRPC clients away from a server that is not ready
     http1, websocket          the other two protocols
     tls, self_signed          TLS contexts and certificates
     handshakes, tls_transport the TLS layer of an accepted connection

@@ -28,11 +28,13 @@ from raftkv.load.policy import (
     Priority,
 )
 from raftkv.load.scheduler import Group
+from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.transport.http import frames, limits
 from raftkv.transport.http.asgi import DIRECT, ASGIApp
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import LingeringClose, PingLimiter, ServerLoad, peer_closed
+from raftkv.transport.http.prefaces import MAX_WITHHELD_BYTES
 from raftkv.transport.http.requests import HEADER_COPIES, SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.transport.http.stream import Stream, StreamOwner
 
@@ -91,7 +93,7 @@ class Connection(StreamOwner):
         ping_seconds: float = 0.0,
         account: Account | None = None,
     ) -> None:
-        """Take over an accepted connection, and send the server's SETTINGS.
+        """Take over an accepted connection, and send the server's SETTINGS unless `load.prefaces` withholds them.
 
         Args:
             app: the application that handles the requests.
@@ -144,6 +146,8 @@ class Connection(StreamOwner):
         """Requests that the application has not seen yet, in the order of their stream IDs."""
         self.shutting_down = False
         """Whether a graceful GOAWAY was sent. The connection then closes after its last response."""
+        self._withheld = self.load.prefaces.withheld
+        self.load.prefaces.connections[self] = None
         self.write_frames(
             frames.settings(
                 [
@@ -154,6 +158,17 @@ class Connection(StreamOwner):
             )
             + frames.number_frame(frames.WINDOW_UPDATE, 0, CONNECTION_WINDOW_BYTES - frames.DEFAULT_WINDOW)
         )
+
+    def send_preface(self) -> None:
+        """Send the server's SETTINGS, if they are still withheld."""
+        if self._withheld:
+            self._withheld = False
+            self._flush_soon()
+
+    def _needs_preface(self) -> bool:
+        """Return whether the client has sent a request, or is raftkv's, which has calls for a member in any state."""
+        is_own_client = self._peer_header_bytes == OWN_HEADER_LIST_BYTES
+        return self._last_stream > 0 or is_own_client or self._output_bytes > MAX_WITHHELD_BYTES
 
     # Called by asyncio
 
@@ -186,6 +201,7 @@ class Connection(StreamOwner):
         self.closed = True
         self._received = b""
         self._block.clear()
+        self.load.prefaces.connections.pop(self, None)
         evicted = self.account.closed
         self.account.close()
         if self._streams and not evicted:
@@ -227,6 +243,8 @@ class Connection(StreamOwner):
             self._fail(error)
         if self.new_requests:
             self._start_or_pace()
+        if self._withheld and self._needs_preface():
+            self.send_preface()
         self._corked = False
         self._write_output()
         self._count_input()
@@ -573,6 +591,7 @@ class Connection(StreamOwner):
 
     def shutdown(self) -> None:
         """Accept no more requests (GOAWAY), and close the connection after the last response."""
+        self.send_preface()
         if not (self.closed or self.shutting_down):
             self.shutting_down = True
             self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR))
@@ -593,6 +612,7 @@ class Connection(StreamOwner):
     def _fail(self, error: ProtocolError) -> None:
         client = self._transport and address_of(self._transport, "peername")
         logger.debug("closing the connection of %s: %s", client, error)
+        self.send_preface()
         self.write_frames(frames.goaway(self._last_started, error.code, str(error)))
         self._close()
 

@@ -84,6 +84,10 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._flush_scheduled = False
         self._corked = False
         """Whether output is being collected for one explicit write, so that no flush is scheduled."""
+        self._withheld = False
+        """Whether all output waits, beginning with the preface."""
+        self._peer_header_bytes = 0
+        """The peer's SETTINGS_MAX_HEADER_LIST_SIZE; 0: it has sent none."""
 
     # Socket
 
@@ -212,6 +216,8 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
                     # The next header block must confirm the smaller table (RFC 7541, section 4.2). We announce size 0,
                     # because our encoder has no dynamic table.
                     self._table_size_update = b"\x20"
+            elif name == frames.MAX_HEADER_LIST_SIZE:
+                self._peer_header_bytes = value
             elif (name == frames.ENABLE_PUSH and value > 1) or (
                 name == frames.MAX_FRAME_SIZE and not frames.FRAME_BYTES <= value <= frames.MAX_FRAME_BYTES
             ):
@@ -368,7 +374,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         self._write_output()
 
     def _write_output(self) -> None:
-        if self._output and not self.closed:
+        if self._output and not (self.closed or self._withheld):
             assert self._transport is not None
             data = b"".join(self._output)
             self._output.clear()

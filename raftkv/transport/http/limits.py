@@ -10,6 +10,7 @@ from raftkv.load.memory import MemoryBudget
 from raftkv.load.scheduler import Group, Scheduler
 from raftkv.system import sockets
 from raftkv.transport.http.asgi import ACCOUNT, Scope
+from raftkv.transport.http.prefaces import Prefaces
 
 FRAME_SECONDS = 30.0
 """Maximum time from the first to the last byte of a frame, or of the headers of a request."""
@@ -42,6 +43,7 @@ class ServerLoad:
     connections: int = 0
     streams: int = 0
     scheduler: Scheduler = field(default_factory=Scheduler)
+    prefaces: Prefaces = field(default_factory=Prefaces)
 
     def account_of(self, scope: Scope) -> Account:
         """Return the account of a request's connection, or a new one if its server keeps none."""
