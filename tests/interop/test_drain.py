@@ -13,6 +13,7 @@ from tests.integration.cluster.store_files import flip_bit
 from tests.support.load import go_client
 from tests.support.load.steady_puts import STEADY, steady_puts
 from tests.support.load.tls import certificates, member_flags
+from tests.support.programs import processes
 
 DRAIN_SECONDS = 4.0
 """Time for which the client writes afterwards. It is longer than 100 attempts without delays would take."""
@@ -79,6 +80,26 @@ def test_puts_are_not_forwarded_to_a_silent_leader() -> None:
             since = time.time() + 2.0
             time.sleep(15.0)
         assert [error for began, error in puts.failures if began > since] == []
+
+
+def test_no_put_fails_because_a_member_cannot_write_its_audit_log(tmp_path: Path) -> None:
+    if reason := go_client.missing(STEADY):
+        pytest.skip(reason)
+    folder = tmp_path / "audit"
+    folder.mkdir()
+    with processes.Cluster(tmp_path, 3) as cluster:
+        victim = cluster.members[0]
+        victim.set_flag("--audit-log", str(folder / "log"))
+        cluster.start()
+        with steady_puts([f"http://{member.endpoint}" for member in cluster.members], 50) as puts:
+            folder.rename(tmp_path / "moved")
+            processes.wait_log(victim, "draining clients to the other members, because this member cannot write its")
+            assert not any(map(victim.responds, ("/readyz", "/health")))
+            time.sleep(DRAIN_SECONDS)
+            folder.mkdir()
+            until(lambda: victim.responds("/readyz"), "the member is ready again")
+        assert puts.failures == []
+        assert '"event":"gap"' in (folder / "log").read_text()
 
 
 def test_no_put_fails_because_a_member_is_repaired() -> None:

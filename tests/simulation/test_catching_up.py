@@ -14,12 +14,12 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.access import RULES
-from raftkv.server.api.drain import KEEP_ALIVE, MAX_RETURNS, WATCH
+from raftkv.server.api.drain import KEEP_ALIVE, WATCH
 from raftkv.server.assembly import publish
 from raftkv.server.member import lifecycle
 from raftkv.server.member.states import State
 from raftkv.store.engine import MANIFEST
-from raftkv.tools.simulation.calls import Exchange, Metadata
+from raftkv.tools.simulation.calls import ClientConnection, Exchange, Metadata
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import REPAIRS, Options
@@ -188,6 +188,69 @@ def test_calls_wait_for_the_present(cluster: SimulatedCluster, obstacle: str) ->
     assert cluster.repair_checks.repairs == ("repair" in obstacle)
 
 
+@pytest.mark.parametrize("obstacle", ["no leader", "nothing is applied", "a repair"])
+def test_a_connection_is_not_ready_until_the_member_serves(cluster: SimulatedCluster, obstacle: str) -> None:
+    stop(cluster)
+    if obstacle == "nothing is applied":
+        proceed = start_without_applying(cluster).resume
+    else:
+        if obstacle == "a repair":
+            damage_manifest(cluster.machines[0])
+        cut_off(cluster)
+        cluster.start(0)
+        proceed = cluster.network.cuts.clear
+    connection = ClientConnection(cluster.caller(-1), 0)
+    connection.write(b"")
+    cluster.run_for(LONG_SECONDS)
+    assert not connection.is_ready
+    cluster.machines[0].running.loop.run_in(proceed)
+    assert cluster.run_until(lambda: connection.is_ready, 60.0)
+    assert cluster.process(0).state in (State.SERVING, State.DRAINING)
+    assert not connection.goes_away
+
+
+def test_a_member_that_leaves_for_a_repair_sends_its_connections_away(cluster: SimulatedCluster) -> None:
+    connection = ClientConnection(cluster.caller(-1), 0)
+    connection.write(b"")
+    cut_off(cluster)
+    cluster.run_for(LONG_SECONDS)
+    assert (connection.is_ready, connection.goes_away, cluster.process(0).state) == (True, False, State.DRAINING)
+    fail_with_damage(cluster.machines[0])
+    assert cluster.run_until(lambda: connection.goes_away, 1.0)
+
+
+@pytest.mark.parametrize("client", [(), GO, OWN], ids=["another", "Go's", "ours"])
+@pytest.mark.parametrize("fault", ["cut off", "stalled"])
+def test_a_plain_watch_at_a_draining_member_is_merely_late(
+    cluster: SimulatedCluster, fault: str, client: Metadata
+) -> None:
+    renewal, strict = grant(cluster), (*client, ("hasleader", "true"))
+    call(cluster, 0, "/etcdserverpb.KV/Compact", pb.CompactionRequest(revision=2).SerializeToString())
+    plain, watch = Call(cluster, WATCH, NEW_WATCH, client), Call(cluster, WATCH, NEW_WATCH, strict)
+    renewals = Call(cluster, KEEP_ALIVE, renewal, strict)
+    assert [one.result(pb.WatchResponse).created for one in (plain, watch)] == [True, True]
+    assert renewals.result(pb.LeaseKeepAliveResponse).TTL == 600
+    if fault == "cut off":
+        cut_off(cluster)
+    else:
+        cluster.process(0).hold_log(10 * LONG_SECONDS)
+    for _ in range(4):
+        Call(cluster, PUT, pb.PutRequest(key=b"other"))
+        cluster.run_for(LONG_SECONDS / 4)
+    assert cluster.process(0).state is State.DRAINING
+    late = Call(cluster, WATCH, NEW_WATCH, client)
+    assert late.result(pb.WatchResponse).created
+    assert watch.status == (Code.UNAVAILABLE, errors.NoLeader.TEXT)
+    assert renewals.status == (watch.status if fault == "cut off" else None)
+    assert plain.waits
+
+    cluster.network.cuts.clear()
+    cluster.run_for(10 * LONG_SECONDS)
+    put(cluster, 1, b"key", b"new")
+    for one in (plain, late):
+        assert [event.kv.value for event in one.result(pb.WatchResponse).events] == [b"new"]
+
+
 def test_old_access_rules_admit_no_call(cluster: SimulatedCluster) -> None:
     stop(cluster)
     enable_auth(cluster)
@@ -322,7 +385,7 @@ def test_the_streams_of_go_never_wait(cluster: SimulatedCluster, obstacle: str) 
         damage_manifest(cluster.machines[0])
     cut_off(cluster)
     cluster.start(0)
-    for _ in range(2 * MAX_RETURNS + 3):
+    for _ in range(20):
         streams = [Call(cluster, path, None, (*GO, ("hasleader", "true"))) for path in (WATCH, KEEP_ALIVE)]
         cluster.run_for(1.0)
         for stream in streams:

@@ -45,7 +45,10 @@ class Availability:
         self._applied = applied
         self._limit = OUTAGE_ELECTIONS * node.config.election_ticks
         self._listeners: list[Callable[[Outage | None], None]] = []
+        self.problem: Outage | None = None
+        """Why this member is not ready."""
         self.outage: Outage | None = None
+        """The problem for which it drains its clients, because the other members may serve them."""
         self._failed = False
         self._leader_commits = deque([0], maxlen=request_ticks)
         """The leader's commit index at each tick of the last request timeout, oldest first."""
@@ -59,7 +62,7 @@ class Availability:
         """A committed entry, and the ticks for which it has not been both applied and durable here."""
 
     def subscribe(self, listener: Callable[[Outage | None], None]) -> None:
-        """Call `listener` whenever `outage` changes."""
+        """Call `listener` with `outage` whenever that or `problem` changes."""
         self._listeners.append(listener)
 
     async def leave(self, transfer_leadership: Callable[[], Awaitable[None]], proposals: Sized, until: Until) -> None:
@@ -93,14 +96,16 @@ class Availability:
         if outage is None and node.log.last_index < self._leader_commits[0]:
             # Entries take so long to arrive that every read and write here times out.
             outage = Outage.BEHIND
+        problem = outage or (Outage.STALLED if self._disk.problem else None)
         # Keep the clients if the other voters cannot form a quorum alone, because they could not serve them either.
         if outage is not None and not node.conf_state.has_quorum({*node.conf_state.voters} - {node.id}):
             outage = None
-        self._set(outage)
+        self._set(outage, problem)
 
-    def _set(self, outage: Outage | None) -> None:
-        if outage is not self.outage:
-            self.outage = outage
+    def _set(self, outage: Outage | None, problem: Outage | None = None) -> None:
+        problem = problem or outage
+        if (outage, problem) != (self.outage, self.problem):
+            self.outage, self.problem = outage, problem
             for listener in self._listeners:
                 listener(outage)
 

@@ -19,6 +19,7 @@ from raftkv.server.api.access import caller
 from raftkv.server.api.audit_fields import Fields, all_writes, request_fields, request_type
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.call_checks import AUTHENTICATE
+from raftkv.server.api.drain import ClientDrain
 from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.transport.grpc import Context, Method, Requests, Response, close_stream
@@ -78,30 +79,27 @@ def record_writes(log: AuditLog, common: Fields, txn: bytes) -> None:
     log.add_in_thread(lambda: ({**common, "stage": "writes", "request": some} for some in all_writes(txn)), len(txn))
 
 
-def with_client_audit(log: AuditLog, replica: ReplicaApi, methods: dict[str, Method]) -> dict[str, Method]:
-    """Return the client port's methods by path, with the interceptor of `with_audit`."""
-    return {path: with_audit(path, method, log, replica) for path, method in methods.items()}
-
-
-def with_audit(path: str, method: Method, log: AuditLog, replica: ReplicaApi) -> Method:
+def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, drain: ClientDrain) -> Method:
     """Return the method with an interceptor that writes its calls to the audit log, if the method is audited.
 
     Calls raise AUDIT_LOG_FAILING while the log accepts no lines.
 
     Args:
+        log: receives the lines.
         path: the gRPC path, `/SERVICE/METHOD`.
         method: the method to wrap.
-        log: receives the lines.
         replica: provides the users, and the revision that is recorded for streams.
+        drain: sends the clients that repeat their calls to other members instead.
     """
     if not path.startswith(AUDITED):
         return method
     handler = method.handler
     state = replica.state
 
-    def check_log() -> None:
-        if not log.admits():
-            raise AUDIT_LOG_FAILING
+    async def refuse(request: Any, context: Context) -> None:
+        if refusal := drain.refusal(path, request, context):
+            await refusal()
+        raise AUDIT_LOG_FAILING
 
     def write(context: Context, request: bytes, **outcome: object) -> None:
         ok = outcome.get("code") == "OK"
@@ -110,7 +108,8 @@ def with_audit(path: str, method: Method, log: AuditLog, replica: ReplicaApi) ->
         record_call(log, path, context, request, outcome, source=rationed)
 
     async def unary(request: bytes, context: Context) -> Response:
-        check_log()
+        if not log.admits():
+            await refuse(request, context)
         code, more = Code.INTERNAL, Fields()
         try:
             response: Response = await handler(request, context)
@@ -123,7 +122,8 @@ def with_audit(path: str, method: Method, log: AuditLog, replica: ReplicaApi) ->
             write(context, request, code=GO_NAMES[code], **more)
 
     async def stream(request: Any, context: Context, recorded: bytes) -> AsyncIterator[Any]:
-        check_log()
+        if not log.admits():
+            await refuse(request, context)
         write(context, recorded, stage="begin", revision=state.store.revision)
         code = Code.INTERNAL
         try:
@@ -151,8 +151,8 @@ def with_audit(path: str, method: Method, log: AuditLog, replica: ReplicaApi) ->
             lease = request.ID if isinstance(request, rpc_pb2.LeaseKeepAliveRequest) and code is Code.OK else None
             if lease in renewed:
                 return
-            if code is Code.OK:
-                check_log()
+            if code is Code.OK and not log.admits():
+                raise AUDIT_LOG_FAILING
             if lease is not None and len(renewed) < _MAX_REMEMBERED_LEASES:
                 renewed.add(lease)
             encoded = request.SerializeToString()

@@ -127,7 +127,13 @@ class AuditLog:
     """Buffers lines for the file, and decides whether new calls may begin."""
 
     def __init__(
-        self, file: RotatingFile, run: Run, *, max_waiting_bytes: int = MAX_WAITING_BYTES, clock: Callable[[], float]
+        self,
+        file: RotatingFile,
+        run: Run,
+        *,
+        max_waiting_bytes: int = MAX_WAITING_BYTES,
+        clock: Callable[[], float],
+        on_blocked: Callable[[bool], None] = lambda blocked: None,
     ) -> None:
         """Create a log with an empty buffer.
 
@@ -136,7 +142,11 @@ class AuditLog:
             run: runs the writes, all in one thread.
             max_waiting_bytes: the size of the unwritten lines above which calls are refused.
             clock: returns the Unix time in seconds.
+            on_blocked: called with each new value of `blocked`.
         """
+        self.blocked = False
+        """Whether the file cannot be written, or the buffer is full."""
+        self._on_blocked = on_blocked
         self._file = file
         self._run = run
         self._clock = clock
@@ -153,10 +163,10 @@ class AuditLog:
         self._idle = asyncio.Event()
         self._idle.set()
 
-    @property
-    def blocked(self) -> bool:
-        """Whether the file cannot be written, or the buffer is full."""
-        return self._failing or self._waiting_bytes > self._max_waiting_bytes
+    def _update_blocked(self) -> None:
+        if self.blocked != (self._failing or self._waiting_bytes > self._max_waiting_bytes):
+            self.blocked = not self.blocked
+            self._on_blocked(self.blocked)
 
     def admits(self) -> bool:
         """Return whether a call that must be recorded may begin. If not, it is counted as refused."""
@@ -198,6 +208,7 @@ class AuditLog:
     def _append(self, lines: _Lines) -> None:
         self._waiting.append(lines)
         self._waiting_bytes += lines.size_bytes
+        self._update_blocked()
         if not self._writing and self._retry is None:
             self._write()
 
@@ -215,6 +226,7 @@ class AuditLog:
                 self._failing = True
                 logger.error("cannot write the audit log, refusing calls until it works again: %s", error)
             self._retry = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._write)
+            self._update_blocked()
             return
         del self._waiting[: len(lines)]
         self._waiting_bytes -= sum(some.size_bytes for some in lines)
@@ -225,6 +237,7 @@ class AuditLog:
             self._write()
         else:
             self._idle.set()
+        self._update_blocked()
 
     async def close(self) -> None:
         """Write the remaining lines. Lines that cannot be written go to the member's own log instead."""

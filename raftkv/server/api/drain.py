@@ -1,6 +1,7 @@
 """Drains the clients of a member that cannot serve: refuses their calls, so that they repeat them on other members.
 
-Only etcd's Go client and raftkv's client are known to do that. All others are left alone. See docs/decisions/0030.
+Only etcd's Go client and raftkv's client are known to do that. The calls of all others are left alone, and a stream
+ends only if it requires a leader. See docs/decisions/0030.
 """
 
 import asyncio
@@ -30,10 +31,12 @@ MAX_RETURNS = 8
 """Refusals of one call after which its Go client evidently has no better member."""
 FIRST_PAUSE_SECONDS = 0.004
 """Delay of the second refusal of a call. It doubles with each further one, because the Go client stops after 100."""
-CUT_OFF_PAUSE_SECONDS = 7.0
-"""Longest delay at a member without a leader: the time for which etcd holds each attempt."""
-MAX_PAUSE_SECONDS = 1.0
-"""Longest delay for the other causes, with which the other members probably serve."""
+MAX_PAUSE_SECONDS = 7.0
+"""Longest delay of a refusal: the time for which etcd holds each attempt."""
+PAUSES_PER_DEADLINE = 20
+"""Ratio of a call's remaining time to its longest delay. Its attempts then last until about its deadline."""
+STREAM_PAUSE_SECONDS = 0.25
+"""Delay of the refusal of a watch or keep-alive stream, which the Go client would open again at once, without limit."""
 QUORUM_SECONDS = 2.0
 """Time for which a Go call waits for a quorum at a member that does not drain."""
 REMEMBERED_CALLS = 1 << 14
@@ -56,48 +59,42 @@ class ClientDrain:
         self._changed = asyncio.Event()
         self._returns = lru_cache(REMEMBERED_CALLS)(lambda call: itertools.count())
 
-    def begin(self, cause: Outage | str, *, quietly: bool = False) -> None:
-        """Begin to drain clients, or change the cause: an outage, or the reason why the member serves no data.
+    def follow(self, cause: Outage | str, *, quietly: bool = False) -> None:
+        """Drain clients because of an outage, or for a reason that affects all calls; empty: drain no more.
 
-        With `quietly`, neither the beginning nor the end is logged.
+        With `quietly`, neither a beginning nor an end is logged.
         """
-        self._outage, self.reason = (cause, cause.value) if isinstance(cause, Outage) else (None, cause)
-        self._end_pauses()
-        if not quietly and not self._logged:
-            logger.warning("draining clients to the other members, because %s", self.reason)
-            self._logged = True
-
-    def end(self, *, quietly: bool = False) -> None:
-        """Drain no more clients, and log that unless `quietly`. Safe to call twice."""
-        if self._logged and not quietly:
-            logger.info("serving all clients again")
-        self.reason, self._logged = "", False
-        self._returns.cache_clear()
-        self._end_pauses()
-
-    def _end_pauses(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
+        outage, reason = (cause, cause.value) if isinstance(cause, Outage) else (None, cause)
+        if not quietly and bool(reason) != self._logged:
+            if reason:
+                logger.warning("draining clients to the other members, because %s", reason)
+            else:
+                logger.info("serving all clients again")
+        self._logged = bool(reason) and (self._logged or not quietly)
+        if reason != self.reason:
+            self._outage, self.reason = outage, reason
+            self._returns.cache_clear()
+            self._changed.set()
+            self._changed = asyncio.Event()
 
     def ends_stream(self, path: str, context: Context) -> bool:
-        """Return whether an open stream should end, because its client will resume it on another member."""
-        return path in _RESUMED and not self._serves(path, b"") and resumes_streams(context)
+        """Return whether a stream has asked for `no leader`, and gets it although the member may know one."""
+        return path == WATCH and self._outage in (Outage.STALLED, Outage.NO_ROOM) and requires_leader(context)
 
     def refusal(self, path: str, request: bytes | AsyncIterator[bytes], context: Context) -> Refusal | None:
         """Return the refusal of a call whose handler has not started; None if the call is not drained."""
-        if self._serves(path, request if isinstance(request, bytes) else b""):
+        # Status asks about this particular member, so its caller should get this member's answer.
+        if not self.reason or path == STATUS:
             return None
-        return self.redirect(path, request, context, self.reason, may_serve=True)
+        if self._outage is not None and path in _RESUMED:
+            ends = requires_leader(context) if self._outage is Outage.CUT_OFF else self.ends_stream(path, context)
+            return partial(self._refuse, errors.NoLeader.TEXT, 0) if ends else None
+        if self._outage is not None and is_local(path, request if isinstance(request, bytes) else b""):
+            return None
+        return self.redirect(path, request, context, self.reason)
 
     def redirect(
-        self,
-        path: str,
-        request: bytes | AsyncIterator[bytes],
-        context: Context,
-        reason: str,
-        *,
-        leaderless: bool = False,
-        may_serve: bool = False,
+        self, path: str, request: bytes | AsyncIterator[bytes], context: Context, reason: str, leaderless: bool = False
     ) -> Refusal | None:
         """Return the refusal of a call that this member cannot serve now; None if its client would not repeat it.
 
@@ -105,52 +102,22 @@ class ClientDrain:
             path, request, context: the call, whose handler has not started.
             reason: why it cannot be served.
             leaderless: whether the lack of a leader is the cause.
-            may_serve: whether a Go stream that keeps returning can be served after all. It must not wait instead,
-                because it has no deadline, and would never try another member again.
         """
         message, advice = request if isinstance(request, bytes) else b"", f"{DRAIN_MESSAGE}, because {reason}"
+        is_cut_off = self._outage is Outage.CUT_OFF
         if _is_own_client(context):
-            no_leader = (leaderless or self._outage is Outage.CUT_OFF) and not is_local(path, message)
+            no_leader = (leaderless or is_cut_off) and not is_local(path, message)
             return partial(self._refuse, errors.NoLeader.TEXT if no_leader else advice, 0)
-        if _is_go_client(context) and path not in _NOT_REPEATED_BY_GO:
-            return self._go_refusal(path, message, context, advice, may_serve)
-        return None
-
-    def _serves(self, path: str, message: bytes) -> bool:
-        if not self.reason:
-            return True
-        if self._outage is None:
-            # Status asks about this particular member, so its caller should get this member's answer.
-            return path == STATUS
-        if path == KEEP_ALIVE:
-            # Renewals need the leader, but not this member's disk or log.
-            return self._outage in (Outage.STALLED, Outage.NO_ROOM, Outage.BEHIND)
-        if path == WATCH and self._outage is Outage.BEHIND:
-            # Events are late here, but complete. The other members may already have compacted them.
-            return True
-        return is_local(path, message)
-
-    def _go_refusal(self, path: str, message: bytes, context: Context, advice: str, may_serve: bool) -> Refusal | None:
-        # The attempts of a call share its deadline, unlike most other calls with the same message.
-        returns = next(self._returns(hash((context.peer, path, message, int(context.deadline or 0)))))
+        if not _is_go_client(context) or path in _NOT_REPEATED_BY_GO:
+            return None
         if path in _RESUMED:
-            # Serve a stream that keeps returning, as etcd would. The next stream of its connection is counted anew.
-            # The Go client resumes streams without limit, so their pauses can stay short.
-            returns %= MAX_RETURNS + 1
-            if may_serve and returns == MAX_RETURNS:
-                return None
-        elif returns >= MAX_RETURNS and self._outage is Outage.CUT_OFF and requires_leader(context):
+            return partial(self._refuse, advice, STREAM_PAUSE_SECONDS)
+        # The attempts of a call share its deadline, but not its address: a proxy may open a connection for each.
+        returns = next(self._returns(hash((path, message, int(context.deadline or 0)))))
+        if returns >= MAX_RETURNS and is_cut_off and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
-        # The client repeats these after any UNAVAILABLE, so their error can give the reason.
-        text = advice if path in (RANGE, *_RESUMED) else GO_RETRY_MESSAGE
-        return partial(self._refuse, text, self._pause_seconds(returns, context) if returns else 0)
-
-    def _pause_seconds(self, returns: int, context: Context) -> float:
-        longest = CUT_OFF_PAUSE_SECONDS if self._outage is Outage.CUT_OFF else MAX_PAUSE_SECONDS
-        if context.deadline is not None:
-            # Leave time for other members: this may be a new call that only equals the earlier ones.
-            longest = min(longest, (context.deadline - asyncio.get_running_loop().time()) / 10)
-        return min(FIRST_PAUSE_SECONDS * (1 << min(returns - 1, 16)), max(longest, FIRST_PAUSE_SECONDS))
+        # The client repeats a read after any UNAVAILABLE, so its error can give the reason.
+        return partial(self._refuse, advice if path == RANGE else GO_RETRY_MESSAGE, _pause_seconds(returns, context))
 
     async def _refuse(self, text: str, seconds: float) -> NoReturn:
         self.calls += 1
@@ -159,6 +126,14 @@ class ClientDrain:
                 async with asyncio.timeout(seconds):
                     await self._changed.wait()
         raise StatusError(Code.UNAVAILABLE, text)
+
+
+def _pause_seconds(returns: int, context: Context) -> float:
+    """Return the delay of the refusal of a call that has been refused `returns` times before."""
+    longest = MAX_PAUSE_SECONDS
+    if context.deadline is not None:
+        longest = min(longest, (context.deadline - asyncio.get_running_loop().time()) / PAUSES_PER_DEADLINE)
+    return min(FIRST_PAUSE_SECONDS * (1 << min(returns - 1, 16)), longest) if returns else 0.0
 
 
 def awaits_quorum(path: str, message: bytes, context: Context) -> bool:

@@ -50,7 +50,7 @@ def client_methods(
     config: Config,
     replica: ReplicaApi,
     *,
-    absence: Callable[[], str] = str,
+    unready: Callable[[], str] = str,
     caught_up: asyncio.Event | None = None,
     drain: ClientDrain | None = None,
     fail_closed: FailClosed | None = None,
@@ -60,7 +60,7 @@ def client_methods(
     Args:
         config: the member's settings.
         replica: the replica that the handlers call.
-        absence: returns why the member serves no data, or an empty string, for health checks.
+        unready: returns why the member is not ready, or an empty string, for health checks.
         caught_up: set once the replica has caught up since its start; None: it has.
         drain: selects the calls that are sent to other members; None: no call is.
         fail_closed: refuses calls while authentication is off; None: everyone is served then.
@@ -71,7 +71,7 @@ def client_methods(
     limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
     services = (
         KVService(replica, limits),
-        WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds, drain=drain),
+        WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds),
         LeaseService(replica, caught_up),
         LockService(replica, limits),
         ElectionService(replica, limits),
@@ -83,7 +83,7 @@ def client_methods(
     )
     by_class = {type(service): service for service in services}
     methods = {path: Method(kind, getattr(by_class[owner], handler)) for path, kind, owner, handler in _rpcs()}
-    public = health.methods(lambda: not replica.status.failed and not absence(), partial(replica.until, lazy=True))
+    public = health.methods(lambda: not replica.status.failed and not unready(), partial(replica.until, lazy=True))
     for path, method in reflection.methods({path.split("/")[1] for path in (*methods, *public)}).items():
         public[path] = method if fail_closed is None else fail_closed.guard_stream(method)
     check_access_rules((*methods, *public))

@@ -18,7 +18,7 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate
-from raftkv.server.api.drain import WATCH, ClientDrain, resumes_streams
+from raftkv.server.api.drain import resumes_streams
 from raftkv.server.api.messages import decode
 from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
@@ -33,9 +33,8 @@ _TOO_MANY_WATCHERS = "watchers exist for this member's memory limit"
 class WatchService:
     """The handler of Watch."""
 
-    def __init__(self, replica: ReplicaApi, *, progress_seconds: float, drain: ClientDrain | None = None) -> None:
-        """`progress_seconds` is the interval of progress notifications. `drain` may end streams."""
-        self._drain = drain
+    def __init__(self, replica: ReplicaApi, *, progress_seconds: float) -> None:
+        """`progress_seconds` is the interval of progress notifications."""
         self._replica = replica
         self._progress = ProgressTimers(progress_seconds)
         self._access = WatchAccess(replica.state.auth, replica.hub)
@@ -53,10 +52,6 @@ class WatchService:
             await stream.serve()
             if stream.uncanceled:
                 await self._keep_open(stream.account)
-        except asyncio.CancelledError:
-            if self._drain is not None and self._drain.ends_stream(WATCH, context):
-                stream.prepare_resumption()
-            raise
         finally:
             self._replica.memory.holders.pop(stream.outlet, None)
             stream.close()
@@ -139,15 +134,6 @@ class _Stream:
         if self._context.cancel_scope is not None:
             unread = "events wait for clients that do not read them"
             self._context.cancel_scope(Overloaded(unread if self.outlet.buffered() else _TOO_MANY_WATCHERS))
-
-    def prepare_resumption(self) -> None:
-        """Send a progress notification if the store has ever been compacted.
-
-        Otherwise the client would resume a quiet watcher at its last event, which may be compacted by now.
-        """
-        if self._replica.state.store.compacted_revision > 0:
-            self._watches.request_progress()
-            self.outlet.send()
 
     def close(self) -> None:
         """Cancel the watchers and stop reading requests."""

@@ -27,13 +27,20 @@ _ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", keys_only=True, serializable=True)
 class HealthChecks:
     """Runs the checks of one member and counts the results."""
 
-    def __init__(self, replica: Callable[[], ReplicaApi | None], absence: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        replica: Callable[[], ReplicaApi | None],
+        absence: Callable[[], str],
+        unready: Callable[[], Awaitable[str]],
+    ) -> None:
         """`replica` returns None while the member serves no data, and `absence` then says why.
 
-        The member is then alive, because a restart would not help, but not ready.
+        The member is then alive, because a restart would not help, but not ready. `unready` returns why a member with
+        its data is not ready, or an empty string.
         """
         self._started = replica
         self._absence = absence
+        self._unready = unready
         ready = (self.data_corruption, self.serializable_read, self.linearizable_read, self.non_learner)
         self.by_kind: dict[str, dict[str, Check]] = {
             "livez": {"serializable_read": self.serializable_read},
@@ -116,12 +123,8 @@ class HealthChecks:
             self._replica.state.store.range(_ONE_KEY)
 
     async def linearizable_read(self) -> None:
-        """Read from the local store after confirming that it is up to date.
-
-        Without a leader, this fails after the read timeout. It fails immediately while the disk is stalled or has no
-        room to catch up, because no further write could be applied.
-        """
-        if problem := self._replica.status.disk_problem:
+        """Fail if the member is not ready. Otherwise read from the local store after confirming that it is current."""
+        if self._started() is not None and (problem := await self._unready()):
             raise StatusError(Code.UNAVAILABLE, f"raftkv: {problem}")
         await self._replica.consensus.linearizable()
         self._replica.state.store.range(_ONE_KEY)

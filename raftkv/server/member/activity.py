@@ -4,12 +4,12 @@ from collections.abc import Iterable
 
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
-from raftkv.server.member.states import State
+from raftkv.server.member.states import CurrentState, State
 
 
-def describe(state: State, replica: Replica, *, ready: bool) -> str:
+def describe(current: CurrentState, replica: Replica, *, ready: bool) -> str:
     """Return the activity of a member with a replica. `ready` is whether it has caught up since its start."""
-    node, components = replica.node, replica.components
+    state, node, components = current.state, replica.node, replica.components
     members = {one.ID: one for one in replica.state.membership.members}
 
     def name(member: NodeId) -> str:
@@ -34,6 +34,8 @@ def describe(state: State, replica: Replica, *, ready: bool) -> str:
         return "; ".join(parts)
     if outage := components.availability.outage:
         return f"draining clients, because {outage.value}"
+    if state is State.DRAINING:
+        return f"not ready, because {current.unready}"
     if state in (State.JOINING, State.CATCHING_UP) or not ready:
         return f"catching up with the leader {name(node.leader)}"
     if node.leader == node.id:

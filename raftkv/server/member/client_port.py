@@ -1,6 +1,7 @@
 """What a member serves to its clients, in each of its states. docs/explanations/lifecycle.md has the table."""
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Collection
 from functools import partial
@@ -13,7 +14,6 @@ from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.server.api.call_checks import AUTHENTICATE
-from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.fail_closed import is_exempt
 from raftkv.server.api.relay import Receiver
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
@@ -87,14 +87,13 @@ class ClientPort:
         self._backup = backup
         self._intercept = intercept
         self._certificates = CertificateMetrics(config)
-        self._drain = ClientDrain()
         self._replica: Replica | None = None
         self._accepting: asyncio.Task[None] | None = None
         """The task that starts the servers."""
         self._waiting: asyncio.TimerHandle | None = None
         """The timer after which a starting member accepts connections."""
         self._replica_metrics: Callable[[], bytes] = starting_metrics
-        self._checks = HealthChecks(self._replica_with_data, self._absence)
+        self._checks = HealthChecks(self._replica_with_data, self._absence, self._unready)
         self._load = ServerLoad(
             memory,
             has_credentials=self._has_credentials,
@@ -107,7 +106,6 @@ class ClientPort:
         self._gate = ClientGate(
             config,
             current,
-            self._drain,
             self._load,
             max_receive_bytes=self._max_receive_bytes,
             client_versions=self._versions,
@@ -118,7 +116,6 @@ class ClientPort:
         self._monitoring[tls_report.PATH] = partial(certificates_page, self._report_tls)
         self._pages = self._monitoring | client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
         self._relayed = Receiver(self._gate.methods, self._monitoring)
-        current.subscribe(self._follow_state)
 
     async def start(self, monitors: Listeners) -> None:
         """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop`."""
@@ -136,23 +133,13 @@ class ClientPort:
         problem = "" if self._replica is None else self._replica.api.status.disk_problem
         return f"{absence}: {problem}" if problem else absence
 
-    def _follow_state(self) -> None:
-        state = self._current.state
-        if state is State.STOPPED:
-            return
-        if self._current.yields:
-            # The gate refuses calls itself. A drain would also refuse those of operators.
-            self._drain.end(quietly=True)
-        elif self._current.absence:
-            # Do not log the drain in the states that every new member passes through.
-            quietly = state in (State.STARTING, State.RESTORING, State.JOINING)
-            self._drain.begin(self._current.absence, quietly=quietly)
-        elif self._replica is not None and (outage := self._replica.components.availability.outage):
-            self._drain.begin(outage)
-            # etcd's client resumes a watch elsewhere after this error, but gives it up after `no leader`.
-            self._gate.app.end_streams(self._drain.ends_stream, errors.LeaderChanged)
-        else:
-            self._drain.end()
+    async def _unready(self) -> str:
+        """Return why a member with its data is not ready; empty if it is. A script may ask right after the start."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(START_WAIT_SECONDS):
+                await self._current.caught_up.wait()
+        details = self._replica is not None and self._replica.api.status.disk_problem
+        return self._current.unready and (details or self._current.unready)
 
     def _has_credentials(self, scope: Scope) -> bool:
         """Return whether a request has a valid token, or needs none. Without a replica, that is not known."""
@@ -175,14 +162,12 @@ class ClientPort:
 
     def _render_metrics(self) -> bytes:
         parts = (self._current, self._repairs, self._backup, self._certificates)
-        drain = gauge(
-            "raftkv_draining_clients", "1 while clients are drained to the other members.", bool(self._drain.reason)
-        )
-        drain += counter(
-            "raftkv_drained_calls_total", "Calls that were drained to the other members.", self._drain.calls
-        )
-        shared = gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())
-        return self._replica_metrics() + b"".join(part.render() for part in parts) + (drain + shared).encode()
+        drain, blocked = self._gate.drain, self._current.audit_log_blocked
+        text = gauge("raftkv_draining_clients", "1 while clients are drained to the other members.", bool(drain.reason))
+        text += counter("raftkv_drained_calls_total", "Calls that were drained to the other members.", drain.calls)
+        text += gauge("raftkv_audit_log_blocked", "1 while calls are refused because of the audit log.", blocked)
+        text += gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())
+        return self._replica_metrics() + b"".join(part.render() for part in parts) + text.encode()
 
     def _auth_enabled(self) -> bool | None:
         """Return whether authentication is enabled; None until this member has caught up."""
@@ -218,7 +203,6 @@ class ClientPort:
                 auth_enabled=lambda: bool(self._auth_enabled()),
                 page_refusal=self._page_refusal,
             )
-            self._follow_state()
             self._accepting = asyncio.ensure_future(
                 self._listeners.serve(
                     Multiplexer(app, router), load, ping_seconds=config.grpc_keepalive_min_time_seconds
@@ -267,7 +251,6 @@ class ClientPort:
         self._warn_of_shared_ca()
         replica.state.auth.subscribe(self._warn_of_shared_ca)
         self._gate.attach(replica.api, self._intercept)
-        self._follow_state()
 
     async def answer_relayed(self, request: bytes, context: Context) -> bytes:
         """Answer a call that another member has passed on. Raise StatusError if no replica serves clients."""

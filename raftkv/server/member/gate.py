@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
+from raftkv import errors
 from raftkv.load.accounts import Account
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
@@ -34,8 +35,8 @@ GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
 
 Handler = Callable[[Any, Context], Any]
-ClientInterceptor = Callable[[ReplicaApi, dict[str, Method]], dict[str, Method]]
-"""Wraps the methods of a replica, by path."""
+ClientInterceptor = Callable[[str, Method, ReplicaApi, ClientDrain], Method]
+"""Wraps the method of a replica that has this path."""
 
 
 def unavailable(reason: str) -> StatusError:
@@ -49,29 +50,26 @@ class ClientGate:
     Invariants:
     1. `_routes` is `_handlers` while the member serves all calls, and `_checks` otherwise.
     2. `Context.waits` is set from the arrival of a call that has to wait, until the call reaches a replica.
+    3. New connections do not look ready to gRPC while calls would have to wait.
     """
 
-    def __init__(
-        self, config: Config, current: CurrentState, drain: ClientDrain, load: ServerLoad, **app_options: Any
-    ) -> None:
+    def __init__(self, config: Config, current: CurrentState, load: ServerLoad, **app_options: Any) -> None:
         """Create the gate of a member that has no replica yet.
 
         Args:
             config: the member's settings.
             current: the member's state.
-            drain: refuses the clients that repeat their calls on other members.
             load: has the memory budget, and counts refusals.
             app_options: further arguments of `App`.
         """
         self._config = config
         self._current = current
-        self._drain = drain
+        self.drain = ClientDrain()
         self._load = load
         self._replica: ReplicaApi | None = None
         self.fail_closed: FailClosed | None = None
         """Refuses calls while authentication is off; None without --fail-closed, or without a replica."""
-        self._caught_up = asyncio.Event()
-        self._closed = self._has_yielded = False
+        self._closed = self._was_absent = False
         self._waiters: dict[asyncio.Future[None], None] = {}
         kinds = method_kinds()
         self._handlers: Mapping[str, Handler] = {}
@@ -81,6 +79,7 @@ class ClientGate:
         """The methods by path."""
         self.app = App(self.methods, load=load, **app_options)
         current.subscribe(self._follow_state)
+        self._follow_state()
 
     def _method(self, path: str, kind: Kind) -> Method:
         def handler(request: Any, context: Context) -> Any:
@@ -96,24 +95,22 @@ class ClientGate:
         """Why a call is not served now."""
         if self._closed:
             return "this member is stopping"
-        if self._current.state is State.CATCHING_UP and not self._current.absence:
-            return "this member has not caught up with its cluster since its start"
-        return self._current.absence or "this member is not listening"
+        return self._current.unready or "this member is not listening"
 
     def attach(self, replica: ReplicaApi, intercept: ClientInterceptor | None = None) -> None:
         """Pass calls to a replica, as far as the member's state allows, until `detach`."""
-        self._replica, self._caught_up = replica, asyncio.Event()
+        self._replica = replica
         self.fail_closed = FailClosed(replica) if self._config.fail_closed else None
         methods = client_methods(
             self._config,
             replica,
-            absence=lambda: self._current.absence,
-            caught_up=self._caught_up,
-            drain=self._drain,
+            unready=lambda: self._current.unready,
+            caught_up=self._current.caught_up,
+            drain=self.drain,
             fail_closed=self.fail_closed,
         )
         if intercept is not None:
-            methods = intercept(replica, methods)
+            methods = {path: intercept(path, method, replica, self.drain) for path, method in methods.items()}
         self._handlers = {path: method.handler for path, method in methods.items()}
         self._follow_state()
 
@@ -136,15 +133,32 @@ class ClientGate:
 
     def _follow_state(self) -> None:
         current = self._current
-        if self._replica is not None and not current.absence and current.state is not State.CATCHING_UP:
-            self._routes = self._handlers
-            self._caught_up.set()
-        else:
-            self._routes = self._checks
-        if current.yields and not self._has_yielded:
-            self.app.end_streams(_ends_with_yielding, partial(unavailable, self.reason))
-        self._has_yielded = current.yields
+        serves = self._replica is not None and current.caught_up.is_set()
+        self._routes = self._handlers if serves else self._checks
+        if not self._closed and current.state is not State.STOPPED:
+            prefaces = self._load.prefaces
+            (prefaces.release if serves or current.refuses_all else prefaces.withhold)()
+        self._update_drain()
+        if current.absence and not self._was_absent:
+            self.app.end_streams(_needs_data, partial(unavailable, self.reason))
+        elif current.outage:
+            self.app.end_streams(self.drain.ends_stream, errors.NoLeader)
+        self._was_absent = bool(current.absence)
         self._load.scheduler.end_calls(list(self._waiters), _wake)
+
+    def _update_drain(self) -> None:
+        current, replica = self._current, self._replica
+        if current.yields or current.state is State.STOPPED:
+            # The gate refuses calls itself. A drain would also refuse those of operators.
+            self.drain.follow("", quietly=True)
+        elif current.absence:
+            # Do not log the drain in the states that every new member passes through.
+            quietly = current.state in (State.STARTING, State.RESTORING, State.JOINING)
+            self.drain.follow(current.absence, quietly=quietly)
+        elif current.audit_log_blocked and replica is not None and len(replica.state.membership.peers) > 1:
+            self.drain.follow(current.unready)
+        else:
+            self.drain.follow(current.outage or "")
 
     # Calls at a member that does not serve all of them
 
@@ -189,11 +203,11 @@ class ClientGate:
             # Status asks about this particular member, so its caller should get this member's answer.
             return None
         if replica is None or self._current.absence:
-            return self._drain.redirect(path, request, context, self.reason)
+            return self.drain.redirect(path, request, context, self.reason)
         if replica.state.membership.conf_state.voters == (replica.status.id,):
             # No other member can serve before this one does.
             return None
-        return self._drain.redirect(path, request, context, self.reason, leaderless=not replica.status.leader)
+        return self.drain.redirect(path, request, context, self.reason, leaderless=not replica.status.leader)
 
     def _check_may_wait(self, path: str) -> None:
         if self._closed or self._current.refuses_all or path.startswith(NEVER_WAIT):
@@ -221,7 +235,7 @@ class ClientGate:
             context.trust_connection()
 
 
-def _ends_with_yielding(path: str, context: Context) -> bool:
+def _needs_data(path: str, context: Context) -> bool:
     return not context.waits and not path.startswith(AFTER_YIELDING)
 
 

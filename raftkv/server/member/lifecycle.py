@@ -212,7 +212,7 @@ class MemberLifecycle:
         elif not self._caught_up.is_set():
             current.enter(State.CATCHING_UP)
         else:
-            current.enter(State.SERVING if replica.components.availability.outage is None else State.DRAINING)
+            current.serve(replica.components.availability.problem, replica.components.availability.outage)
         self._joined.set()
 
     def _drain_before_leaving(self, replica: Replica) -> None:

@@ -109,7 +109,7 @@ class MemberServer:
         if self.state is State.STOPPED:
             return "stopped"
         if lifecycle and lifecycle.replica:
-            return describe(self.state, lifecycle.replica, ready=lifecycle.ready.is_set())
+            return describe(self._current, lifecycle.replica, ready=lifecycle.ready.is_set())
         return self._current.waiting or self._current.absence
 
     async def until(self, condition: Callable[[], bool]) -> None:
@@ -238,7 +238,8 @@ class MemberServer:
 
     async def wait_dispensable(self) -> None:
         """Wait until the cluster can spare this member, and no other one restarts. It must be stopped then."""
-        if self.state in (State.CATCHING_UP, State.SERVING) and self.replica.components.availability.outage is None:
+        votes = self.state in (State.CATCHING_UP, State.SERVING, State.DRAINING)
+        if votes and self.replica.components.availability.outage is None:
             restart = self.replica.components.rolling_restart
             await _first_of(restart.wait_until_dispensable(), self.replica.fail_stop.failed)
 
@@ -263,7 +264,7 @@ class MemberServer:
             StartError: the file cannot be written.
         """
         # Most members have no audit log, and imports take most of the time of a start.
-        from raftkv.server.api.audit import with_client_audit
+        from raftkv.server.api.audit import with_audit
         from raftkv.server.api.audit_log import AuditLog, RotatingFile
         from raftkv.server.api.peer_audit import with_peer_audit
 
@@ -275,6 +276,6 @@ class MemberServer:
         self._exit.callback(file.close)
         worker = WorkerThread("audit")
         self._exit.callback(worker.stop)
-        log = AuditLog(file, worker.run, clock=time.time)
+        log = AuditLog(file, worker.run, clock=time.time, on_blocked=self._current.follow_audit_log)
         self._exit.push_async_callback(log.close)
-        return partial(with_client_audit, log), partial(with_peer_audit, log=log)
+        return partial(with_audit, log), partial(with_peer_audit, log=log)

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from enum import Enum
 
+from raftkv.replica.driver.availability import Outage
 from raftkv.server.datadir.identity import DataLost
 from raftkv.server.gateway.metrics import gauge
 from raftkv.store.engine import StoreDamaged
@@ -22,7 +23,7 @@ START_WAIT_SECONDS = 3.0
 """Time for which connections wait for a new process that is starting or joining.
 
 That is usually enough, so a script may start a member and ask for its status at once. After this time, the member
-answers probes, and sends the clients that repeat their calls to another member.
+answers probes and raftkv's client.
 """
 
 
@@ -40,7 +41,7 @@ class State(Enum):
     SERVING = "serving"
     """Its replica runs, and it answers all calls."""
     DRAINING = "draining"
-    """It has its data, but cannot serve calls that need a quorum, so it drains their clients."""
+    """It has its data, but is not ready. It drains its clients if other members may serve them."""
     YIELDED = "yielded"
     """Its replica runs, but it serves no keys or leases, because another history has taken the place of its own."""
     REPAIRING = "repairing"
@@ -84,7 +85,7 @@ _GOALS = {State.RESTORING: "to restore", State.REJOINING: "to rejoin", State.WAI
 
 
 class CurrentState:
-    """The state that one member is in."""
+    """The state that one member is in, and the only definition of "ready": the state is `SERVING`."""
 
     def __init__(self) -> None:
         self.state = State.STARTING
@@ -96,6 +97,14 @@ class CurrentState:
         """The problem that has led to this state, if one has."""
         self.waiting = ""
         """What a member without a replica waits for, if it has said so in this state."""
+        self.problem: Outage | None = None
+        """Why the replica is not ready, although it has caught up."""
+        self.outage: Outage | None = None
+        """The problem for which clients are drained, because the other members may serve them."""
+        self.audit_log_blocked = False
+        """Whether all calls are refused, because they cannot be recorded."""
+        self.caught_up = asyncio.Event()
+        """Set while the member answers from its data: it is serving or draining, and has no `absence`."""
         self.changed = asyncio.Event()
         """Set when any of these attributes changes. The task that waits for it clears it."""
         self._log = LogThrottle(LOG_SECONDS)
@@ -106,8 +115,19 @@ class CurrentState:
         """Whether yielding is the only reason for the `absence`."""
         return self.absence == _ABSENCES[State.YIELDED]
 
+    @property
+    def unready(self) -> str:
+        """Why the member is not ready; empty if it is."""
+        if self.absence:
+            return self.absence
+        if self.state is State.CATCHING_UP:
+            return "this member has not caught up with its cluster since its start"
+        if self.audit_log_blocked:
+            return "this member cannot write its audit log"
+        return self.problem.value if self.problem else ""
+
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` after each `enter` and `withhold_data`."""
+        """Call `listener` after each change, except of `waiting`."""
         self._listeners.append(listener)
 
     def enter(self, state: State, cause: BaseException | None = None) -> None:
@@ -126,6 +146,18 @@ class CurrentState:
             if state is State.REJOINING:
                 logger.warning("%s; this member will rejoin its cluster with a new ID", problem)
         self.state, self.cause, self.waiting = state, cause, ""
+        if state is not State.SERVING:
+            self.problem = self.outage = None
+        self._notify()
+
+    def serve(self, problem: Outage | None, outage: Outage | None) -> None:
+        """Enter `SERVING`, or `DRAINING` if the member is not ready. The arguments are those of `Availability`."""
+        self.problem, self.outage = problem, outage
+        self.enter(State.SERVING)
+
+    def follow_audit_log(self, blocked: bool) -> None:
+        """Record whether the audit log refuses calls."""
+        self.audit_log_blocked = blocked
         self._notify()
 
     def wait_for(self, reason: str) -> None:
@@ -141,6 +173,11 @@ class CurrentState:
         self._notify()
 
     def _notify(self) -> None:
+        self.caught_up.clear()
+        if self.state in (State.SERVING, State.DRAINING):
+            self.state = State.DRAINING if self.unready else State.SERVING
+            if not self.absence:
+                self.caught_up.set()
         self.changed.set()
         for listener in self._listeners:
             listener()

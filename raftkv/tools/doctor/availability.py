@@ -6,7 +6,7 @@ from raftkv.client._core.causes import NO_RESPONSE
 from raftkv.tools.doctor.facts import Facts, MemberFacts
 from raftkv.tools.doctor.relays import with_shared_loopback_url
 from raftkv.tools.doctor.remedies import Remedy, advise
-from raftkv.tools.doctor.report import Finding
+from raftkv.tools.doctor.report import Finding, Severity
 from raftkv.tools.doctor.wording import listed, plural
 
 
@@ -20,9 +20,9 @@ def works(facts: Facts, one: MemberFacts) -> bool:
     if one.seen.absent or one.seen.stalled:
         return False
     if one.seen.responds:
-        # The CORRUPT alarm makes members refuse reads although they have a quorum.
-        corrupt = any(kind == "CORRUPT" for _, kind in one.seen.alarms)
-        return one.seen.serves or (corrupt and one.seen.knows_leader)
+        # These make a member refuse reads although it has a quorum.
+        refuses = one.seen.audit_log_blocked or any(kind == "CORRUPT" for _, kind in one.seen.alarms)
+        return one.seen.serves or (refuses and one.seen.knows_leader)
     return _only_hidden(facts, one)
 
 
@@ -137,6 +137,17 @@ def shared_urls(facts: Facts) -> Iterator[Finding]:
         evidence = [f"{one.name} advertises {','.join(one.client_urls)}." for one in sharing]
         advice = advise(Remedy.OPEN_CLIENT_URL)
         yield Finding("warning", "unreachable", names, summary, evidence, advice, ["raftctl member list -w table"])
+
+
+def blocked_audit_logs(facts: Facts) -> Iterator[Finding]:
+    """Report members that refuse all calls, because they cannot record them."""
+    for one in facts.members:
+        if one.seen.audit_log_blocked:
+            severity: Severity = "warning" if any(other.seen.serves for other in facts.members) else "critical"
+            summary = f"{one.name} refuses all calls, because it cannot write its audit log."
+            yield Finding(
+                severity, "audit-log", [one.name], summary, one.seen.drain_evidence, advise(Remedy.FIX_AUDIT_LOG)
+            )
 
 
 def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:

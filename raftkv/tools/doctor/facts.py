@@ -66,7 +66,7 @@ class Observation:
     after: MetricsPage = field(default_factory=MetricsPage)
     """The metrics at the end. Those at the beginning are `before`."""
     unready: list[str] = field(default_factory=list)
-    """Reasons for the failed checks of /readyz, excluding the check `linearizable_read`."""
+    """Reasons for the failed checks of /readyz. `linearizable_read` is only checked at a member that is draining."""
     hash: KeyHash | None = None
     certificates: list[Certificate] = field(default_factory=list)
     """Those that its ports have presented or, failing that, that it has reported."""
@@ -128,6 +128,11 @@ class Observation:
     def catching_up(self) -> bool:
         """Whether a member of raftkv has its data, but serves none because it has not caught up since its start."""
         return bool(self.after.total("raftkv_member_state", state="catching-up"))
+
+    @property
+    def audit_log_blocked(self) -> bool:
+        """Whether a member of raftkv takes part in its cluster, but refuses all calls because it cannot record them."""
+        return bool(self.after.total("raftkv_audit_log_blocked"))
 
     @property
     def rejoining(self) -> bool:

@@ -168,9 +168,10 @@ class Observer:
             return False
         seen.before = pages.MetricsPage(first or "")
         await _sleep_until(end)
-        # Without a leader, the excluded check would wait for the server's own timeout.
-        metrics, ready = await asyncio.gather(get("/metrics"), get("/readyz?exclude=linearizable_read"))
-        seen.after = pages.MetricsPage(metrics)
+        seen.after = pages.MetricsPage(await get("/metrics"))
+        # Without a leader, the excluded check waits for the server's own timeout, unless the member is draining.
+        is_draining = seen.after.total("raftkv_member_state", state="draining")
+        ready = await get("/readyz" if is_draining else "/readyz?exclude=linearizable_read") if seen.after else ""
         reasons = (line.partition(" failed: ")[2] for line in ready.splitlines() if line.startswith("[-]"))
         seen.unready = list(dict.fromkeys(reasons))
         return first is not None or bool(seen.after)

@@ -40,6 +40,10 @@ class Remedy(Enum):
         "directions. It catches up by itself afterwards."
     )
     RESTART = "Check its log, disk and processor load. Restart it if it does not recover."
+    FIX_AUDIT_LOG = (
+        "Its log has the cause. Check the directory of --audit-log, and its free space. The member serves again as "
+        "soon as it can write there."
+    )
     STOP_STRANGERS = (
         "Delete nothing yet, because each side may have writes that the other lacks. Decide which history to keep. "
         "Stop the members of the other one, and salvage their data. If the two are meant to be separate clusters, "

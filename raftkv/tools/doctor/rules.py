@@ -33,6 +33,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
 RULES = (
     histories.yielded_histories,
     *certificates.RULES,
+    availability.blocked_audit_logs,
     availability.quorum,
     histories.other_histories,
     data.missing_space,
@@ -114,7 +115,8 @@ def _member(facts: Facts, one: MemberFacts, problems: Sequence[Finding]) -> Memb
         worst = next((problem for problem in problems if not problem.members), problems[0])
     if worst is None and not availability.has_quorum(facts):
         worst = problems[0]
-    role = "leader" if one is facts.leader else "follower" if seen.responds and seen.knows_leader else ""
+    leads = one is facts.leader or (seen.audit_log_blocked and seen.after.total("etcd_server_is_leader"))
+    role = "leader" if leads else "follower" if seen.responds and seen.knows_leader else ""
     return MemberReport(
         one.name,
         f"{one.member.id:x}",

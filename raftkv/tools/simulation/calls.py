@@ -62,6 +62,10 @@ class ClientConnection:
         self.calls: dict[int, Exchange] = {}
         """The open calls, by the IDs of their streams."""
         self.closed = False
+        self.is_ready = False
+        """Whether the member's SETTINGS have arrived, for which real gRPC clients wait before their first call."""
+        self.goes_away = False
+        """Whether the member has sent GOAWAY."""
         self._up.put(self._connect, target, port)
 
     def _connect(self, target: int, port: str) -> None:
@@ -107,7 +111,10 @@ class ClientConnection:
         while end < len(data):
             _, size, kind, flags, stream = frames.FRAME_HEADER.unpack_from(data, end)
             end += frames.FRAME_HEADER_BYTES + size
-            assert kind != frames.GOAWAY, f"the member reports a protocol error: {data[end - size : end]!r}"
+            if kind == frames.GOAWAY:
+                assert not any(data[end - size + 4 : end]), f"the member reports an error: {data[end - size : end]!r}"
+                self.goes_away = True
+            self.is_ready = self.is_ready or kind == frames.SETTINGS
             if (call := self.calls.get(stream)) is not None:
                 call.receive(kind, flags, data[end - size : end])
 

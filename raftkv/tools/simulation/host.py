@@ -10,7 +10,6 @@ from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
-from raftkv.server.api.drain import ClientDrain
 from raftkv.server.config import Config
 from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.peer_port import PeerPort
@@ -67,9 +66,7 @@ class SimulatedHost:
         self._threads = [SimulatedThread(hardware, self.loop, name, on_job) for name in THREADS]
         self.loop.executor = partial(in_thread, self._threads[-1].run)
         clients = self.server.ports["client"]
-        self._gate = ClientGate(
-            config, self._current, ClientDrain(), clients.load, urgent=URGENT_CALLS, locks=LOCK_CALLS
-        )
+        self._gate = ClientGate(config, self._current, clients.load, urgent=URGENT_CALLS, locks=LOCK_CALLS)
         clients.app = self._gate.app
         self._serving = asyncio.Event()
         self._peer_port = PeerPort(self.server.ports["peer"], self._scope)

@@ -90,7 +90,7 @@ class App:
         self._priorities = dict.fromkeys(urgent, Priority.URGENT) | dict.fromkeys(locks, Priority.LOCK)
         self._deadlines = Deadlines(self._load.scheduler)
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
-        """The streaming calls, each with its path if it came directly from an HTTP/2 connection, and its context."""
+        """The streaming calls, each with its path and its context."""
         self._unary_tasks: dict[CancelScope, None] = {}
         self._stopping = False
 
@@ -111,7 +111,7 @@ class App:
         self.end_streams(lambda *_: True, _stopping)
 
     def end_streams(self, selects: Callable[[str, Context], bool], error: Callable[[], StatusError]) -> None:
-        """End the streaming calls for whose path and context `selects` is true. A gateway's calls have no path."""
+        """End the streaming calls for whose path and context `selects` is true."""
 
         def end(cancel: TaskCancelScope) -> int:
             if cancel in self._streams and selects(*self._streams[cancel]):
@@ -263,7 +263,7 @@ class App:
                     message = await self._read_request(receive, direct, encoding, grant)
                 else:
                     messages = self._grant(scope, Priority.PAGE, is_stream)
-                    await self._stream(method, receive, direct, encoding, context, responses, messages)
+                    await self._stream(scope["path"], method, receive, direct, encoding, context, responses, messages)
             if is_unary:
                 # From here on, `UnaryCall` counts the status.
                 code = None
@@ -317,6 +317,7 @@ class App:
 
     async def _stream(
         self,
+        path: str,
         method: Method,
         receive: Receive,
         direct: Stream | None,
@@ -333,7 +334,7 @@ class App:
         deframer = Deframer(encoding, method.max_receive_bytes or self._max_receive_bytes)
         requests = Requests(receive, deframer, cancel_scope, method.calls, direct, grant, self._load.scheduler)
         requests.start()
-        self._streams[cancel_scope] = ("" if direct is None else direct.scope["path"], context)
+        self._streams[cancel_scope] = path, context
         try:
             if method.kind is Kind.CLIENT_STREAM:
                 await responses.send(await method.handler(requests, context))

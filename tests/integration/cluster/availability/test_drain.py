@@ -12,6 +12,7 @@ import pytest
 from raftkv import errors
 from raftkv.client import Client, Refused, rpcs
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.pb.health_pb2 import HealthCheckResponse
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
 from tests.support.programs.raftctl import raftctl
@@ -86,7 +87,6 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
         with cluster.isolate(member):
             wait_until_draining(member)
             assert f"{DRAIN_LOG_LINE} is cut off" in member.log()
-            assert end_of(resuming) == (grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)
             assert end_of(strict) == (grpc.StatusCode.UNAVAILABLE, errors.NoLeader.TEXT)
             with Stream(member.endpoint, metadata=WITH_LEADER) as late:
                 late.create(key=b"key")
@@ -107,7 +107,7 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
         wait_until_draining(member, False)
         assert "serving all clients again" in member.log()
         channel.unary_unary(PUT)(put(b"key"), timeout=SECONDS)
-        assert patient.next().events[0].kv.value == b"v"
+        assert [watch.next().events[0].kv.value for watch in (patient, resuming)] == [b"v"] * 2
     assert cluster.client().get("refused") is None
 
 
@@ -115,14 +115,14 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
     member = cluster.followers()[0]
     with (
         grpc.insecure_channel(member.endpoint) as channel,
-        Stream(member.endpoint, metadata=LIKE_GO, agent=GO_AGENT) as watch,
+        Stream(member.endpoint, metadata=WITH_LEADER) as watch,
     ):
         watch.create(key=b"key")
         assert watch.next().created
         cluster.slow_disk(member, 600.0)
         forwarded = channel.unary_unary(PUT).future(put(b"forwarded"), timeout=SECONDS)
         wait_until_draining(member)
-        assert end_of(watch) == (grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)
+        assert end_of(watch) == (grpc.StatusCode.UNAVAILABLE, errors.NoLeader.TEXT)
         with member.client() as client, pytest.raises(Refused, match=f"{USE_ANOTHER}'s disk is stalled"):
             client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
         endpoints = ",".join(one.endpoint for one in (member, *cluster.others(member)))
@@ -132,6 +132,45 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
         assert forwarded.exception() is None
     with cluster.leader().client() as client:
         assert [client.get(key) is not None for key in ("forwarded", "refused")] == [True, False]
+
+
+@pytest.mark.parametrize("fault", ["cut off", "stalled"])
+def test_our_client_takes_its_watch_to_another_member(cluster: Cluster, fault: str) -> None:
+    member = cluster.followers()[0]
+    endpoints = [one.endpoint for one in (member, *cluster.others(member))]
+    with (
+        Client(endpoints, timeout=SECONDS) as client,
+        client.watch("key") as watch,
+        cluster.leader().client() as writer,
+    ):
+        if fault == "cut off":
+            cluster.isolate(member)
+        else:
+            cluster.slow_disk(member, 600.0)
+        writer.put("other", "v")
+        wait_until_draining(member)
+        until(lambda: "\netcd_debugging_mvcc_watcher_total 0" in page(member, "/metrics")[1], "the watch has left")
+        writer.put("key", "after")
+        assert next(watch).value == b"after"
+
+
+@pytest.mark.parametrize(("size", "fault"), [(1, "stalled"), (2, "cut off")])
+def test_a_member_that_keeps_its_clients_is_not_ready_either(size: int, fault: str) -> None:
+    """No other member could serve them."""
+    with Cluster(size) as few, grpc.insecure_channel(few.members[0].endpoint) as channel:
+        member = few.members[0]
+        grpc.channel_ready_future(channel).result(SECONDS)
+        if fault == "cut off":
+            few.isolate(member)
+        else:
+            few.slow_disk(member, 600.0)
+        waiting = channel.unary_unary(PUT).future(put(b"key"), timeout=SECONDS)
+        until(lambda: 'raftkv_member_state{state="draining"} 1' in page(member, "/metrics")[1], "the state changes")
+        health = channel.unary_unary("/grpc.health.v1.Health/Check")(b"", SECONDS)
+        assert HealthCheckResponse.FromString(health).status == HealthCheckResponse.NOT_SERVING
+        assert [page(member, path)[0] for path in ("/readyz", "/health", "/livez")] == [503, 503, 200]
+        assert "\nraftkv_draining_clients 0" in page(member, "/metrics")[1]
+        waiting.cancel()
 
 
 def test_a_write_that_was_accepted_before_is_not_drained(cluster: Cluster) -> None:

@@ -16,9 +16,12 @@ from raftkv.client import Client, ClientError, Put, rpcs
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc.responses import LARGE_KEYS
+from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.audit_log import await_line, lines, of
+from tests.integration.cluster.http_pages import get
 from tests.support.certificates import Authority
 from tests.support.programs.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.remedies import advised, doctor
 from tests.support.users import CHEAP, PASSWORD, call, client_of, set_up, token_of
 
 VALUE = "s3cret-value"
@@ -237,8 +240,12 @@ def test_requests_that_cannot_be_recorded_are_rejected_until_the_disk_has_space(
             assert time.monotonic() < deadline, "requests are served without an audit log"
             done += 1
         assert "the audit log cannot be written" in error
-        with urllib.request.urlopen(f"http://{member.endpoint}/livez", timeout=60) as answer:
-            assert answer.status == 200
+        assert [get(member, path)[0] for path in ("/livez", "/readyz", "/health")] == [200, 503, 503]
+        assert 'raftkv_member_state{state="draining"} 1' in get(member, "/metrics")[1]
+        advised(member.endpoint, "audit-log", Remedy.FIX_AUDIT_LOG)
+        report = doctor(member.endpoint)
+        assert [(one["role"], one["state"]) for one in report["members"]] == [("leader", "audit-log")]
+        assert [one["code"] for one in report["findings"] if one["severity"] != "note"] == ["audit-log"]
         replace(target, tmp_path / "disk")
         deadline = time.monotonic() + START_SECONDS
         while put_error(client, "recorded") is not None:

@@ -13,11 +13,12 @@ import wsproto
 from wsproto import events
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.server.member.states import START_WAIT_SECONDS
 from raftkv.testing import until
 from tests.integration.cluster.http_pages import get, post
-from tests.integration.cluster.store_files import flush
-from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, cluster
+from tests.integration.cluster.store_files import Failpoints, flush
+from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster
 from tests.support.users import CHEAP, set_up
 from tests.support.watching import Stream
 
@@ -28,9 +29,11 @@ JSON_READ = {"key": "aw==", "serializable": True}
 MIB = 1 << 20
 
 
-def connect(member: Process) -> grpc.Channel:
+def connect(member: Process, *, eager: bool = True) -> grpc.Channel:
+    """Return a channel. The calls of an `eager` one reach a member that does not serve, as those of a proxy do."""
     member.wait_listening()
-    return grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)])
+    mark = [("grpc.absolute_max_metadata_size", OWN_HEADER_LIST_BYTES)] * eager
+    return grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1), *mark])
 
 
 def websocket(member: Process, path: str, body: object) -> str:
@@ -71,7 +74,7 @@ def test_a_restarted_member_serves_neither_old_data_nor_by_old_access_rules(tmp_
             flush(member)
             member.stop()
             revision = max(client.put("k", "new") for _ in range(50))
-            with restarted_alone(three, member, 4):
+            with restarted_alone(three, member, 3):
                 read = stack.enter_context(connect(member)).unary_unary(RANGE).future(OLD_READ, CALL_SECONDS)
                 watch = stack.enter_context(Stream(member.endpoint))
                 watch.create(key=b"k")
@@ -94,13 +97,27 @@ def test_a_restarted_member_serves_neither_old_data_nor_by_old_access_rules(tmp_
             assert "user name is empty" in answer
 
 
-def test_a_put_at_the_first_member_waits_for_the_others_and_for_a_restart_of_all(tmp_path: Path) -> None:
+def test_round_robin_skips_a_member_until_it_serves(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        member = three.serving_members(three.leader())[0]
+        member.stop()
+        Failpoints(member).set("store-open=delay(600)")
+        member.start()
+        until(lambda: member.responds("/livez"), "the member accepts connections")
+        options = [("grpc.lb_policy_name", "round_robin"), ("grpc.use_local_subchannel_pool", 1)]
+        with grpc.insecure_channel(f"ipv4:{three.endpoints}", options) as channel:
+            for _ in range(200):
+                channel.unary_unary(RANGE)(OLD_READ, CALL_SECONDS)
+
+
+@pytest.mark.parametrize("eager", [True, pytest.param(False, marks=pytest.mark.soak)])
+def test_a_put_at_the_first_member_waits_for_the_others_and_for_a_restart_of_all(tmp_path: Path, eager: bool) -> None:
     """The others start later than the connection's wait, and the request timeout of 6 s, would allow."""
     with Cluster(tmp_path, 3, "--election-timeout", "500") as three:
         first, *others = three.members
         for seconds in (START_WAIT_SECONDS + 1, 7.0):
             first.start()
-            with connect(first) as channel:
+            with connect(first, eager=eager) as channel:
                 request = pb.PutRequest(key=b"k").SerializeToString()
                 put = channel.unary_unary(PUT).future(request, CALL_SECONDS, (("hasleader", "true"),))
                 late = channel.unary_unary(PUT).future(pb.PutRequest(key=b"late").SerializeToString(), seconds)

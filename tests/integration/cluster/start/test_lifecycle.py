@@ -16,6 +16,7 @@ import pytest
 from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2
 from raftkv.pb.health_pb2 import HealthCheckResponse
+from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.server.config.settings import DEFAULT_TOKEN
 from raftkv.server.datadir.identity import member_id
 from raftkv.server.member.states import State
@@ -35,8 +36,9 @@ WAIT_SECONDS = 1.0
 
 
 def call(path: str, request: bytes, member: Process, seconds: float) -> str:
-    """Return the status of a gRPC call, as grpcio sees it on a new connection, or the answer to a health check."""
-    with grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
+    """Return the status of a gRPC call that reaches the member, as through a proxy, or the answer to a health check."""
+    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.absolute_max_metadata_size", OWN_HEADER_LIST_BYTES)]
+    with grpc.insecure_channel(member.endpoint, options) as channel:
         try:
             responses = list(channel.unary_stream(path)(request, timeout=seconds))
         except grpc.RpcError as error:
@@ -44,6 +46,17 @@ def call(path: str, request: bytes, member: Process, seconds: float) -> str:
     if path.startswith("/grpc.health"):
         return HealthCheckResponse.ServingStatus.Name(HealthCheckResponse.FromString(responses[0]).status)
     return "OK"
+
+
+def connect(member: Process, seconds: float) -> str:
+    """Return whether a new connection of grpcio becomes ready."""
+    with grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
+        try:
+            channel.unary_unary("/no.Such/Method")(b"", timeout=seconds)
+        except grpc.RpcError as error:
+            results = {"UNIMPLEMENTED": "ready", "DEADLINE_EXCEEDED": WAITS, "UNAVAILABLE": "refused"}
+            return results[error.code().name]
+    raise AssertionError("the method exists")
 
 
 def request(path: str, body: dict[str, object] | None, member: Process, seconds: float) -> str:
@@ -64,6 +77,7 @@ def request(path: str, body: dict[str, object] | None, member: Process, seconds:
 
 
 PROBES: dict[str, Callable[[Process, float], str]] = {
+    "gRPC connection": connect,
     "Status": partial(call, "/etcdserverpb.Maintenance/Status", b""),
     "MemberList": partial(call, "/etcdserverpb.Cluster/MemberList", b""),
     "serializable Range": partial(

@@ -1,5 +1,7 @@
 """When a member has an outage. Real Raft nodes run in lockstep; the test decides which links and disks work."""
 
+from functools import partial
+
 import pytest
 
 from raftkv.raft import Message, RequestVoteResponse
@@ -27,9 +29,13 @@ class ObservedMembers:
         self.changes: list[tuple[int, Outage | None]] = []
         self._writing: set[int] = set()
         for one, member in self.members.items():
-            member.subscribe(lambda outage, one=one: self.changes.append((one, outage)))  # type: ignore[misc]
+            member.subscribe(partial(self._record, one))
         group.elect(1)
         self.run(2)
+
+    def _record(self, member: int, outage: Outage | None) -> None:
+        if outage is not dict(self.changes).get(member):
+            self.changes.append((member, outage))
 
     def write(self) -> None:
         self.group.nodes[1].propose([b"x"])

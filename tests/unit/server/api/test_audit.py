@@ -13,6 +13,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import audit
 from raftkv.server.api.audit import AUDIT_LOG_FAILING, with_audit
 from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.drain import ClientDrain
 from raftkv.transport.grpc import Context, Method
 
 PUT, WATCH, RANGES = "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch", "/etcdserverpb.KV/RangeStream"
@@ -66,7 +67,8 @@ def context(deadline: float | None = None) -> Context:
 
 def wrapped(path: str, method: Method, log: Log) -> Callable[..., Any]:
     state = SimpleNamespace(store=SimpleNamespace(revision=7), auth=SimpleNamespace(enabled=False))
-    return with_audit(path, method, cast(AuditLog, log), cast(ReplicaApi, SimpleNamespace(state=state))).handler
+    replica = cast(ReplicaApi, SimpleNamespace(state=state))
+    return with_audit(cast(AuditLog, log), path, method, replica, ClientDrain()).handler
 
 
 @pytest.mark.parametrize(

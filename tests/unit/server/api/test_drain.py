@@ -1,5 +1,7 @@
 """The calls that a member serves while it drains its clients."""
 
+import asyncio
+import itertools
 from unittest.mock import patch
 
 import pytest
@@ -11,7 +13,7 @@ from raftkv.protocol.drain import GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.access import RULES
-from raftkv.server.api.drain import KEEP_ALIVE, MAX_RETURNS, WATCH, ClientDrain
+from raftkv.server.api.drain import KEEP_ALIVE, MAX_PAUSE_SECONDS, MAX_RETURNS, WATCH, ClientDrain
 from raftkv.server.api.local_calls import STATUS, is_local
 from raftkv.transport.grpc import Context
 
@@ -21,15 +23,18 @@ OTHERS = [{}, {b"user-agent": b"grpc-go/1.83.2"}, GO | {b"user-agent": b"grpc-py
 PUT_PATH = "/etcdserverpb.KV/Put"
 GET, LOCAL_GET = (pb.RequestOp(request_range=pb.RangeRequest(key=b"k", serializable=one)) for one in (False, True))
 PUT = pb.RequestOp(request_put=pb.PutRequest(key=b"k"))
+LEADER = {b"hasleader": b"true"}
+PORTS = itertools.count(1)
 
 
-def context(headers: dict[bytes, bytes]) -> Context:
-    return Context(headers.items(), ("127.0.0.1", 1), None)
+def context(headers: dict[bytes, bytes], deadline: float | None = None) -> Context:
+    """Return the context of an attempt. Each has a new connection, as behind nginx."""
+    return Context(headers.items(), ("127.0.0.1", next(PORTS)), deadline)
 
 
 def draining(cause: Outage | str = Outage.CUT_OFF) -> ClientDrain:
     drain = ClientDrain()
-    drain.begin(cause)
+    drain.follow(cause)
     return drain
 
 
@@ -46,39 +51,66 @@ async def refused_put(drain: ClientDrain, headers: dict[bytes, bytes], message: 
 
 
 @pytest.mark.parametrize("cause", [*Outage, "this member is joining"])
-def test_only_clients_that_resume_are_drained(cause: Outage | str) -> None:
+def test_only_clients_that_repeat_a_call_are_drained(cause: Outage | str) -> None:
     drain = draining(cause)
     for other in map(context, OTHERS):
-        assert not any(drain.refusal(path, b"", other) or drain.ends_stream(path, other) for path in RULES)
+        assert not any(drain.refusal(path, b"", other) for path in RULES)
     for known in map(context, (GO, OWN)):
         assert drain.refusal(PUT_PATH, b"", known)
         assert not drain.refusal(STATUS, b"", known)
-        ended = {path for path in RULES if drain.ends_stream(path, known)}
-        exceptions = {Outage.STALLED: {WATCH}, Outage.NO_ROOM: {WATCH}, Outage.BEHIND: set()}
-        assert ended == exceptions.get(cause, {WATCH, KEEP_ALIVE})
-    drain.end()
+    drain.follow("")
     assert not drain.refusal(PUT_PATH, b"", context(GO))
 
 
+@pytest.mark.parametrize("client", [GO, OWN, *OTHERS])
+@pytest.mark.parametrize("outage", Outage)
+async def test_only_a_stream_that_requires_a_leader_is_ended_or_refused(
+    outage: Outage, client: dict[bytes, bytes]
+) -> None:
+    """`Leadership` ends the open streams of a member that is cut off, at the same time as etcd."""
+    drain, plain, strict = draining(outage), context(client), context(client | LEADER)
+    assert not any(drain.ends_stream(path, plain) for path in RULES)
+    assert not any(drain.refusal(path, b"", plain) for path in (WATCH, KEEP_ALIVE))
+    ended = {WATCH} if outage in (Outage.STALLED, Outage.NO_ROOM) else set()
+    assert {path for path in RULES if drain.ends_stream(path, strict)} == ended
+    refusals = {path: refusal for path in (WATCH, KEEP_ALIVE) if (refusal := drain.refusal(path, b"", strict))}
+    assert set(refusals) == ({WATCH, KEEP_ALIVE} if outage is Outage.CUT_OFF else ended)
+    for refusal in refusals.values():
+        with pytest.raises(StatusError, match=errors.NoLeader.TEXT):
+            await refusal()
+
+
 @pytest.mark.parametrize("members", [1, 3, 5])
-async def test_the_attempts_of_the_go_client_last_for_minutes(members: int) -> None:
+async def test_the_attempts_of_a_call_without_a_deadline_last_for_minutes(members: int) -> None:
     drains = [draining() for _ in range(members)]
     refusals = [await refused_put(drains[attempt % members], GO) for attempt in range(100)]
     assert {text for text, _ in refusals} == {GO_RETRY_MESSAGE}
     assert sum(seconds for _, seconds in refusals) > 280
+    assert max(seconds for _, seconds in refusals) == MAX_PAUSE_SECONDS
     assert await refused_put(drains[0], GO, b"another call") == (GO_RETRY_MESSAGE, 0)
+
+
+@pytest.mark.loop("virtual")
+@pytest.mark.parametrize("cause", [Outage.CUT_OFF, Outage.STALLED, "this member is joining"])
+@pytest.mark.parametrize(("members", "seconds"), [(1, 5), (1, 40), (3, 5), (3, 40), (5, 40)])
+async def test_the_attempts_of_a_call_last_until_about_its_deadline(
+    cause: Outage | str, members: int, seconds: float
+) -> None:
+    clock, drains = asyncio.get_running_loop().time, [draining(cause) for _ in range(members)]
+    deadline = clock() + seconds
+    for attempt in range(100):
+        refusal, began = drains[attempt % members].refusal(PUT_PATH, b"", context(GO, deadline)), clock()
+        assert refusal is not None
+        with pytest.raises(StatusError, match=GO_RETRY_MESSAGE):
+            await refusal()
+        assert clock() - began <= ((deadline - began) / 19 if attempt >= members else 0)
+    assert deadline - clock() < seconds / 8
 
 
 async def test_a_call_that_requires_a_leader_and_keeps_returning_gets_no_leader() -> None:
     drain = draining()
-    texts = [(await refused_put(drain, GO | {b"hasleader": b"true"}))[0] for _ in range(MAX_RETURNS + 1)]
+    texts = [(await refused_put(drain, GO | LEADER))[0] for _ in range(MAX_RETURNS + 1)]
     assert texts == [*[GO_RETRY_MESSAGE] * MAX_RETURNS, errors.NoLeader.TEXT]
-
-
-def test_a_stream_that_keeps_returning_is_served() -> None:
-    drain = draining()
-    served = [not drain.refusal(WATCH, b"", context(GO)) for _ in range(MAX_RETURNS + 2)]
-    assert served == [*[False] * MAX_RETURNS, True, False]
 
 
 @pytest.mark.parametrize(

@@ -16,13 +16,17 @@ class HealthReplica:
     """The components of a replica that the health checks use."""
 
     def __init__(self) -> None:
-        self.status = SimpleNamespace(leader=1, learner=False, disk_problem="")
+        self.status = SimpleNamespace(leader=1, learner=False)
         self.active_alarms: list[str] = []
         self.state = SimpleNamespace(
             store=SimpleNamespace(range=lambda request: []), alarms=SimpleNamespace(names=lambda: self.active_alarms)
         )
         self.consensus = self
         self.stuck: Exception | None = None
+        self.problem = ""
+
+    async def unready(self) -> str:
+        return self.problem
 
     async def linearizable(self) -> None:
         if self.stuck is not None:
@@ -35,7 +39,7 @@ class Site:
     def __init__(self, *, debug: bool = False, origins: tuple[str, ...] = ("*",)) -> None:
         self.server = HealthReplica()
         self.alarms = self.server.active_alarms
-        self.checks = HealthChecks(lambda: self.server, lambda: "this member has not started yet")  # type: ignore[arg-type,return-value]
+        self.checks = HealthChecks(lambda: self.server, lambda: "this member has not started yet", self.server.unready)  # type: ignore[arg-type,return-value]
         self.client = Router(
             client_pages(self.checks, lambda: b"metrics\n", debug=debug), gateway=self._gateway, origins=origins
         )
@@ -143,7 +147,7 @@ def test_a_member_that_cannot_read_is_live_but_not_ready() -> None:
 
 def test_a_member_with_a_stalled_disk_is_live_but_not_ready() -> None:
     site = Site()
-    site.server.status.disk_problem = "the disk is stalled"
+    site.server.problem = "the disk is stalled"
     failed = b"[-]linearizable_read failed: raftkv: the disk is stalled\n"
     status, body = site.get("/readyz")
     assert (status, failed in body) == (503, True)
@@ -264,7 +268,7 @@ def test_the_gateway_refuses_certificates_with_a_common_name_while_authenticatio
 
 def test_a_waiting_member_logs_its_reason_once_for_all_checks_and_probes(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
-    checks = HealthChecks(lambda: None, lambda: "this member is waiting")
+    checks = HealthChecks(lambda: None, lambda: "this member is waiting", HealthReplica().unready)
     for _ in range(3):
         asyncio.run(checks.run("readyz", list(checks.by_kind["readyz"])))
         for serializable in (False, True):
