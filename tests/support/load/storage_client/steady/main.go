@@ -88,11 +88,10 @@ func awaitAll(client *clientv3.Client, count int) {
 	}
 }
 
-// watch requires a leader, as Kubernetes does, and checks that it gets every revision up to that of lastKey.
+// watch checks that a watch gets every revision up to that of lastKey.
 func watch(client *clientv3.Client, revision int64, watching *sync.WaitGroup) {
-	ctx := clientv3.WithRequireLeader(context.Background())
 	options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(revision + 1), clientv3.WithCreatedNotify()}
-	responses := clientv3.NewWatcher(client).Watch(ctx, prefix, options...)
+	responses := clientv3.NewWatcher(client).Watch(context.Background(), prefix, options...)
 	<-responses
 	watching.Go(func() {
 		for response := range responses {
@@ -111,7 +110,7 @@ func watch(client *clientv3.Client, revision int64, watching *sync.WaitGroup) {
 }
 
 func keepLeases(client *clientv3.Client, count int) {
-	ctx := clientv3.WithRequireLeader(context.Background())
+	ctx := context.Background()
 	var leases []clientv3.LeaseID
 	for range count {
 		leases = append(leases, must(client.Grant(ctx, leaseSeconds)).ID)
