@@ -393,6 +393,20 @@ def test_the_streams_of_go_never_wait(cluster: SimulatedCluster, obstacle: str) 
             assert (stream.status[0], stream.status[1].startswith(DRAIN_MESSAGE)) == (Code.UNAVAILABLE, True)
 
 
+def test_a_go_call_that_keeps_returning_waits_instead_of_spending_its_attempts(cluster: SimulatedCluster) -> None:
+    """It arrives through a proxy, where etcd would hold it for any time."""
+    stop(cluster)
+    cut_off(cluster)
+    cluster.start(0)
+    for _ in range(20):
+        read = Call(cluster, RANGE, OLD_READ, GO)
+        if not cluster.run_until(lambda: not read.waits, LONG_SECONDS):  # noqa: B023
+            break
+    assert read.waits
+    cluster.network.cuts.clear()
+    assert read.result(pb.RangeResponse).kvs[0].value == b"new"
+
+
 def test_a_sole_voter_refuses_no_client() -> None:
     with started(1) as cluster:
         cluster.kill(0, power=False)

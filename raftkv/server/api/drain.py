@@ -91,10 +91,17 @@ class ClientDrain:
             return partial(self._refuse, errors.NoLeader.TEXT, 0) if ends else None
         if self._outage is not None and is_local(path, request if isinstance(request, bytes) else b""):
             return None
-        return self.redirect(path, request, context, self.reason)
+        return self.redirect(path, request, context, self.reason, may_wait=False)
 
     def redirect(
-        self, path: str, request: bytes | AsyncIterator[bytes], context: Context, reason: str, leaderless: bool = False
+        self,
+        path: str,
+        request: bytes | AsyncIterator[bytes],
+        context: Context,
+        reason: str,
+        leaderless: bool = False,
+        *,
+        may_wait: bool = True,
     ) -> Refusal | None:
         """Return the refusal of a call that this member cannot serve now; None if its client would not repeat it.
 
@@ -102,6 +109,7 @@ class ClientDrain:
             path, request, context: the call, whose handler has not started.
             reason: why it cannot be served.
             leaderless: whether the lack of a leader is the cause.
+            may_wait: whether the call waits until the member serves, if it is not refused.
         """
         message, advice = request if isinstance(request, bytes) else b"", f"{DRAIN_MESSAGE}, because {reason}"
         is_cut_off = self._outage is Outage.CUT_OFF
@@ -116,8 +124,12 @@ class ClientDrain:
         returns = next(self._returns(hash((path, message, int(context.deadline or 0)))))
         if returns >= MAX_RETURNS and is_cut_off and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
+        seconds = _pause_seconds(returns, context)
+        if seconds == MAX_PAUSE_SECONDS and may_wait:
+            # The call has no better member, and its attempts might run out before its deadline.
+            return None
         # The client repeats a read after any UNAVAILABLE, so its error can give the reason.
-        return partial(self._refuse, advice if path == RANGE else GO_RETRY_MESSAGE, _pause_seconds(returns, context))
+        return partial(self._refuse, advice if path == RANGE else GO_RETRY_MESSAGE, seconds)
 
     async def _refuse(self, text: str, seconds: float) -> NoReturn:
         self.calls += 1

@@ -203,7 +203,7 @@ class ClientGate:
             # Status asks about this particular member, so its caller should get this member's answer.
             return None
         if replica is None or self._current.absence:
-            return self.drain.redirect(path, request, context, self.reason)
+            return self.drain.redirect(path, request, context, self.reason, may_wait=not self._current.refuses_all)
         if replica.state.membership.conf_state.voters == (replica.status.id,):
             # No other member can serve before this one does.
             return None
