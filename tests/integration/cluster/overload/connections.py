@@ -11,7 +11,9 @@ import h2.exceptions
 from google.protobuf.message import Message
 from grpc import StatusCode
 from h2.errors import ErrorCodes
+from h2.settings import SettingCodes
 
+from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Headers, Wire, message
 
 OPEN_WINDOW_BYTES = 1 << 30
@@ -165,7 +167,8 @@ async def connect(endpoint: str) -> AsyncIterator[Connection]:
     """Open a connection, without waiting until the member accepts it."""
     host, _, port = endpoint.rpartition(":")
     connection = Connection(*await asyncio.open_connection(host, int(port), limit=1 << 20))
-    await connection.start()
+    # Like raftkv's client, it gets the SETTINGS of a member that does not serve yet, so that its calls wait there.
+    await connection.start({SettingCodes.MAX_HEADER_LIST_SIZE: OWN_HEADER_LIST_BYTES})
     connection.h2.increment_flow_control_window(OPEN_WINDOW_BYTES)
     receiver = asyncio.create_task(connection.receive())
     try:
