@@ -153,8 +153,9 @@ def member_promote(member: str) -> None:
 def member_keep_history(*_: str) -> None:
     """Let members that have yielded to another history serve again.
 
-    Members yield when they find that one of them was started with --force-new-cluster, and a sole founder yields to the
-    cluster that lists it. Stop the members of the other history first, or both will accept writes.
+    Members yield when they find that one of them was started with --force-new-cluster. A member that has always been
+    alone yields to a cluster that lists it, and one of two forced members yields to the other. Stop the members of the
+    other history first, or both may accept writes.
 
     The first endpoint that has yielded is kept, and tells the other members of its history. They never yield to the
     same history again.
@@ -176,7 +177,7 @@ def member_keep_history(*_: str) -> None:
             else:
                 printer.answer(response, f"History {response.history} no longer yields to {', '.join(response.others)}")
                 return
-    raise Failure(f"no history was kept ({'; '.join(failures)}): give the endpoint of a member that has yielded")
+    raise Failure(f"no history was kept ({'; '.join(failures)}): `raftctl doctor` names the endpoint to give")
 
 
 def _change(rpc: Rpc[Q, C], request: Q, member: int, what: str) -> None:

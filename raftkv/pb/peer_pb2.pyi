@@ -161,7 +161,7 @@ class HistoryFact(_message.Message):
     def __init__(self, history: _Optional[str] = ..., kept: bool = ..., url: _Optional[int] = ..., listed_at: _Optional[int] = ...) -> None: ...
 
 class Description(_message.Message):
-    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "facts")
+    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "facts", "phase")
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     EMPTY_FIELD_NUMBER: _ClassVar[int]
     KNOWN_PEERS_FIELD_NUMBER: _ClassVar[int]
@@ -169,6 +169,7 @@ class Description(_message.Message):
     KNOWN_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
     FACTS_FIELD_NUMBER: _ClassVar[int]
+    PHASE_FIELD_NUMBER: _ClassVar[int]
     identity: _log_pb2.Identity
     empty: bool
     known_peers: _containers.RepeatedScalarFieldContainer[int]
@@ -176,7 +177,8 @@ class Description(_message.Message):
     known: KnownMembers
     restore: RestoreOffer
     facts: _containers.RepeatedCompositeFieldContainer[HistoryFact]
-    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., facts: _Optional[_Iterable[_Union[HistoryFact, _Mapping]]] = ...) -> None: ...
+    phase: int
+    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., facts: _Optional[_Iterable[_Union[HistoryFact, _Mapping]]] = ..., phase: _Optional[int] = ...) -> None: ...
 
 class KnownMembers(_message.Message):
     __slots__ = ("changed_at", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")

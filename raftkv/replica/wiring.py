@@ -461,8 +461,8 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         forwarder=forwarder,
         max_learners=options.max_learners,
     )
-    standing = Standing(state.membership, runtime.conditions.until)
-    standing.subscribe(lambda: core.lessor.set_frozen(frozen=bool(standing.yields_to)))
+    standing = Standing(node, state.membership, lambda: state.index, runtime.conditions.until)
+    standing.subscribe(lambda: core.lessor.set_frozen(frozen=standing.starting or bool(standing.yields_to)))
     availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
     return _Requests(
         status,

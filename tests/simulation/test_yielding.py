@@ -1,6 +1,7 @@
 """When a history yields and when it does not, and what stands still meanwhile. Time is virtual."""
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
 
@@ -20,7 +21,7 @@ from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.scheduler import Scheduler
 from raftkv.transport.grpc import Context
-from raftkv.transport.peer.client import PeerClient
+from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 pytestmark = pytest.mark.slow
 KEEP = "/raftkvpb.Members/KeepHistory"
@@ -131,15 +132,172 @@ def test_ancestors_are_known_to_members_that_join_later(site: Deployment) -> Non
     assert datacenter.run_until(lambda: yielded(old), 1)
 
 
-def test_two_forced_members_are_equals_and_a_forced_start_ends_the_yielding(site: Deployment) -> None:
+def start_forced(site: Deployment, machine: Machine) -> None:
+    """Start a member with --force-new-cluster, and let no time pass."""
+    configure([machine], force_new_cluster=True)
+    machine.states.clear()
+    site.datacenter.enable(machine)
+
+
+def test_a_member_that_is_forced_beside_a_sibling_never_serves(site: Deployment) -> None:
     datacenter = site.datacenter
     forced, (second, _) = force_one(site)
-    datacenter.start(second)
-    assert datacenter.run_until(lambda: yielded(second), 1)
-    force(datacenter, second)
-    datacenter.run_for(5)
+    start_forced(site, second)
+    datacenter.run_for(10)
     assert serves(forced)
-    assert serves(second)
+    assert yielded(second)
+    assert State.SERVING not in second.states
+
+
+def silence(monkeypatch: pytest.MonkeyPatch, is_silent: Callable[[peer_pb2.DescribeRequest, str], bool]) -> None:
+    """Let some of the calls time out with which members ask whether they must yield."""
+    original = PeerClient.describe
+
+    async def describe(
+        client: PeerClient, url: str, request: peer_pb2.DescribeRequest | None = None, *, timeout: float
+    ) -> peer_pb2.Description:
+        if request is not None and is_silent(request, url):
+            await asyncio.sleep(timeout)
+            raise NoAnswer("silent")
+        return await original(client, url, request, timeout=timeout)
+
+    monkeypatch.setattr(PeerClient, "describe", describe)
+
+
+@pytest.mark.parametrize("third", ["down", "silent", "forced"])
+def test_of_members_that_are_forced_together_exactly_one_ever_serves(
+    site: Deployment, monkeypatch: pytest.MonkeyPatch, third: str
+) -> None:
+    datacenter, originals = site.datacenter, site.machines
+    silence(monkeypatch, lambda _, url: third == "silent" and url == originals[2].url)
+    site.service.close()
+    for delay in (0, 0, 0.001, 0.01, 0.1, 1, 1.5, 1.99):
+        copies = [datacenter.create(one.config) for one in originals[: 3 if third == "forced" else 2]]
+        for copy, original in zip(copies, originals, strict=False):
+            copy.disk = original.disk.image(f"copy {copy.number}")
+            start_forced(site, copy)
+            datacenter.run_for(delay)
+        datacenter.run_for(5)
+        assert sum(map(serves, copies)) == sum(State.SERVING in one.states for one in copies) == 1, delay
+        datacenter.stop(*copies)
+
+
+def test_silent_peers_delay_a_forced_member_briefly_and_cost_no_lease(
+    site: Deployment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    datacenter = site.datacenter
+    forced, _ = force_one(site)
+    site.service.call("/etcdserverpb.Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=2), forced)
+    # This flushes the store, so that the member leads at once after a start.
+    site.service.call("/etcdserverpb.Maintenance/Defragment", rpc_pb2.DefragmentRequest(), forced)
+    datacenter.stop(forced)
+    silence(monkeypatch, lambda *_: True)
+    datacenter.enable(forced)
+    datacenter.run_for(0.5)
+    renewal = rpc_pb2.LeaseKeepAliveRequest(ID=7).SerializeToString()
+    call = datacenter.client.try_call(forced.number, "/etcdserverpb.Lease/LeaseKeepAlive", renewal, 5)
+    renewed = datacenter.client.loop.create_task(call)
+    datacenter.run_for(1)
+    assert forced.process.replica.node.leader
+    assert not serves(forced)
+    assert not renewed.done()
+    assert datacenter.run_until(lambda: serves(forced), 3)
+    datacenter.stop(forced)
+    datacenter.enable(forced)
+    assert datacenter.run_until(lambda: serves(forced), 5)
+    datacenter.run_for(1.5)
+    assert forced.process.replica.state.leases.exists(7)
+
+
+def test_a_forced_member_that_returns_to_a_kept_history_never_serves(site: Deployment) -> None:
+    datacenter = site.datacenter
+    forced, old = force_one(site)
+    datacenter.start(*old)
+    assert datacenter.run_until(lambda: yielded(*old), 1)
+    member = forced.process.identity.member_id
+    datacenter.stop(forced)
+    site.service.call(KEEP, KeepHistoryRequest(), old[0])
+    datacenter.run_for(2)
+    datacenter.stop(*old)
+    datacenter.start(*old)
+    datacenter.require(lambda: all(map(serves, old)), "the kept history does not serve")
+    assert old[1].process.replica.api.standing.displaced == [member]
+    forced.states.clear()
+    datacenter.start(forced)
+    datacenter.run_for(3)
+    assert yielded(forced)
+    assert State.SERVING not in forced.states
+    assert all(map(serves, old))
+
+
+def test_a_member_is_no_longer_displaced_once_it_has_rejoined(site: Deployment) -> None:
+    datacenter, service = site.datacenter, site.service
+    forced, old = force_one(site)
+    service.resume(old)
+    datacenter.start(*old)
+    assert datacenter.run_until(lambda: yielded(*old), 1)
+    service.call(KEEP, KeepHistoryRequest(), old[0])
+    site.config = replace(site.config, auto_rejoin=True)
+    configure([forced], auto_rejoin=True)
+    service.machines.append(forced)
+    site.replace_volume(forced)
+    datacenter.run_for(2)
+    assert [one.process.replica.api.standing.displaced for one in service.machines] == [[]] * 3
+
+
+@pytest.mark.parametrize("production", ["grown", "forced", "forced, and copied before", "forced, and asks the drill"])
+def test_a_drill_with_the_flags_and_data_of_production_does_not_stop_it(site: Deployment, production: str) -> None:
+    """The drill asks the former peers at their URLs in production. It starts first, grows, and is kept."""
+    datacenter, machines = site.datacenter, site.machines
+    url = machines[2].url if production.endswith("asks the drill") else site.new_url()
+    drill = datacenter.create(machines[1].config)
+    drill.disk = machines[1].disk.image("drill")
+    if production != "grown":
+        machines = [force_one(site)[0]]
+    if production in ("forced", "forced, and asks the drill"):
+        drill = datacenter.create(machines[0].config)
+        drill.disk = machines[0].disk.image("drill")
+    datacenter.stop(*machines)
+    drill.move(url)
+    force(datacenter, drill)
+    for step in ("serves", "restarts", "is kept", "has grown"):
+        if step == "restarts":
+            datacenter.stop(drill)
+            datacenter.start(drill)
+        elif step == "is kept" and yielded(drill):
+            site.service.call(KEEP, KeepHistoryRequest(), drill)
+        elif step == "has grown":
+            add = rpc_pb2.MemberAddRequest(peerURLs=[site.new_url()], isLearner=True)
+            site.service.call("/etcdserverpb.Cluster/MemberAdd", add, drill)
+        datacenter.run_for(3)
+        datacenter.stop(*machines)
+        datacenter.start(*machines)
+        datacenter.require(lambda: all(map(serves, machines)), f"production does not serve after the drill {step}")
+        datacenter.run_for(3)
+        assert not any(State.YIELDED in one.states for one in machines)
+
+
+@pytest.mark.parametrize("returning", [1, 2])
+def test_members_that_were_killed_just_after_their_first_start_can_be_kept(site: Deployment, returning: int) -> None:
+    """Such a member has not applied its own name, so it is joining again."""
+    datacenter, joining = site.datacenter, 0
+    site.service.close()
+    for _ in range(6):
+        forced, *old = machines = site.new_cluster(3)
+        for machine in machines:
+            datacenter.enable(machine)
+        while not all(map(serves, machines)):
+            datacenter.run_for(0.001)
+        datacenter.stop(*machines)
+        force(datacenter, forced)
+        for machine in old[:returning]:
+            datacenter.enable(machine)
+        if datacenter.run_until(lambda first=old[0]: yielded(first), 0.4):
+            replica = old[0].process.replica
+            joining += replica.state.membership.is_joining(replica.node.id)
+            assert datacenter.call(old[0], KEEP, KeepHistoryRequest()) is not None
+        datacenter.stop(*machines)
+    assert joining
 
 
 def test_a_lagging_member_does_not_stop_its_cluster_for_a_removed_one(site: Deployment) -> None:
@@ -262,16 +420,17 @@ def test_a_forced_copy_that_calls_and_announces_its_url_does_not_count(site: Dep
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
-@pytest.mark.parametrize("obstacle", ["", "no leader", "not listed", "had a member", "forced"])
-def test_only_a_founder_that_was_always_alone_yields_to_a_leader_that_lists_it(site: Deployment, obstacle: str) -> None:
+@pytest.mark.parametrize("obstacle", ["", "no leader", "not listed", "had a member", "ancestor"])
+def test_only_a_voter_that_was_always_alone_yields_to_a_leader_that_lists_it(site: Deployment, obstacle: str) -> None:
     (founder,) = site.machines
+    history = founder.process.identity.history if obstacle == "ancestor" else f"founded-{OTHER}"
     if obstacle == "had a member":
         site.add(added := site.new_machine())
         site.remove(added)
-    elif obstacle == "forced":
+    elif obstacle == "ancestor":
         force(site.datacenter, founder)
     listed = {"ID": 5, "peerURLs": ["http://other:2380" if obstacle == "not listed" else founder.url]}
-    describe(site, founder, caller={"history": f"founded-{OTHER}"}, leading=obstacle != "no leader", listed=listed)
+    describe(site, founder, caller={"history": history}, leading=obstacle != "no leader", listed=listed)
     assert yielded(founder) == (not obstacle)
 
 
@@ -349,3 +508,20 @@ def test_only_root_keeps_a_history_whose_log_is_about_to_enable_authentication(s
     assert datacenter.run_until(kept.done, 3)
     assert kept.result()
     assert not api.standing.yields_to
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_a_leader_that_yields_stops_nobody(site: Deployment) -> None:
+    datacenter, (founder,) = site.datacenter, site.machines
+    first_flags = founder.config
+    site.resize(5)
+    _, forced, *old = site.machines
+    site.service.close()
+    force(datacenter, forced)
+    datacenter.start(*old)
+    assert datacenter.run_until(lambda: yielded(*old), 1)
+    datacenter.start(wiped := site.emptied(founder, first_flags))
+    datacenter.run_for(10)
+    assert serves(wiped)
+    site.service.call(KEEP, KeepHistoryRequest(), old[0])
+    assert datacenter.run_until(lambda: yielded(wiped, forced), 3)

@@ -4,14 +4,19 @@ Both facts are only ever added, so the members of a history agree by merging wha
 `raftkv.server.member.yielding` finds, exchanges and saves them.
 """
 
+import asyncio
 import hashlib
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from raftkv import errors
+from raftkv.pb import log_pb2, peer_pb2
 from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import EntryKind, NodeId, RaftNode
+from raftkv.replica.members.precedence import Phase, Side
 from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.state.membership import Membership
+from raftkv.transport.peer.histories import AGREED_ID, FORCED
 
 SAVE_SECONDS = 60.0
 """Maximum time for which `keep` waits for the disk."""
@@ -24,7 +29,7 @@ class Fact(NamedTuple):
     kept: bool = False
     """True: this history never yields to that one. False: it has a reason to."""
     url: int = 0
-    """The `url_hash` of the peer URL at which that history has answered; 0: its leader has called, or `kept`."""
+    """The `url_hash` of the peer URL at which that history has answered; 0: it was not a listed one, or `kept`."""
     listed_at: int = 0
     """Log index since which that URL had been in the member list."""
 
@@ -34,27 +39,121 @@ def url_hash(url: str) -> int:
     return int.from_bytes(hashlib.sha256(url.encode()).digest()[:8], "big")
 
 
+def decode_facts(facts: Iterable[peer_pb2.HistoryFact]) -> list[Fact]:
+    """Return the facts that another member has sent, except those whose ID would not fit the name of a file."""
+    return [Fact(one.history, one.kept, one.url, one.listed_at) for one in facts if AGREED_ID.fullmatch(one.history)]
+
+
+def described_side(answer: peer_pb2.Description) -> Side:
+    """Return the history of a member that has answered `Peer.Describe`. An unknown phase counts as grown."""
+    facts = decode_facts(answer.facts)
+    phase = Phase(answer.phase) if answer.phase in tuple(Phase) else Phase.GROWN
+    return Side(answer.identity.history, answer.identity.ancestors, phase, bool(_unkept(facts)), _kept(facts))
+
+
+def _kept(facts: Iterable[Fact]) -> set[str]:
+    return {one.history for one in facts if one.kept}
+
+
+def _unkept(facts: list[Fact]) -> tuple[str, ...]:
+    return tuple(sorted({one.history for one in facts} - _kept(facts)))
+
+
 class Standing:
     """The facts that one member knows about other histories."""
 
-    def __init__(self, membership: Membership, until: Until) -> None:
-        """Begin without facts. `membership` is only read, and `until` waits for a condition."""
+    def __init__(self, node: RaftNode, membership: Membership, applied: Callable[[], int], until: Until) -> None:
+        """Begin without facts.
+
+        Args:
+            node: provides the log, and is only read.
+            membership: is only read.
+            applied: returns the applied index.
+            until: waits for a condition.
+        """
+        self._node = node
         self._membership = membership
+        self._applied = applied
         self._until = until
         self._listeners: list[Callable[[], None]] = []
         self.facts: set[Fact] = set()
         self._saved: set[Fact] = set()
         self.yields_to: tuple[str, ...] = ()
         """The histories to which this one yields, sorted."""
+        self.starting = False
+        """Whether this member serves nothing yet, because it was forced and must first ask its former peers."""
+        self._started = asyncio.Event()
+        self._is_stranger: dict[NodeId, bool] = {}
+        """For each member that has answered since the start: whether its last answer was from another history."""
+
+    def begin(self, history: str, saved: list[Fact]) -> None:
+        """Continue with the facts that are on the disk. `history` is the ID in the log."""
+        self.saved(saved)
+        self.add(saved)
+        if history.startswith(FORCED) and self.phase is not Phase.GROWN:
+            self.starting = True
+            self._notify()
+
+    def finish_start(self) -> None:
+        """Record that the former peers have been asked."""
+        self.starting = False
+        self._started.set()
+        self._notify()
+
+    async def started(self) -> None:
+        """Wait until this member is not `starting`."""
+        if self.starting:
+            await self._started.wait()
+
+    def _notify(self) -> None:
+        for listener in self._listeners:
+            listener()
+
+    @property
+    def phase(self) -> Phase:
+        """The phase of this history. Unapplied entries count, because other members call before the log is replayed."""
+        log, applied, own = self._node.log, self._applied(), self._node.id
+        if applied < log.snapshot_index:
+            return Phase.GROWN
+        alone = self._membership.was_always_alone(own)
+        for entry in log.slice(applied + 1, log.last_index + 1):
+            if entry.kind is EntryKind.CONF_CHANGE:
+                change = log_pb2.ConfChange.FromString(entry.data)
+                alone = own == change.sole.ID or (alone and change.HasField("update"))
+        return Phase.GROWN if not alone else Phase.STARTING if self.starting else Phase.ALONE
+
+    def side(self, history: str, ancestors: tuple[str, ...]) -> Side:
+        """Return this member's history, which has this ID and these ancestors, as the rules see it."""
+        return Side(history, ancestors, self.phase, bool(self.yields_to), _kept(self.facts))
+
+    def note_answer(self, member: NodeId, *, is_stranger: bool) -> None:
+        """Record whether the process at the URL of a member has another history."""
+        if member in self._membership.peers:
+            self._is_stranger[member] = is_stranger
+
+    @property
+    def displaced(self) -> list[NodeId]:
+        """The other members at whose URLs a stranger has run last, sorted. Starting it again may split the cluster."""
+        recorded = {one.url for one in self.current}
+        return sorted(
+            member
+            for member, urls in self._membership.peers.items()
+            if member != self._node.id and self._is_stranger.get(member, not recorded.isdisjoint(map(url_hash, urls)))
+        )
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` whenever `facts` or `yields_to` change."""
+        """Call `listener` whenever `facts`, `yields_to` or `starting` change."""
         self._listeners.append(listener)
 
     @property
     def current(self) -> list[Fact]:
         """The facts that no later member list has made void, sorted."""
         return sorted(one for one in self.facts if not self._is_outdated(one))
+
+    @property
+    def encoded_facts(self) -> list[peer_pb2.HistoryFact]:
+        """The `current` facts, as they are sent to other members."""
+        return [peer_pb2.HistoryFact(**one._asdict()) for one in self.current]
 
     @property
     def unsaved(self) -> list[Fact]:
@@ -73,12 +172,10 @@ class Standing:
         """Add facts, and take account of the changes to the member list since the last call."""
         news = set(filter(self.is_news, facts))
         self.facts |= news
-        kept = {one.history for one in self.facts if one.kept}
-        yields_to = tuple(sorted({one.history for one in self.current} - kept))
+        yields_to = _unkept(self.current)
         if news or yields_to != self.yields_to:
             self.yields_to = yields_to
-            for listener in self._listeners:
-                listener()
+            self._notify()
 
     def _is_outdated(self, fact: Fact) -> bool:
         """Return whether a fact comes from an old member list. Anything may run at a URL that has left the list.

@@ -3,6 +3,7 @@
 from raftkv import errors
 from raftkv.pb.members_pb2 import KeepHistoryResponse, ReconcileRequest, RelayRequest, RelayResponse
 from raftkv.pb.rpc_pb2 import MemberListResponse
+from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay
 from raftkv.server.api.access import Rule, authorize
@@ -35,9 +36,11 @@ class MembersService:
         """Let this member's history serve again after it has yielded.
 
         Raises:
-            StatusError: the caller lacks the role root, this member does not yield, or its leader has not answered.
+            StatusError: the caller lacks the role root, this member is empty or does not yield, or its leader is silent.
         """
         await self._catch_up_with_leader()
+        if not self._replica.status.commit_index:
+            raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member has no data, and knows no access rules")
         # A member yields even before it has caught up, so the interceptor may have used old access rules.
         if self._replica.state.auth.enabled:
             await authorize(self._replica, Rule.ROOT, context)

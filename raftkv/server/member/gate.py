@@ -166,13 +166,16 @@ class ClientGate:
         replica = self._replica
         if replica is None:
             return False
-        if self._current.yields and not replica.state.membership.is_joining(replica.status.id):
+        # A crash can make a member join again, and without a quorum it cannot finish that before it is kept.
+        if self._current.yields and (
+            path in (AUTHENTICATE, KEEP_HISTORY) or not replica.state.membership.is_joining(replica.status.id)
+        ):
             return path.startswith(AFTER_YIELDING)
         if self._routes is self._handlers or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
             return True
         if self._current.absence:
             return False
-        if path == KEEP_ALIVE:
+        if path == KEEP_ALIVE and not replica.standing.starting:
             # Until the first leader is known, a renewal could only time out. A learner may have been promoted since.
             return bool(replica.status.leader or replica.leadership.changes) and not replica.status.learner
         return path.startswith(NEED_NO_DATA)

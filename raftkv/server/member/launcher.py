@@ -42,9 +42,7 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
             if search.cancelled() or search.exception():
                 raise errors.Stopped
 
-    replica.api.standing.saved(data.facts)
-    replica.api.standing.add(data.facts)
-    yielding = Yielding(replica, network.authenticator, host, data.data_dir)
+    yielding = Yielding(replica, network.authenticator, host, data)
     network.authenticator.follow(replica.components.founding)
     network.attach(replica, admit)
     scope.closing.push_async_callback(replica.components.incoming.close)

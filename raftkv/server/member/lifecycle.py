@@ -263,6 +263,7 @@ class MemberLifecycle:
 
         A read index that takes longer than a request to apply is requested again, because it has become old itself.
         """
+        await replica.api.standing.started()
         while not self._caught_up.is_set():
             await replica.api.leadership.wait()
             # Renewals can be passed on now.

@@ -76,7 +76,8 @@ class ReplicaCalls(NamedTuple):
             empty=self.replica.empty,
             known_peers=self.known_peers.members,
             known=known_members(self.replica),
-            facts=self.yielding.facts(),
+            facts=self.replica.api.standing.encoded_facts,
+            phase=self.replica.api.standing.phase,
         ).SerializeToString()
 
     async def introduce(self, request: bytes, context: Context) -> bytes:

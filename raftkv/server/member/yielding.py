@@ -1,35 +1,36 @@
 """Finds out whether this member's history must yield to another one (docs/decisions/0043).
 
-The member asks the URLs in its member list at its start, and again while it meets strangers or yields. It believes only
-the answers. A call from another member merely makes it ask, so a copy elsewhere cannot stop it. The one exception is a
-sole founder, which has no member list to ask.
+The member asks the URLs in its member list at its start, and again while it meets strangers or yields. A forced member
+asks its former peers for as long as it is alone. A call from another member merely makes it ask, so a copy elsewhere
+cannot stop it. The one exception is a voter that has always been alone, which has no member list to ask.
 """
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable
 from functools import partial
 
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.raft import EntryKind, NodeId, Role
-from raftkv.replica.members.standing import Fact, url_hash
+from raftkv.raft import NOBODY, NodeId, Role
+from raftkv.replica.members.precedence import Contact, Side, must_wait, must_yield
+from raftkv.replica.members.standing import Fact, decode_facts, described_side, url_hash
 from raftkv.replica.replica import Replica
-from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.member.host import Host
+from raftkv.server.member.host import Host, OpenData
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.witnesses import ASK_SECONDS
 from raftkv.transport.grpc.inflight import within
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import NoAnswer, PeerClient
-from raftkv.transport.peer.histories import AGREED_ID, FOUNDED, is_agreed
+from raftkv.transport.peer.histories import AGREED_ID, is_agreed
 
 logger = logging.getLogger(__name__)
 
 PAUSE_SECONDS = 1.0
 """Longest pause between two rounds of calls while there is a reason to ask, and between two attempts to save."""
+START_SECONDS = 3.0
+"""Maximum time for which a forced member waits for its former peers before it serves."""
 REMEDY = (
     "No data was changed. To keep the other history, save any writes that only this one has (`raftctl snapshot save`), "
     "and stop its members. To keep this one, stop the members of the other, and run `raftctl member keep-history`"
@@ -39,26 +40,26 @@ REMEDY = (
 class Yielding:
     """Keeps the `Standing` of one replica up to date, and saves it."""
 
-    def __init__(self, replica: Replica, authenticator: PeerAuthenticator, host: Host, data_dir: DataDir) -> None:
+    def __init__(self, replica: Replica, authenticator: PeerAuthenticator, host: Host, data: OpenData) -> None:
         """Prepare `ask` and `save`.
 
         Args:
-            replica: a replica whose standing has the saved facts.
+            replica: has the standing.
             authenticator: knows this member's history, and the strangers.
             host: provides the disk and the calls.
-            data_dir: the locked data directory.
+            data: the data from which the replica was built.
         """
         self._replica = replica
         self._standing = replica.api.standing
         self._authenticator = authenticator
         self._host = host
-        self._data_dir = data_dir
+        self._data_dir, self._ancestors = data.data_dir, data.identity.ancestors
         self._peers = PeerClient(host.caller())
         self._ask_now, self._save_now = asyncio.Event(), asyncio.Event()
         self._logged: tuple[str, ...] = ()
         self._standing.subscribe(self._changed)
         authenticator.subscribe(self._ask_now.set)
-        self._changed()
+        self._standing.begin(data.identity.history, data.facts)
 
     def _changed(self) -> None:
         self._ask_now.set()
@@ -70,9 +71,8 @@ class Yielding:
         elif before and not self._logged:
             logger.warning("this member's history no longer yields to %s", " and ".join(before))
 
-    def facts(self) -> list[peer_pb2.HistoryFact]:
-        """Return what this member knows about other histories, as it is sent to the members of its own."""
-        return [peer_pb2.HistoryFact(**one._asdict()) for one in self._standing.current]
+    def _side(self) -> Side:
+        return self._standing.side(self._authenticator.history, self._ancestors)
 
     # Calls of other members
 
@@ -82,47 +82,37 @@ class Yielding:
         if caller.cluster_id != own.cluster_id or not caller.member_id or not AGREED_ID.fullmatch(caller.history):
             return
         if caller.history == own.history:
-            if any(map(standing.is_news, _decoded(request.facts))):
+            standing.note_answer(caller.member_id, is_stranger=False)
+            if any(map(standing.is_news, decode_facts(request.facts))):
                 self._ask_now.set()
             return
-        # This counts and logs the stranger. It still gets its answer, from which it may learn that it must yield.
-        with contextlib.suppress(StatusError):
-            own.check_history(caller.history, caller.member_id, address)
-        fact = Fact(caller.history)
-        if (
-            request.leading
-            and not standing.yields_to
-            and standing.is_news(fact)
-            and self._is_sole_founder_at(request.listed)
-        ):
-            logger.warning(
-                "member %x, at %s, says that it leads the history %s, which lists this member",
-                caller.member_id,
-                address,
-                caller.history,
-            )
-            standing.add([fact])
+        # It still gets its answer, from which it may learn that it must yield.
+        self._report(caller, address)
+        listed, urls = request.listed, self._replica.state.membership.peers.get(own.member_id, ())
+        leads_it = request.leading and (own.member_id == listed.ID or not {*listed.peerURLs}.isdisjoint(urls))
+        if leads_it and not standing.yields_to and must_yield(self._side(), Side(caller.history), Contact.LEADER):
+            text = "member %x, at %s, says that it leads the history %s, which lists this member"
+            logger.warning(text, caller.member_id, address, caller.history)
+            standing.add([Fact(caller.history)])
 
-    def _is_sole_founder_at(self, listed: rpc_pb2.Member) -> bool:
-        """Return whether this member has founded its history alone, has always been alone, and is the `listed` one."""
-        own, membership = self._authenticator, self._replica.state.membership
-        if not own.history.startswith(FOUNDED) or membership.removed or len(membership.peers) > 1:
-            return False
-        # The peer port is served before the log is replayed, so the other members may not be applied yet.
-        log, applied = self._replica.node.log, self._replica.state.index
-        if applied < log.snapshot_index:
-            return False
-        if any(entry.kind is EntryKind.CONF_CHANGE for entry in log.slice(applied + 1, log.last_index + 1)):
-            return False
-        return own.member_id == listed.ID or not {*listed.peerURLs}.isdisjoint(membership.peers.get(own.member_id, ()))
+    def _report(self, stranger: log_pb2.Identity, address: str) -> None:
+        with contextlib.suppress(StatusError):
+            self._authenticator.check_history(stranger.history, stranger.member_id, address)
 
     # Calls to other members
 
     async def ask(self) -> None:
         """Ask the other members whenever there is a reason to, until cancelled."""
-        own, calls = self._authenticator, dict[str, asyncio.Task[None]]()
+        own, calls = self._authenticator, dict[str, asyncio.Task[object]]()
+        membership = self._replica.state.membership
         if not is_agreed(own.history):
             await self._replica.until(lambda: is_agreed(own.history), lazy=True)
+        if self._standing.starting:
+            # Until the entry of the forced start is applied, the list is that of the ancestor.
+            await self._replica.until(lambda: membership.history == own.history)
+            with contextlib.suppress(TimeoutError):
+                await within(START_SECONDS, asyncio.gather(*map(self._ask_before_serving, membership.former_urls)))
+            self._standing.finish_start()
         try:
             while True:
                 self._standing.add()
@@ -130,38 +120,51 @@ class Yielding:
                 # A member that does not answer must not delay the calls to the others.
                 for url in [url for url, call in calls.items() if call.done()]:
                     calls.pop(url).result()
-                for member, urls in self._replica.state.membership.peers.items():
+                for member, urls in (*membership.peers.items(), (NOBODY, membership.former_urls)):
                     for url in urls:
                         if member != own.member_id and url not in calls:
                             calls[url] = asyncio.ensure_future(self._ask_at(member, url))
-                if self._standing.yields_to or own.strangers():
-                    with contextlib.suppress(TimeoutError):
-                        await within(PAUSE_SECONDS, self._ask_now.wait())
-                else:
-                    await self._ask_now.wait()
+                is_urgent = self._standing.yields_to or own.strangers() or membership.former_urls
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._ask_now.wait(), PAUSE_SECONDS if is_urgent else None)
         finally:
             for call in calls.values():
                 call.cancel()
 
-    async def _ask_at(self, member: NodeId, url: str) -> None:
-        own, listed_at = self._authenticator, self._replica.state.membership.listed_at.get(url, 0)
+    async def _ask_before_serving(self, url: str) -> None:
+        while (other := await self._ask_at(NOBODY, url)) and must_wait(self._side(), other):
+            await asyncio.sleep(PAUSE_SECONDS / 10)
+
+    async def _ask_at(self, member: NodeId, url: str) -> Side | None:
+        """Ask a listed member, or with `NOBODY` a former peer. Return its history if that is another one."""
+        own, standing = self._authenticator, self._standing
+        listed_at = self._replica.state.membership.listed_at.get(url, 0)
         request = peer_pb2.DescribeRequest(
             caller=log_pb2.Identity(cluster_id=own.cluster_id, member_id=own.member_id, history=own.history),
-            leading=self._replica.node.role is Role.LEADER,
-            listed=rpc_pb2.Member(ID=member, peerURLs=[url]),
-            facts=self.facts(),
+            leading=self._replica.node.role is Role.LEADER and not standing.yields_to,
+            # A forced copy asks the peers of its original, and must not make one of them yield.
+            listed=rpc_pb2.Member(ID=member, peerURLs=[url]) if member else None,
+            facts=standing.encoded_facts,
         )
         try:
             answer = await self._peers.describe(url, request, timeout=ASK_SECONDS)
         except (NoAnswer, errors.NotLeader):
-            return
-        found = answer.identity
-        if found.cluster_id != own.cluster_id:
-            return
-        if found.history == own.history:
-            self._standing.add(_decoded(answer.facts))
-        elif own.history in found.ancestors and AGREED_ID.fullmatch(found.history):
-            self._standing.add([Fact(found.history, url=url_hash(url), listed_at=listed_at)])
+            return None
+        other = described_side(answer)
+        if answer.identity.cluster_id != own.cluster_id or not AGREED_ID.fullmatch(other.history):
+            return None
+        standing.note_answer(member, is_stranger=other.history != own.history)
+        if other.history == own.history:
+            standing.add(decode_facts(answer.facts))
+            return None
+        if member and must_yield(self._side(), other, Contact.LISTED_URL):
+            standing.add([Fact(other.history, url=url_hash(url), listed_at=listed_at)])
+        # Without a replica, a member does not say whether it yields. It asks in turn before it serves.
+        elif not member and answer.phase:
+            self._report(answer.identity, url)
+            if must_yield(self._side(), other, Contact.FORMER_URL):
+                standing.add([Fact(other.history)])
+        return other
 
     # The disk
 
@@ -184,8 +187,3 @@ class Yielding:
                     await asyncio.sleep(PAUSE_SECONDS)
                 else:
                     self._standing.saved(facts)
-
-
-def _decoded(facts: Iterable[peer_pb2.HistoryFact]) -> list[Fact]:
-    # The ID becomes part of a file's name.
-    return [Fact(one.history, one.kept, one.url, one.listed_at) for one in facts if AGREED_ID.fullmatch(one.history)]

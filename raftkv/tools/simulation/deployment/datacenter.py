@@ -81,13 +81,17 @@ class Datacenter:
     def start(self, *machines: Machine, may_crash: bool = True) -> None:
         """Start machines in a random order, and restart them whenever they stop. Some crash soon, until `calm`."""
         for machine in self.rng.sample(machines, len(machines)):
-            assert machine.url not in self._enabled, f"{machine.url} is in use"
-            logger.info("the operator starts %s", label(machine))
-            self._enabled[machine.url] = machine
             if may_crash:
                 self.endanger(machine)
-            self._restart(machine)
+            self.enable(machine)
             self.run_for(self.rng.choice((0.0, 0.01, 1.0)) * self.rng.random())
+
+    def enable(self, machine: Machine) -> None:
+        """Start a machine without letting time pass, and restart it whenever it stops."""
+        assert machine.url not in self._enabled, f"{machine.url} is in use"
+        logger.info("the operator starts %s", label(machine))
+        self._enabled[machine.url] = machine
+        self._restart(machine)
 
     def stop(self, *machines: Machine) -> None:
         """Kill the processes of machines, or cut their power, and leave them down."""
@@ -167,14 +171,15 @@ class Datacenter:
         for machine, node in nodes.items():
             absent = {*node.conf_state.voters} - {other.id for other in nodes.values() if other.term == node.term}
             # A member of another history has the ID of a voter, and may have the same term, but cannot vote.
-            absent |= {*node.conf_state.voters} & self._strangers_of(machine)
+            absent |= {*node.conf_state.voters} & self.strangers_of(machine)
             if node.recovering and absent and not node.leader:
                 for check in self._last_checks:
                     check()
                 raise BeyondRepair(f"{label(machine)} of the deployment is recovering, and a voter is absent")
         raise Violation("\n".join([f"I53 liveness: {problem}", *map(self._describe, self._enabled.values())]))
 
-    def _strangers_of(self, machine: Machine) -> set[int]:
+    def strangers_of(self, machine: Machine) -> set[int]:
+        """Return the members of other histories that the replica on a machine has met recently."""
         assert machine.process is not None
         # The authenticator reads the clock of its process.
         self.scheduler.bind(machine.process.loop)

@@ -308,11 +308,8 @@ def returning_majority(deployment: Deployment) -> None:
         deployment.add(*(deployment.emptied(one, deployment.config) for one in lost[:2]))
         return
     old.call("/raftkvpb.Members/KeepHistory", KeepHistoryRequest(), rng.choice(lost))
-    old.check()
-    # A restart must not make the kept side yield again, although the other one still answers.
-    datacenter.stop(*lost)
-    datacenter.start(*lost)
-    old.check()
+    # This restarts the kept side, which must not yield again, although the other one still answers.
+    _check_one_side_serves(datacenter, old, forced)
     forced.close()
     old.machines.append(survivor)
     deployment.replace_volume(survivor)
