@@ -36,7 +36,7 @@ class MembersService:
         """Let this member's history serve again after it has yielded.
 
         Raises:
-            StatusError: the caller lacks the role root, this member is empty or does not yield, or its leader is silent.
+            StatusError: the caller lacks the role root, the leader is silent, or this member cannot be kept.
         """
         await self._catch_up_with_leader()
         if not self._replica.status.commit_index:

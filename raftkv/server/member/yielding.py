@@ -132,7 +132,7 @@ class Yielding:
                 call.cancel()
 
     async def _ask_before_serving(self, url: str) -> None:
-        while (other := await self._ask_at(NOBODY, url)) and must_wait(self._side(), other):
+        while (other := await self._ask_at(NOBODY, url)) and must_wait(self._side(), other):  # noqa: ASYNC110
             await asyncio.sleep(PAUSE_SECONDS / 10)
 
     async def _ask_at(self, member: NodeId, url: str) -> Side | None:

@@ -47,6 +47,10 @@ def _remove(one: MemberFacts) -> str:
     return f"raftctl member remove {one.member.id:x}"
 
 
+def _add(one: MemberFacts) -> str:
+    return f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}"
+
+
 def quorum(facts: Facts) -> Iterator[Finding]:
     """Report a cluster that cannot commit writes."""
     # Members that have yielded refuse reads, whether or not they have a quorum.
@@ -87,6 +91,15 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         if one.seen.responds or one.seen.is_stranger:
             continue
         name, seen = one.name, one.seen
+        # While the cluster yields, the other history may be the one to keep, and starting it splits nothing.
+        witnesses = [other for other in facts.members if one.member.id in other.seen.displaced]
+        if witnesses and not any(other.seen.yields_to for other in witnesses) and not _only_hidden(facts, one):
+            evidence = [f"{listed(other.name for other in witnesses)} last met another history at its peer URL."]
+            summary = f"{name} does not respond, and its data belongs to another history."
+            commands = ["raftctl snapshot salvage DATA_DIR FILE", *([_remove(one), _add(one)] * has_quorum(facts))]
+            advice = advise(Remedy.REPLACE_DISPLACED)
+            yield Finding("warning", "displaced", [name], summary, evidence, advice, commands)
+            continue
         if not one.member.client_urls:
             evidence = [f"It was added with the peer URLs {','.join(one.member.peer_urls)}, and has no name yet."]
             commands = [_remove(one)] if has_quorum(facts) else []
@@ -122,8 +135,7 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             remedy = Remedy.START_AGAIN
         if has_quorum(facts):
             advice = advise(remedy, Remedy.REPLACE_LOST)
-            add = f"raftctl member add {name} --learner --peer-urls {','.join(one.member.peer_urls)}"
-            yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), add])
+            yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), _add(one)])
         else:
             yield Finding("critical", code, [name], summary, evidence, advise(remedy))
 

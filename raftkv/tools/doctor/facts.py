@@ -102,6 +102,11 @@ class Observation:
         return [labels["id"] for labels, _ in self.after.samples("raftkv_yields_to")]
 
     @property
+    def displaced(self) -> set[int]:
+        """IDs of the members at whose URLs another history has run last."""
+        return {int(labels["member"], 16) for labels, _ in self.after.samples("raftkv_displaced")}
+
+    @property
     def refused(self) -> set[int]:
         """IDs of the strangers that the member has refused recently, or that have refused it."""
         return {int(labels["member"], 16) for labels, _ in self.after.samples("raftkv_strangers")}

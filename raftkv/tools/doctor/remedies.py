@@ -35,6 +35,10 @@ class Remedy(Enum):
     RESUME = "Check its machine, and resume or restart the process."
     START_AGAIN = "Read the end of its log, and start it again."
     REPLACE_LOST = f"If it is lost for good, {_REPLACE}"
+    REPLACE_DISPLACED = (
+        "Do not let it run with that data, which could split the cluster. Salvage any writes that only it has. Once "
+        "there is a quorum, move `member` out of its data directory, remove it, and add it again."
+    )
     RECONNECT = (
         "Check the network, the firewall and the peer certificates between {urls} and the other peer URLs, in both "
         "directions. It catches up by itself afterwards."

@@ -28,6 +28,7 @@ from tests.support.remedies import (
 )
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
+READY = "ready to serve client requests"
 YIELDS = "this member's history yields"
 
 
@@ -100,33 +101,67 @@ def test_the_operator_keeps_the_side_that_has_yielded(tmp_path: Path) -> None:
         assert "no longer yields to forced-" in run(running, keep)
         check_healthy(running, old)
 
-        # The forced member returns by mistake, and the others restart.
-        old[0].stop()
-        forced.start()
-        running.wait_ready(forced)
+        # The members remember it across a restart, so the doctor does not advise to start the forced member.
+        for member in old:
+            member.stop()
         before = old[0].log().count(YIELDS)
-        old[0].start()
-        wait_log(old[0], "the members belong to different histories", 2)
+        for member in old:
+            member.start()
         check_healthy(running, old)
+        _, remove, add = advised(running.endpoints, "displaced", Remedy.REPLACE_DISPLACED)["commands"]
+        assert "start it again" not in str(doctor(running.endpoints))
+
+        # It returns by mistake.
+        served = forced.log().count(READY)
+        forced.start()
+        wait_yielded(forced)
+        check_one_side_serves(running)
+        assert forced.log().count(READY) == served
         assert old[0].log().count(YIELDS) == before
 
         forced.stop()
-        run(running, f"raftctl member remove {forced.member_id:x}")
-        add_and_start(running, forced)
+        run(running, remove)
+        add_and_start(running, forced, add)
         with forced.client() as client:
             assert client.get("old side") is not None
             assert client.get("forced side") is None
 
 
-def test_a_wiped_founder_yields_to_the_cluster_that_has_grown_from_it(tmp_path: Path) -> None:
+def test_of_two_members_that_are_forced_together_only_one_serves(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as running:
+        both = running.members[:2]
+        write(running)
+        running.kill()
+        for member in both:
+            member.arguments.append("--force-new-cluster")
+            member.start()
+        (loser,) = until(lambda: [one for one in both if YIELDS in one.log()], "one of them yields")
+        (winner,) = (one for one in both if one is not loser)
+        check_healthy(running, [winner])
+        assert loser.log().count(READY) == 1
+        assert "raftkv_strangers{" in get(winner, "/metrics")[1]
+        advised(f"{winner.endpoint},{loser.endpoint}", "yielded", Remedy.KEEP_YIELDED_HISTORY)
+
+        run(running, f"raftctl member keep-history --endpoints {loser.endpoint}")
+        wait_yielded(winner)
+        check_healthy(running, [loser])
+
+
+@pytest.mark.parametrize("origin", ["founded", "restored"])
+def test_a_sole_member_yields_to_the_cluster_that_has_grown_from_its_flags(tmp_path: Path, origin: str) -> None:
     with cluster(tmp_path, 1, *FAST) as running:
         (founder,) = running.members
         first_flags = list(founder.arguments)
         write(running)
         others = [running.add_member() for _ in range(2)]
+        run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {founder.endpoint}")
         founder.kill()
         shutil.rmtree(founder.data)
         founder.arguments[:] = first_flags
+        if origin == "restored":
+            names = ("--name", "--data-dir", "--initial-advertise-peer-urls", "--initial-cluster")
+            flags = " ".join(f"{name} {founder.flag(name)}" for name in names)
+            run(running, f"raftctl snapshot restore {tmp_path}/saved.db {flags}")
         founder.start()
         wait_yielded(founder)
         check_one_side_serves(running)

@@ -295,6 +295,20 @@ def test_two_forced_members_beside_a_history_that_has_yielded_are_a_split_brain(
     assert found["strangers"].startswith("Split brain: 2 histories")
 
 
+@pytest.mark.parametrize("state", ["serves", "has no quorum", "yields"])
+def test_a_member_with_the_data_of_another_history_is_not_to_be_started(world: HealthyCluster, state: str) -> None:
+    world.metric(1, 'raftkv_displaced{member="3"}', 1)
+    world.kill(3)
+    if state == "has no quorum":
+        world.kill(2)
+        world.isolate(1)
+    elif state == "yields":
+        world.metric(1, 'raftkv_yields_to{id="forced-1"}', 1)
+    (found,) = (one for one in judge(world.facts()).findings if one.members == ["m3"])
+    assert found.code == ("down" if state == "yields" else "displaced")
+    assert state == "yields" or ("remove" in str(found.commands)) == (state == "serves")
+
+
 def test_a_member_still_counts_if_a_stranger_has_its_id(world: HealthyCluster) -> None:
     world.metric(1, 'raftkv_history{id="restored-1"}', 1)
     world.metric(1, 'raftkv_strangers{member="3"}', 1)
