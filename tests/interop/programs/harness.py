@@ -2,7 +2,6 @@
 
 import contextlib
 import re
-import shutil
 import socket
 import subprocess
 import time
@@ -23,13 +22,13 @@ from raftkv.testing import MemberProcess, Program, until
 from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.namespaces import Namespaces
 from tests.support.paths import ROOT
-from tests.support.programs.etcd_build import CACHE
+from tests.support.programs import balancers
 from tests.support.programs.etcd_programs import ETCD
 from tests.support.programs.installation import BOUND_SECONDS, Installation, environment, interpreter, run
 from tests.support.programs.processes import CALL_SECONDS, Cluster, free_ports
 
-TRAEFIK = shutil.which("traefik", path=CACHE / "traefik-3.7.1/bin") or shutil.which("traefik")
-needs_traefik = pytest.mark.skipif(TRAEFIK is None, reason="traefik is not installed: run .ci/install")
+TRAEFIK = balancers.PROGRAMS["traefik"]
+needs_traefik = balancers.needs("traefik")
 RARE_ELECTIONS = ("--election-timeout", "10000")
 """Flags of a cluster that keeps its leader on a busy machine. A longer timeout would delay the start of etcd."""
 ALONE_SECONDS = 8.0

@@ -3,7 +3,6 @@
 import contextlib
 import os
 import shutil
-import socket
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -11,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.testing import until
-from tests.support.programs.processes import START_SECONDS, free_ports
+from tests.support.programs.processes import free_ports, wait_accepting
 
 # Debian installs it outside the PATH of ordinary users.
 PROGRAM = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin")
@@ -27,11 +25,7 @@ http {{
     log_format calls '$connection $uri';
     access_log calls.log calls;
     {temporary}
-    server {{
-        listen {endpoint} http2;
-        {directives}
-        location / {{ grpc_pass {upstream}; }}
-    }}
+    {servers}
 }}
 """
 
@@ -53,23 +47,22 @@ class Nginx:
         return (self.directory / "error.log").read_text()
 
 
+def configure(directory: Path, servers: str) -> list[str]:
+    """Write a configuration with `servers` in its `http` block, and return the arguments that run it."""
+    temporary = " ".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (directory / "nginx.conf").write_text(_CONFIGURATION.format(temporary=temporary, servers=servers))
+    return ["-e", "error.log", "-p", str(directory), "-c", "nginx.conf"]
+
+
 @contextlib.contextmanager
 def nginx(directory: Path, upstream: str, directives: str = "") -> Iterator[Nginx]:
     """Run a proxy for the endpoint `upstream`. `directives` are added to its server block."""
     (port,) = free_ports(1)
     endpoint = f"127.0.0.1:{port}"
-    temporary = " ".join(f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    text = _CONFIGURATION.format(temporary=temporary, endpoint=endpoint, upstream=upstream, directives=directives)
-    (directory / "nginx.conf").write_text(text)
-    with subprocess.Popen([str(PROGRAM), "-e", "error.log", "-p", str(directory), "-c", "nginx.conf"]) as process:
-
-        def accepts() -> bool:
-            assert process.poll() is None, "nginx has exited"
-            with socket.socket() as probe:
-                return probe.connect_ex(("127.0.0.1", port)) == 0
-
+    server = f"server {{ listen {endpoint} http2; {directives} location / {{ grpc_pass {upstream}; }} }}"
+    with subprocess.Popen([str(PROGRAM), *configure(directory, server)]) as process:
         try:
-            until(accepts, "nginx accepts connections", START_SECONDS)
+            wait_accepting(process, port)
             yield Nginx(endpoint, directory)
         finally:
             process.kill()

@@ -13,6 +13,7 @@ import os
 import re
 import signal
 import socket
+import subprocess
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -47,6 +48,17 @@ def free_ports(count: int) -> list[int]:
     holders = [reserve_port() for _ in range(count)]
     _held.extend(holders)
     return [holder.getsockname()[1] for holder in holders]
+
+
+def wait_accepting(process: "subprocess.Popen[bytes]", port: int) -> None:
+    """Wait until another program accepts connections on a port of 127.0.0.1."""
+
+    def accepts() -> bool:
+        assert process.poll() is None, f"{process.args!r} has exited"
+        with socket.socket() as probe:
+            return probe.connect_ex((LOOPBACK, port)) == 0
+
+    until(accepts, f"{process.args!r} accepts connections", START_SECONDS)
 
 
 @contextlib.contextmanager

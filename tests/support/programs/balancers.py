@@ -1,0 +1,85 @@
+"""Runs HAProxy, nginx, Caddy or Traefik in front of members, with the settings of docs/guides/balancers.md."""
+
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import urllib.request
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from raftkv.testing import until
+from tests.support.guides import BLOCK
+from tests.support.paths import ROOT
+from tests.support.programs import nginx
+from tests.support.programs.etcd_build import CACHE
+from tests.support.programs.processes import CALL_SECONDS, START_SECONDS, free_ports, wait_accepting
+
+_PATH = os.pathsep.join((str(CACHE / "traefik-3.7.1/bin"), os.environ.get("PATH", ""), "/usr/sbin"))
+PROGRAMS = {name: shutil.which(name, path=_PATH) for name in ("haproxy", "nginx", "caddy", "traefik")}
+
+
+def needs(name: str) -> pytest.MarkDecorator:
+    """Return the mark of a test that runs one of `PROGRAMS`."""
+    return pytest.mark.skipif(PROGRAMS[name] is None, reason=f"{name} is not installed: run .ci/install")
+
+
+def _settings(language: str, port: int, members: Sequence[str]) -> str:
+    """Return the guide's block in this language, with the addresses of the test."""
+    block = dict(BLOCK.findall((ROOT / "docs/guides/balancers.md").read_text()))[language]
+    lines = []
+    for line in block.splitlines(keepends=True):
+        if "10.0.0.1:2379" in line:
+            lines += [line.replace("m1", f"m{n}").replace("10.0.0.1:2379", one) for n, one in enumerate(members, 1)]
+        elif not re.search(r"10\.0\.0\.[23]:", line):
+            lines.append(line.replace("10.0.0.9", "127.0.0.1").replace(":2379", f":{port}"))
+    return "".join(lines)
+
+
+def _command(name: str, directory: Path, port: int, members: Sequence[str]) -> list[str]:
+    """Write the configuration, and return the program's arguments."""
+    if name == "nginx":
+        return nginx.configure(directory, _settings("nginx", port, members))
+    if name == "haproxy":
+        # By default, it sizes its tables by the limit of open files, which may be a billion.
+        (directory / "haproxy.cfg").write_text("global\n    maxconn 400\n" + _settings("haproxy", port, members))
+        return ["-db", "-f", "haproxy.cfg"]
+    if name == "caddy":
+        # The port of its administration API is fixed.
+        (directory / "Caddyfile").write_text(_settings("caddyfile", port, members).replace("{", "{\nadmin off", 1))
+        return ["run"]
+    (directory / "raftkv.yaml").write_text(_settings("yaml", port, members))
+    return [*shlex.split(_settings("sh", port, members).replace("\\\n", ""))[1:], "--global.checkNewVersion=false"]
+
+
+def _forwards(endpoint: str) -> bool:
+    with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{endpoint}/version", timeout=CALL_SECONDS):
+        return True
+    return False
+
+
+@contextlib.contextmanager
+def balancer(name: str, directory: Path, members: Sequence[str]) -> Iterator[str]:
+    """Run one of `PROGRAMS` in front of running members (HOST:PORT), and yield its endpoint.
+
+    Its files, such as `output.log`, are in `directory / name`.
+    """
+    (port,) = free_ports(1)
+    endpoint, home = f"127.0.0.1:{port}", directory / name
+    home.mkdir(exist_ok=True)
+    command = [str(PROGRAMS[name]), *_command(name, home, port, members)]
+    with (
+        (home / "output.log").open("wb") as log,
+        subprocess.Popen(command, cwd=home, env={"HOME": str(home)}, stdout=log, stderr=log) as process,
+    ):
+        try:
+            wait_accepting(process, port)
+            if name == "traefik":
+                until(lambda: _forwards(endpoint), "Traefik has read its routes", START_SECONDS)
+            yield endpoint
+        finally:
+            process.kill()
