@@ -70,6 +70,9 @@ an event. The response is of no use until the client has received two thirds of 
 """
 IDLE_BDP_PING_SECONDS: Final = 60.0
 """Delay of the response to a BDP ping if less data is sent."""
+GOAWAY_PING: Final = b"goaway.."
+GOAWAY_SECONDS = 1.0
+"""Maximum wait for the response to the ping that follows the first GOAWAY."""
 
 
 class Connection(StreamOwner):
@@ -145,7 +148,8 @@ class Connection(StreamOwner):
         self.new_requests: list[Stream] = []
         """Requests that the application has not seen yet, in the order of their stream IDs."""
         self.shutting_down = False
-        """Whether a graceful GOAWAY was sent. The connection then closes after its last response."""
+        """Whether the final GOAWAY of a shutdown was sent. The connection then closes after its last response."""
+        self._goaway_timer: asyncio.TimerHandle | None = None
         self._withheld = self.load.prefaces.withheld
         self.load.prefaces.connections[self] = None
         self.write_frames(
@@ -214,7 +218,7 @@ class Connection(StreamOwner):
         self._lost = True
         if self._lingering_close is not None:
             self._lingering_close.closed()
-        for timer in (self._frame_timer, self._bdp_timer):
+        for timer in (self._frame_timer, self._bdp_timer, self._goaway_timer):
             if timer is not None:
                 timer.cancel()
         self._output.clear()
@@ -433,6 +437,8 @@ class Connection(StreamOwner):
                 self._delay_bdp_ping()
             else:
                 self.write_frames(frames.frame(frames.PING, frames.ACK, 0, payload))
+        elif payload == GOAWAY_PING and self._goaway_timer is not None:
+            self._refuse_requests()
 
     def _sent_bytes(self) -> int:
         return self._total_window - self._window
@@ -472,7 +478,7 @@ class Connection(StreamOwner):
 
     def _receive_goaway(self, last_stream: int) -> None:
         """Close the connection after the last response, because the client sends no more requests."""
-        self.shutdown()
+        self._refuse_requests()
 
     # Requests
 
@@ -590,8 +596,18 @@ class Connection(StreamOwner):
     # Shutdown
 
     def shutdown(self) -> None:
-        """Accept no more requests (GOAWAY), and close the connection after the last response."""
+        """Send the client away, and close the connection after the last response. Safe to call twice.
+
+        The first GOAWAY excludes no request, because a proxy cannot repeat those that are on their way. The final one
+        follows after a round trip (RFC 9113, section 6.8).
+        """
         self.send_preface()
+        if not (self.closed or self.shutting_down) and self._goaway_timer is None:
+            self._goaway_timer = self._loop.call_later(GOAWAY_SECONDS, self._refuse_requests)
+            self.write_frames(frames.goaway(frames.STREAM_MASK, ErrorCode.NO_ERROR))
+            self.write_frames(frames.frame(frames.PING, 0, 0, GOAWAY_PING))
+
+    def _refuse_requests(self) -> None:
         if not (self.closed or self.shutting_down):
             self.shutting_down = True
             self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR))

@@ -125,8 +125,7 @@ class HttpServer:
         """Send GOAWAY, end streaming calls, wait for other requests, and close. Safe to call twice.
 
         A member replaces the server of its peer port when it begins or ends a repair, and no request must fail because
-        of that. So a connection that was just accepted has a third of the grace period to send an HTTP/1.1 request. A
-        new HTTP/2 client gets GOAWAY, and repeats its request on another connection.
+        of that. So a connection that was just accepted has a third of the grace period to send its first request.
         """
         again, self._stopping = self._stopping, True
         self._stop_listening()

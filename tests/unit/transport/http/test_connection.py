@@ -447,7 +447,39 @@ async def test_a_client_has_a_limited_share_of_an_iteration() -> None:
 # Shutdown
 
 
-async def test_requests_after_goaway_are_ignored() -> None:
+async def answer_ping(client: Client, *before: bytes) -> None:
+    """Expect the first step of a shutdown, and answer it after some frames that were on their way."""
+    await run_iterations()
+    goaway, ping = client.received()[-2:]
+    assert raw(goaway.kind, 0, 0, goaway.payload) == frames.goaway((1 << 31) - 1, ErrorCode.NO_ERROR)
+    assert (ping.kind, ping.flags) == (frames.PING, 0)
+    client.send(*before, raw(frames.PING, frames.ACK, 0, ping.payload))
+    await run_iterations()
+
+
+async def test_requests_that_cross_the_first_goaway_are_served() -> None:
+    app = App()
+    client = Client(app)
+    client.connection.shutdown()
+    client.connection.shutdown()
+    await answer_ping(client, client.headers(1, GET), raw(frames.PING, frames.ACK, 0, bytes(8)), client.headers(3, GET))
+    found = client.received()
+    assert [frame.payload for frame in found if frame.kind == frames.GOAWAY] == [b"\0\0\0\3\0\0\0\0"]
+    assert {frame.stream for frame in found if frame.kind == D and frame.flags & END} == {1, 3}
+    assert client.transport.ended
+
+
+@pytest.mark.loop("virtual")
+async def test_a_client_that_ignores_the_ping_gets_the_final_goaway_later() -> None:
+    client = Client(App())
+    client.connection.shutdown()
+    await asyncio.sleep(0.9 * module.GOAWAY_SECONDS)
+    assert not client.transport.ended
+    await asyncio.sleep(0.2 * module.GOAWAY_SECONDS)
+    assert (client.goaway(), client.transport.ended) == ((0, 0), True)
+
+
+async def test_requests_after_the_final_goaway_are_ignored() -> None:
     release = asyncio.Event()
 
     async def held(scope: Scope, receive: Receive, send: Send) -> None:
@@ -459,7 +491,7 @@ async def test_requests_after_goaway_are_ignored() -> None:
     client.send(client.headers(1, GET))
     await run_iterations()
     client.connection.shutdown()
-    await run_iterations()
+    await answer_ping(client)
     assert client.goaway() == (1, 0)
     client.send(
         client.headers(3, POST, end=False), raw(D, END, 3, b"x"), frames.number_frame(frames.WINDOW_UPDATE, 3, 9)
@@ -479,6 +511,7 @@ async def test_a_connection_that_shuts_down_closes_after_its_last_response() -> 
     client.send(client.headers(1, GET), client.headers(3, GET))
     await run_iterations()
     client.connection.shutdown()
+    client.send(raw(frames.PING, frames.ACK, 0, module.GOAWAY_PING))
     await run_iterations()
     assert not client.transport.ended
     client.send(frames.number_frame(frames.WINDOW_UPDATE, 1, 5000), frames.number_frame(frames.RST_STREAM, 3, 8))
