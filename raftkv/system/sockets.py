@@ -56,13 +56,16 @@ def allow_restart(listener: socket.socket) -> None:
 
 
 def detect_dead_peers(listener: socket.socket, seconds: int) -> None:
-    """Let TCP end connections to machines that have not responded for `seconds`. Accepted sockets inherit this."""
+    """Let TCP end idle connections to machines that have not responded for `seconds`. Accepted sockets inherit this.
+
+    TCP_USER_TIMEOUT would cover connections with unsent data too, but Linux also applies it to a live peer whose
+    receive window stays closed. A slow reader needs minutes to open it again.
+    """
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
         ("TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE", seconds // 2),
         ("TCP_KEEPINTVL", seconds // 6),
         ("TCP_KEEPCNT", 3),
-        ("TCP_USER_TIMEOUT", seconds * 1000),
     ):
         if hasattr(socket, name):
             listener.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
