@@ -101,8 +101,8 @@ async def certificates_page(report: Callable[[], TlsReport], query: Query) -> Pa
 
 
 async def _version(query: Query) -> PageResponse:
-    etcd = dict.fromkeys(("etcdserver", "etcdcluster", "storage"), ETCD_API_VERSION)
-    return PageResponse(200, _json({**etcd, "raftkv": __version__}), ((b"content-type", b"application/json"),))
+    headers = (b"content-type", b"application/json"), (b"x-raftkv-version", __version__.encode())
+    return PageResponse(200, _json(dict.fromkeys(("etcdserver", "etcdcluster", "storage"), ETCD_API_VERSION)), headers)
 
 
 async def _health(checks: HealthChecks, query: Query) -> PageResponse:

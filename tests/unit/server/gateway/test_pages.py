@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv import errors
+from raftkv import __version__, errors
 from raftkv.server.gateway import HealthChecks, Router, client_pages, metrics_pages
 from raftkv.transport.http.asgi import CERTIFICATE_USER
 
@@ -170,7 +170,8 @@ def test_version_has_the_keys_of_etcd() -> None:
     versions = json.loads(body)
     assert status == 200
     assert headers["content-type"] == "application/json"
-    assert list(versions) == ["etcdserver", "etcdcluster", "storage", "raftkv"]
+    assert list(versions) == ["etcdserver", "etcdcluster", "storage"], "etcd3-py fails on a key that it does not know"
+    assert headers["x-raftkv-version"] == __version__
     assert versions["etcdserver"].startswith("3.")
 
 
