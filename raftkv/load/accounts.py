@@ -1,8 +1,8 @@
 """The memory of one connection, as a part of the member's budget.
 
 A connection holds two kinds of memory. Its calls ask for theirs (`grants`), so they can wait or be refused.
-Its buffers fill without asking, because the client sends too much or reads too little. Only closing the connection
-empties them, and the `evictor` decides when.
+Its buffers fill without asking, because the client sends too much or reads too little. Only resetting a stream or
+closing the connection empties them, and the `evictor` decides when.
 """
 
 from collections.abc import Callable
@@ -98,9 +98,11 @@ class Account(Holder):
         return self.memory.crowds_out(self.total_bytes + self.response_bytes + self.watcher_bytes, size)
 
     def evict_for(self, size: int) -> None:
-        """Start the evictor for a call that waits for `size` bytes, unless only its own connection holds it back."""
+        """Start the evictor for a call that waits for `size` bytes. Others are spared if they do not hold it back."""
         if size > self.memory.free_bytes or not self.crowds_out(size):
             self.memory.on_shortage(size)
+        else:
+            self.memory.on_crowding(self)
 
     async def wait(self, priority: Priority, wait: Wait) -> bool:
         """Wait in a queue, and return whether an attempt has succeeded."""

@@ -1,17 +1,18 @@
-"""Takes memory back from clients, by closing their connections or ending their watch streams.
+"""Takes memory back from clients, by closing their connections or ending their streams.
 
-gRPC reports an eviction as UNAVAILABLE. Members are never evicted.
+A proxy's connection carries many clients, so one that has healthy streams loses its stalled streams first.
+gRPC reports such a reset as INTERNAL, and other evictions as UNAVAILABLE. Members are never evicted.
 An authenticated client is never evicted for unary calls that wait for the member.
 """
 
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from raftkv.load.accounts import Account, Trust
-from raftkv.load.memory import Holder, MemoryBudget
+from raftkv.load.memory import HeldStream, Holder, MemoryBudget
 from raftkv.load.policy import IDLE_BYTES, SHRUNK_EIGHTHS, SMALL_BYTES, STALLED_SECONDS, Priority
 from raftkv.load.waiting import queue_of
 from raftkv.system import resources
@@ -36,6 +37,7 @@ class Evictor:
         """Whether an overflow has caused a search in this iteration. The memory of its victims is not free yet."""
         self.evictions = 0
         memory.on_shortage, memory.on_overflow = self._relieve, self._end_overflow
+        memory.on_crowding = self._relieve_connection
 
     def _relieve(self, size: int) -> None:
         """Act on a call that has waited for `size` bytes, or on memory that has passed the ceiling."""
@@ -47,6 +49,12 @@ class Evictor:
         self._shrink_loans()
         self._shrink_lasting()
 
+    def _relieve_connection(self, holder: Holder) -> None:
+        """Act on a call that only its own connection holds back. Closing that would end the call too."""
+        if holder in self._memory.holders and _now() - holder.swept_at >= _SWEEP_SECONDS:
+            holder.swept_at = _now()
+            self._reset(holder, filter(_stays_stalled, _stalled_streams(holder)))
+
     def _end_overflow(self, grown: Holder | None) -> None:
         """Act on buffers beyond their caps. This cannot wait: in one iteration, thousands of them may grow."""
         memory = self._memory
@@ -55,7 +63,7 @@ class Evictor:
             self.evict(grown, "it holds too much memory")
         elif self._overflowed:
             if grown is not None and grown.buffered() > SMALL_BYTES:
-                self.evict(grown, "memory is short, and its buffers grow")
+                self._take_buffers(grown, "memory is short, and its buffers grow")
         else:
             self._overflowed = True
             if unauthenticated_bytes:
@@ -73,10 +81,13 @@ class Evictor:
 
     def _evict_stalled(self) -> None:
         """Evict every client that has read nothing for `STALLED_SECONDS` of a shortage."""
-        now = _now()
         for holder in [one for one in self._memory.holders if one.holds_back()]:
-            holder.stalled_since = holder.stalled_since or now
-            if now - holder.stalled_since >= STALLED_SECONDS:
+            reads_nothing = _stays_stalled(holder)
+            if not reads_nothing or _has_healthy_streams(holder):
+                self._reset(holder, filter(_stays_stalled, _stalled_streams(holder)))
+                # Any other data waits for the connection itself.
+                reads_nothing = reads_nothing and holder.holds_back() and not _stalled_streams(holder)
+            if reads_nothing:
                 self.evict(holder, _NOT_READING)
 
     def _shrink_buffers(self) -> None:
@@ -87,7 +98,16 @@ class Evictor:
             return
         for holder in sizes:
             holder.stalled_since = holder.stalled_since or now
-        self._shrink(sizes, sum(sizes.values()) // 2, _NOT_READING, lambda one: (-one.stalled_since, sizes[one]))
+        for holder in _victims(sizes, sum(sizes.values()) // 2, lambda one: (-one.stalled_since, sizes[one])):
+            self._take_buffers(holder, _NOT_READING)
+
+    def _take_buffers(self, holder: Holder, reason: str) -> None:
+        """Evict a holder at once, unless resetting its stalled streams frees most of its buffers."""
+        before = holder.buffered()
+        if _has_healthy_streams(holder):
+            self._reset(holder, _stalled_streams(holder))
+        if 2 * holder.buffered() > before:
+            self.evict(holder, reason)
 
     def _shrink_loans(self) -> None:
         """Leave half of a part of the reserve to short calls, if calls wait for that part."""
@@ -116,13 +136,9 @@ class Evictor:
         self, sizes: Mapping[Holder, int], excess: int, reason: str, blame: Callable[[Holder], Any] | None = None
     ) -> bool:
         """Evict the largest holders, or those with the most `blame`, until `excess` bytes are gone. Say if any were."""
-        if excess <= 0 or not sizes:
-            return False
-        for holder in sorted(sizes, key=blame or sizes.__getitem__, reverse=True):
-            if excess > 0:
-                excess -= sizes[holder]
-                self.evict(holder, reason)
-        return True
+        for holder in _victims(sizes, excess, blame):
+            self.evict(holder, reason)
+        return excess > 0 and bool(sizes)
 
     def may_sweep(self) -> bool:
         """Return whether another search through all holders is due, and count it if so."""
@@ -136,12 +152,41 @@ class Evictor:
         if (entry := self._memory.holders.pop(holder, None)) is None:
             return
         name, close = entry
-        if is_logged(self.evictions):
-            advice = f"If that affects your clients, {resources.MORE_CONNECTIONS}"
-            kind = f"{holder.trust.value} connection" if isinstance(holder, Account) else "watch stream"
-            logger.warning("closing the %s from %s: %s. %s", kind, name, reason, advice)
-        self.evictions += 1
+        kind = f"{holder.trust.value} connection" if isinstance(holder, Account) else "watch stream"
+        self._record(f"closing the {kind} from {name}", reason)
         close()
+
+    def _reset(self, holder: Holder, streams: Iterable[HeldStream]) -> None:
+        if (entry := self._memory.holders.get(holder)) is not None:
+            for stream in streams:
+                self._record(f"resetting a stream from {entry[0]}", "memory is short, and it does not read")
+                stream.evict()
+
+    def _record(self, action: str, reason: str) -> None:
+        if is_logged(self.evictions):
+            logger.warning("%s: %s. If that affects your clients, %s", action, reason, resources.MORE_CONNECTIONS)
+        self.evictions += 1
+
+
+def _victims(sizes: Mapping[Holder, int], excess: int, blame: Callable[[Holder], Any] | None) -> Iterator[Holder]:
+    for holder in sorted(sizes, key=blame or sizes.__getitem__, reverse=True) if excess > 0 else ():
+        if excess > 0:
+            excess -= sizes[holder]
+            yield holder
+
+
+def _stalled_streams(holder: Holder) -> list[HeldStream]:
+    return [stream for stream in holder.streams if stream.is_stalled()]
+
+
+def _has_healthy_streams(holder: Holder) -> bool:
+    return not all(stream.is_stalled() for stream in holder.streams)
+
+
+def _stays_stalled(one: Holder | HeldStream) -> bool:
+    """Note that a shortage has found it stalled. Return whether it has read nothing for `STALLED_SECONDS` since."""
+    one.stalled_since = one.stalled_since or _now()
+    return _now() - one.stalled_since >= STALLED_SECONDS
 
 
 def _unauthenticated_bytes(holder: Holder) -> int:

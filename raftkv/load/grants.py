@@ -116,6 +116,8 @@ class Grant:
     def _evict_for(self, size: int) -> None:
         if self._is_within_cap(size) or size > self.account.memory.free_bytes:
             self.account.evict_for(size)
+        else:
+            self.account.memory.on_crowding(self.account)
 
     def _find_room(self, size: int, *, in_turn: bool) -> bool:
         """Apply rules 1 and 2. Unless `in_turn`, neither other calls nor the connection's share hold it back."""

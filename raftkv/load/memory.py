@@ -7,9 +7,9 @@ ask, so only the `evictor` bounds them. Caches are dropped before any call waits
 The budget belongs to the thread of the event loop.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftkv.load.policy import IDLE_BYTES, Limits, Priority
 from raftkv.system.resources import UNLIMITED
@@ -18,12 +18,29 @@ MEASURED_BYTES: Final = 1 << 20
 """Growth after which the process is measured again."""
 
 
+class HeldStream(Protocol):
+    """An HTTP/2 stream, as the evictor sees it. On a proxy's connection, each may belong to another client."""
+
+    stalled_since: float
+    """As in `Holder`."""
+
+    def is_stalled(self) -> bool:
+        """Return whether its data waits for its own flow-control window, rather than for the connection."""
+
+    def evict(self) -> None:
+        """Reset the stream, which frees its data at once."""
+
+
 class Holder:
     """A connection or a watch stream, as the evictor sees it."""
 
     def __init__(self) -> None:
         self.stalled_since = 0.0
         """Loop time at which a shortage found its buffers in use; 0 after the client has read something."""
+        self.swept_at = float("-inf")
+        """Loop time at which its own calls have last started the evictor."""
+        self.streams: Collection[HeldStream] = ()
+        """The open streams of an HTTP/2 connection."""
 
     def buffered(self) -> int:
         """Return the bytes that wait because the client reads too little or sends too much."""
@@ -118,6 +135,7 @@ class MemoryBudget:
         self.holders: dict[Holder, tuple[str, Callable[[], None]]] = {}
         """What can be evicted, each with its client's address, and a function that schedules its end."""
         self.on_shortage: Callable[[int], None] = _ignore
+        self.on_crowding: Callable[[Holder], None] = _ignore
         self.on_overflow: Callable[[Holder | None], None] = _ignore
         """The entry points of the `Evictor`."""
 

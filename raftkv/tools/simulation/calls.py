@@ -206,12 +206,16 @@ class Exchange:
             self._take(payload)
         elif kind == frames.RST_STREAM:
             code = frames.ErrorCode(int.from_bytes(payload, "big"))
-            assert code in (frames.ErrorCode.CANCEL, frames.ErrorCode.REFUSED_STREAM), f"a call ends with {code.name}"
+            evicted = code is frames.ErrorCode.INTERNAL_ERROR and self._is_stalled()
+            assert evicted or code.name in ("CANCEL", "REFUSED_STREAM"), f"a call ends with {code.name}"
             self.end(None, "the stream is reset")
         elif kind == frames.HEADERS and flags & frames.END_STREAM:
             # The member's header blocks do not depend on each other.
             status = dict(Decoder(_MAX_BYTES).decode(payload))
             self.end(int(status[b"grpc-status"]), unquote(status.get(b"grpc-message", b"").decode("latin-1")))
+
+    def _is_stalled(self) -> bool:
+        return self._held is not None or not self.connection.window_bytes
 
     def _take(self, body: bytes) -> None:
         if self._over:

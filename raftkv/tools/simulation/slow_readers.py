@@ -58,10 +58,11 @@ class SlowReaders:
         """Write the keys, read them slowly, and delete them while the member is full.
 
         Raises:
-            Violation: a call hangs, a response is incomplete, or the deletion is refused.
+            Violation: a call hangs, a response is incomplete, a healthy stream is evicted, or the deletion is refused.
         """
         await self._write()
         await self._read_slowly()
+        await self._share_a_connection()
         await self._delete_while_full()
         self._cleanup.close()
 
@@ -90,6 +91,26 @@ class SlowReaders:
         responses = [rpc_pb2.WatchResponse.FromString(one) for one in watch.responses]
         seen = {(one.watch_id, event.kv.key) for one in responses for event in one.events}
         return len(seen) == WATCHERS * len(self._values) or any(one.canceled for one in responses)
+
+    async def _share_a_connection(self) -> None:
+        """Stall one stream of a connection, as the client of a proxy does, while another call waits for memory."""
+        member, shared, other = self._member, self._connect(8 << 10), self._connect(WINDOW_BYTES)
+        stalled, healthy = self._start(shared, RANGE, [LIST]), self._watch(shared)
+        stalled.exchange.hold()
+        await self._succeeds(self._start(shared, RANGE, [LIST]))
+        await self._wait(healthy, lambda: self._has_all_events(healthy))
+        index = Holding(member.memory)
+        member.loop.call_soon(index.resize, member.memory.limits.max_bytes)
+        await asyncio.sleep(0.3)
+        waiting = self._watch(other)
+        await self._wait(stalled, lambda: waiting.ended)
+        member.loop.call_soon(index.resize, 0)
+        if shared.closed and not healthy.code:
+            raise self._violation(healthy, "loses its connection because of another stream")
+        if not stalled.ended and "in flight" in waiting.details:
+            raise self._violation(stalled, "keeps its unread response, although another call waits")
+        shared.close()
+        other.close()
 
     async def _delete_while_full(self) -> None:
         member, quiet = self._member, self._connect(WINDOW_BYTES)

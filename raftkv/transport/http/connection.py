@@ -109,6 +109,7 @@ class Connection(StreamOwner):
             account: counts the connection's memory.
         """
         super().__init__(load or ServerLoad(), account)
+        self.account.streams = self._streams.values()
         self._transport = transport
         self._app = app
         self._try_inline: Callable[[Stream], bool] | None = getattr(app, "try_inline", None)

@@ -30,6 +30,8 @@ class SendQueue:
         self.counts_unsent = True
         """Whether `unsent_bytes` count as a buffer. They do not if the response's grant covers them."""
         self.queued = False
+        self.stalled_since = 0.0
+        """Loop time at which the evictor found its window closed; 0 after it has sent queued data."""
         self.last_flags = 0
         """Flags of the frame that empties the queue."""
 
@@ -347,7 +349,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         else:
             stream.unsent[0] = data[size:]
         self._window -= size
-        self.account.stalled_since = 0.0
+        self.account.stalled_since = stream.stalled_since = 0.0
         stream.window_offset -= size
         stream.unsent_bytes -= size
         if stream.counts_unsent:

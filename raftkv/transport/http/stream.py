@@ -243,9 +243,9 @@ class Stream(SendQueue):
     def _end(self, last_frame: bytes) -> None:
         if self.unsent:
             self._last_frame = last_frame
-            self.count_overhead(CALL_BYTES)
             self._expect_progress(0)
-        else:
+            self.count_overhead(CALL_BYTES)
+        elif not self.closed:
             self._connection.write_frames(last_frame)
             self._connection.response_sent(self)
 
@@ -351,6 +351,15 @@ class Stream(SendQueue):
             _wake(self._send_waiter)
         if self._last_frame and not self.unsent:
             self._end(self._last_frame)
+
+    def is_stalled(self) -> bool:
+        """Return whether data waits for the stream's own window. So does data that is counted but not queued yet."""
+        return bool(self.unsent) and not self.queued
+
+    def evict(self) -> None:
+        """Reset the stream for the evictor. That may happen within any call that counts memory."""
+        # After CANCEL, etcd's Go client would not resume its watches. REFUSED_STREAM would let it repeat a write.
+        self._connection.reset(self, ErrorCode.INTERNAL_ERROR)
 
     def close(self) -> None:
         """Discard received and unsent data, and tell a waiting application that the client disconnected."""

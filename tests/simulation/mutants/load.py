@@ -76,6 +76,13 @@ def nobody_is_evicted(original: Any) -> Any:
     return lambda *_: None
 
 
+@searched("I60", seeds=10, faults="greedy-clients", seconds=1)
+@replaces(Stream, "is_stalled")
+def stalled_stream_closes_its_connection(original: Any) -> Any:
+    """A client that does not read takes along the others that share its connection."""
+    return lambda self: False
+
+
 @searched("I59", seeds=10, faults="greedy-clients", seconds=1)
 @replaces(Stream, "hold")
 def sent_response_keeps_its_grant(original: Any) -> Any:

@@ -7,6 +7,7 @@ from typing import Any
 
 import hpack
 
+from raftkv.load.accounts import Account
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
 from raftkv.transport.http.connection import Connection
@@ -95,11 +96,12 @@ class Client:
     forgotten: int = 0
     load: ServerLoad | None = None
     ping_seconds: float = 0.0
+    account: Account | None = None
 
     def __post_init__(self) -> None:
         self.transport = Transport()
         self.connection = Connection(
-            self.app, self.transport, self.max_streams, self._forget, load=self.load, ping_seconds=self.ping_seconds
+            self.app, self.transport, self.max_streams, self._forget, "", self.load, self.ping_seconds, self.account
         )
         self.transport.protocol = self.connection
         self.encoder = hpack.Encoder()
