@@ -184,6 +184,8 @@ class AsyncConnections:
     async def probe(self, target: str, seconds: float) -> str:
         """Wait up to `seconds` for a response from an endpoint. Return why there was none; empty if there was one."""
         deadline = time.monotonic() + seconds
+        if self.rotation.begin_reconnect(target, time.monotonic()):
+            self._working.discard(target)
         if target not in self._working and (cause := await self._configure(target, seconds)):
             return cause
         try:
@@ -278,8 +280,9 @@ class AsyncConnections:
             except (OSError, ValueError) as error:
                 return causes.explain_exception(target, error)
         self.check()
-        channel = ChannelSettings(address, tls, handshake_seconds, self.settings.max_response_bytes)
-        await self._transport.configure(target, channel)
+        reconnects = self.rotation.reconnects[target]
+        channel = ChannelSettings(address, tls, handshake_seconds, self.settings.max_response_bytes, reconnects)
+        self._transport.configure(target, channel)
         self._working.add(target)
         return ""
 

@@ -63,6 +63,11 @@ class BidiStream(Generic[Q, A]):
         self.reader = _keep(asyncio.create_task(self._read(rpc, deliver)))
         """Ends when the stream does."""
 
+    @property
+    def retired(self) -> bool:
+        """Whether new calls use another connection, and so perhaps another member."""
+        return self._channel.retired
+
     def send(self, request: Q) -> None:
         """Queue a request."""
         self._requests.put_nowait(request.SerializeToString())
@@ -98,6 +103,10 @@ class BidiStream(Generic[Q, A]):
             end = status(error.code(), error.details())
         except StatusError as error:
             end = StatusError(error.code, error.message)
+        except asyncio.CancelledError as error:
+            # The task keeps the traceback, which refers to the call. That would keep a closed channel connected.
+            error.__traceback__ = None
+            raise
         finally:
             self.close()
             # Drop the call, because `grpc.aio` keeps running while any of its objects exists.
@@ -115,6 +124,9 @@ class _Channel:
     def __init__(self, settings: ChannelSettings) -> None:
         self.inherited = False
         """Whether it belongs to the parent process, so that nothing may touch it."""
+        self.retired = False
+        """Whether it was replaced, and closes after the last of its `calls`."""
+        self.calls: set[object] = set()
         forks.HOOK.channel_opened()
         credentials = settings.credentials()
         self.grpc: Any = (
@@ -147,7 +159,8 @@ class Transport:
 
     def __init__(self) -> None:
         self._settings: dict[str, ChannelSettings] = {}
-        self._channels: dict[str, _Channel] = {}
+        self._channels: dict[str | _Channel, _Channel] = {}
+        """The current channels by their targets, and the retired ones by themselves."""
         self._streams: set[BidiStream[Any, Any]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
@@ -169,11 +182,12 @@ class Transport:
         if loop is not self._loop:
             raise RuntimeError("a watch, lease or lock belongs to the event loop that has created it: use it there")
 
-    async def configure(self, target: str, settings: ChannelSettings) -> None:
-        """Set the settings of a target. If they have changed, its channel is replaced."""
+    def configure(self, target: str, settings: ChannelSettings) -> None:
+        """Set the settings of a target. If they have changed, new calls get a new channel, and the others continue."""
         old, self._settings[target] = self._settings.get(target, settings), settings
         if old != settings and (channel := self._channels.pop(target, None)) is not None:
-            await channel.close()
+            self._channels[channel], channel.retired = channel, True
+            self._release(channel, None)
 
     async def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
         """Make a unary call.
@@ -184,11 +198,11 @@ class Transport:
             seconds: time limit of the call.
             metadata: gRPC metadata of the call.
         """
-        call = object()
+        call, channel = object(), None
         try:
             while not gates.ASYNC.admits(call):
                 await asyncio.sleep(POLL_SECONDS)
-            channel = self._channels.get(target) or self._open_channel(target)
+            channel = self._use(target, call)
             response = await (channel.methods.get(rpc.path) or channel.unary(rpc.path))(
                 request.SerializeToString(), timeout=grpc_timeout(seconds), metadata=_converted(metadata)
             )
@@ -201,6 +215,7 @@ class Transport:
             raise
         finally:
             gates.ASYNC.calls.pop(call, None)
+            self._release(channel, call)
         return parse(rpc, response)
 
     async def read(
@@ -214,11 +229,11 @@ class Transport:
             seconds: time limit of the whole stream.
             metadata: gRPC metadata of the call.
         """
-        entry, call = object(), None
+        entry, call, channel = object(), None, None
         try:
             while not gates.ASYNC.admits(entry):
                 await asyncio.sleep(POLL_SECONDS)
-            channel = self._channels.get(target) or self._open_channel(target)
+            channel = self._use(target, entry)
             data = request.SerializeToString()
             call = channel.grpc.unary_stream(rpc.path)(data, timeout=grpc_timeout(seconds), metadata=metadata)
             async for response in call:
@@ -231,9 +246,10 @@ class Transport:
             _raise_if_closed()
             raise
         finally:
-            if call is not None and not channel.inherited:
+            if call is not None and channel is not None and not channel.inherited:
                 call.cancel()
             gates.ASYNC.calls.pop(entry, None)
+            self._release(channel, entry)
 
     def open(
         self,
@@ -248,17 +264,23 @@ class Transport:
             target: an endpoint that was passed to `configure`.
             rpc, metadata, deliver: as for `BidiStream`.
         """
-        call = object()
+        call, channel = object(), None
+
+        def finish(_: object = None) -> None:
+            gates.ASYNC.calls.pop(call, None)
+            self._release(channel, call)
+
         try:
             if not gates.ASYNC.admits(call):
                 raise closed_for_fork()
-            stream = BidiStream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
+            channel = self._use(target, call)
+            stream = BidiStream(channel, rpc, metadata, deliver)
         except BaseException:
-            gates.ASYNC.calls.pop(call, None)
+            finish()
             raise
         self._streams.add(stream)
         stream.reader.add_done_callback(lambda _: self._streams.discard(stream))
-        stream.reader.add_done_callback(lambda _: gates.ASYNC.calls.pop(call, None))
+        stream.reader.add_done_callback(finish)
         return stream
 
     async def close(self) -> None:
@@ -301,7 +323,25 @@ class Transport:
             channel.disown()
 
     def _take_channels(self) -> list[_Channel]:
-        return [channel for target in tuple(self._channels) if (channel := self._channels.pop(target, None))]
+        return [channel for key in tuple(self._channels) if (channel := self._channels.pop(key, None))]
+
+    def _use(self, target: str, call: object) -> _Channel:
+        """Return the channel of a target, and keep it open until `_release`."""
+        channel = self._channels.get(target) or self._open_channel(target)
+        channel.calls.add(call)
+        return channel
+
+    def _release(self, channel: _Channel | None, call: object) -> None:
+        if channel is not None:
+            channel.calls.discard(call)
+            if channel.retired and not channel.calls and channel in self._channels:
+                # RuntimeError: a finalizer ends the call, without an event loop. The channel closes with the others.
+                with contextlib.suppress(RuntimeError):
+                    _keep(asyncio.get_running_loop().create_task(self._close_retired(channel)))
+
+    async def _close_retired(self, channel: _Channel) -> None:
+        if self._channels.pop(channel, None):
+            await channel.close()
 
     def _open_channel(self, target: str) -> _Channel:
         if self._closed:

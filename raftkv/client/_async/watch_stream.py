@@ -241,6 +241,12 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             if current.frozen and len(self.connections.rotation.targets) > 1:
                 self._failed(current.frozen)
                 return
+            if current.frozen:
+                # Keep the stream until a new connection to the only endpoint responds.
+                self.connections.rotation.leave(self._target)
+            elif current.silent and stream.retired:
+                self._close()
+                return
             current.heartbeat_at = time.monotonic() + HEARTBEAT_SECONDS
             current.silent = current.wants_progress = True
         if current.wants_progress:
@@ -257,7 +263,10 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         # etcd does not answer a request for progress while a watcher lags, so silence alone proves nothing.
         cause = await self.connections.probe(self._target, self._probe_seconds)
         # On a slow link, a large event can delay the probe. Allow more time after each failure.
-        self._probe_seconds = self._probe_seconds * 2 if cause else PROBE_SECONDS
+        if cause:
+            self._probe_seconds *= 2
+        elif not (self._stream and self._stream.retired):
+            self._probe_seconds = PROBE_SECONDS
         return cause
 
     async def _has_reliable_progress(self) -> bool | None:

@@ -17,7 +17,7 @@ FORKING = "the process is forking"
 
 _OPTIONS = (
     ("grpc.max_send_message_length", -1),
-    # Without a service config, grpcio retries only calls that no server has started, for example after a GOAWAY.
+    # Without a retry policy, grpcio retries only calls that no server has started, for example after a GOAWAY.
     # `failover` decides about all others.
     ("grpc.enable_retries", 1),
     ("grpc.primary_user_agent", USER_AGENT),
@@ -38,6 +38,8 @@ _OPTIONS = (
     ("grpc.http2.ping_timeout_ms", 5_000),
     ("grpc.http2.max_pings_without_data", 0),
 )
+_SHUFFLE = ("grpc.service_config", '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}')
+"""Tries the addresses of a name in random order. Otherwise each new connection would reach the same one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +51,8 @@ class ChannelSettings:
     handshake_seconds: float
     """Time limit of one attempt to connect, including TLS."""
     max_response_bytes: int
+    reconnects: int = 0
+    """Number of connections to this address that the client has given up."""
 
     @property
     def options(self) -> list[tuple[str, int | str]]:
@@ -56,7 +60,8 @@ class ChannelSettings:
         # Despite its name, this option is the time limit of an attempt to connect.
         limit = ("grpc.min_reconnect_backoff_ms", int(self.handshake_seconds * 1000))
         name = [("grpc.ssl_target_name_override", self.tls.server_name)] if self.tls and self.tls.server_name else []
-        return [*_OPTIONS, ("grpc.max_receive_message_length", self.max_response_bytes), limit, *name]
+        order = [_SHUFFLE] if self.reconnects else []
+        return [*_OPTIONS, ("grpc.max_receive_message_length", self.max_response_bytes), limit, *name, *order]
 
     def credentials(self) -> grpc.ChannelCredentials | None:
         """Return gRPC's credentials; None: the channel does not use TLS."""

@@ -11,9 +11,11 @@ Each call uses one `Attempts`. The rules:
    learner or is overloaded. In the first two cases, attempts continue until the call's time is up, since an election
    takes about a second. A read that meets a damaged store also moves on.
 5. The next call begins at another endpoint if this one could not be reached, did not respond or refused in that way.
+6. An endpoint that was left gets a new connection, because a balancer or a DNS name may lead to another member.
 """
 
 import math
+from collections import Counter
 from collections.abc import Iterable
 
 from raftkv import errors
@@ -29,6 +31,8 @@ MAX_ATTEMPT_TIMEOUT_SECONDS = 2.0
 """Maximum wait for the response to a read before another endpoint is tried (rule 3)."""
 MAX_RESERVE_SECONDS = 1.0
 """Maximum time at the end of a call in which no attempt begins. A write that is cut off has an unknown outcome."""
+RECONNECT_SECONDS = 0.5
+"""Minimum average time between a client's new connections (rule 6). Without a quorum, all clients leave all members."""
 
 _UNANSWERED = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
@@ -41,6 +45,12 @@ class Rotation:
         self.current = self.targets[0]
         """The endpoint that the next call tries first."""
         self._ready: set[str] = set()
+        self._answered: set[str] = set()
+        """Targets whose current connection has answered. The others may be in a slow handshake, which must continue."""
+        self._left: set[str] = set()
+        self._reconnect_at: dict[str, float] = {}
+        self.reconnects = Counter[str]()
+        """Number of connections that were given up, for each target."""
 
     def is_ready(self, target: str) -> bool:
         """Return whether `target` can be used without a probe."""
@@ -49,6 +59,17 @@ class Rotation:
     def responded(self, target: str) -> None:
         """Record that `target` has answered a probe."""
         self._ready.add(target)
+        self._answered.add(target)
+
+    def begin_reconnect(self, target: str, now: float) -> bool:
+        """Return whether `target` must get a new connection before it is probed, and count that if so."""
+        if target not in self._left or now < self._reconnect_at.get(target, now):
+            return False
+        for targets in (self._left, self._answered, self._ready):
+            targets.discard(target)
+        self._reconnect_at[target] = now + RECONNECT_SECONDS * len(self.targets)
+        self.reconnects[target] += 1
+        return True
 
     def doubt(self, target: str) -> None:
         """Require a new probe of `target`."""
@@ -57,6 +78,8 @@ class Rotation:
     def leave(self, target: str) -> None:
         """Record a failure of `target`. If it is the current endpoint, advance to the next one and probe that first."""
         self._ready.discard(target)
+        if target in self._answered:
+            self._left.add(target)
         if self.current == target:
             targets = self.targets
             following = targets[(targets.index(target) + 1) % len(targets)] if target in targets else targets[0]

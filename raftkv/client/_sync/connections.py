@@ -185,6 +185,8 @@ class Connections:
     def probe(self, target: str, seconds: float) -> str:
         """Wait up to `seconds` for a response from an endpoint. Return why there was none; empty if there was one."""
         deadline = time.monotonic() + seconds
+        if self.rotation.begin_reconnect(target, time.monotonic()):
+            self._working.discard(target)
         if target not in self._working and (cause := self._configure(target, seconds)):
             return cause
         try:
@@ -279,7 +281,8 @@ class Connections:
             except (OSError, ValueError) as error:
                 return causes.explain_exception(target, error)
         self.check()
-        channel = ChannelSettings(address, tls, handshake_seconds, self.settings.max_response_bytes)
+        reconnects = self.rotation.reconnects[target]
+        channel = ChannelSettings(address, tls, handshake_seconds, self.settings.max_response_bytes, reconnects)
         self._transport.configure(target, channel)
         self._working.add(target)
         return ""

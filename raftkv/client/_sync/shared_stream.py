@@ -166,7 +166,9 @@ class SharedStream(ABC, Generic[Q, A]):
         """Give up the stream, and decide when and where to open the next one."""
         self.problem = error
         if is_transient(error) or error.code in BROKEN:
-            self.connections.rotation.leave(self._target)
+            # The end of a retired connection says nothing about the member behind the new one.
+            if not (self._stream and self._stream.retired):
+                self.connections.rotation.leave(self._target)
         elif not self.connections.ended and not self._new_token_may_help(error):
             self._refused(error)
         self._reopen_at = time.monotonic() + self._pause()

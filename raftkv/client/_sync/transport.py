@@ -47,6 +47,9 @@ class _Channel:
         """Whether it is being closed because of a fork."""
         self.inherited = False
         """Whether it belongs to the parent process, so that nothing may touch it."""
+        self.retired = False
+        """Whether it was replaced, and closes after the last of its `calls`."""
+        self.calls: set[object] = set()
         self._futures = forks.HOOK.inheritance is forks.Inheritance.RUNNING
         if are_greenlets():
             self._futures = True
@@ -109,6 +112,11 @@ class BidiStream(Generic[Q, A]):
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._call = channel.grpc.stream_stream(rpc.path)(iter(self._requests.get, None), metadata=metadata)
         spawn(_THREAD, lambda: self._read(rpc, deliver))
+
+    @property
+    def retired(self) -> bool:
+        """Whether new calls use another connection, and so perhaps another member."""
+        return self._channel.retired
 
     def send(self, request: Q) -> None:
         """Queue a request."""
@@ -196,7 +204,8 @@ class Transport:
 
     def __init__(self) -> None:
         self._settings: dict[str, ChannelSettings] = {}
-        self._channels: dict[str, _Channel] = {}
+        self._channels: dict[str | _Channel, _Channel] = {}
+        """The current channels by their targets, and the retired ones by themselves."""
         self._closed = False
         self._inherited = False
 
@@ -209,10 +218,13 @@ class Transport:
         """Do nothing: any thread may use the transport."""
 
     def configure(self, target: str, settings: ChannelSettings) -> None:
-        """Set the settings of a target. If they have changed, its channel is replaced."""
+        """Set the settings of a target. If they have changed, new calls get a new channel, and the others continue."""
         old, self._settings[target] = self._settings.get(target, settings), settings
         if old != settings and (channel := self._channels.pop(target, None)) is not None:
-            _close([channel], _CLOSE_SECONDS)
+            self._channels[channel], channel.retired = channel, True
+            self._release(channel, None)
+            if self._closed:
+                self.abandon()
 
     def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
         """Make a unary call.
@@ -229,7 +241,7 @@ class Transport:
             try:
                 while not gate.admits(call):
                     time.sleep(POLL_SECONDS)
-                channel = self._channels.get(target) or self._open_channel(target)
+                channel = self._use(target, call)
                 return parse(rpc, channel.call(rpc.path, request.SerializeToString(), seconds, metadata))
             except BaseException as error:
                 if (failure := _as_status(error)) is None:
@@ -241,6 +253,7 @@ class Transport:
                 gate.calls.pop(call, None)
                 # The traceback of the failure refers to this frame.
                 failure = None
+                self._release(channel, call)
             seconds = max(seconds - (time.monotonic() - begun), min(seconds, _RESEND_SECONDS))
 
     def read(
@@ -256,13 +269,20 @@ class Transport:
         """
         data, deadline = request.SerializeToString(), time.monotonic() + seconds
 
+        call, channel = object(), None
+
         def start() -> Any:
-            channel = self._channels.get(target) or self._open_channel(target)
+            nonlocal channel
+            channel = self._use(target, call)
             return channel.grpc.unary_stream(rpc.path)(data, grpc_timeout(seconds), metadata)
+
+        def run() -> None:
+            responses.run()
+            self._release(channel, call)
 
         responses = _Responses(start, lambda: self._inherited)
         try:
-            spawn(_THREAD, responses.run)
+            spawn(_THREAD, run)
             # Python 3.13 skips `finally` if a signal handler raises an exception at the end of a loop with a condition.
             while True:
                 if (response := responses.take(deadline)) is None:
@@ -287,10 +307,17 @@ class Transport:
             target: an endpoint that was passed to `configure`.
             rpc, metadata, deliver: as for `BidiStream`.
         """
-        call = object()
+        call, channel = object(), None
+
+        def receive(stream: BidiStream[Q, A], message: A | StatusError) -> None:
+            deliver(stream, message)
+            if isinstance(message, StatusError):
+                self._release(channel, call)
+
         try:
             _enter(gates.READS, call)
-            return BidiStream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
+            channel = self._use(target, call)
+            return BidiStream(channel, rpc, metadata, receive)
         except ValueError as error:
             raise _as_status(error) or error from None
         finally:
@@ -324,7 +351,23 @@ class Transport:
             channel.disown()
 
     def _take_channels(self) -> list[_Channel]:
-        return [channel for target in tuple(self._channels) if (channel := self._channels.pop(target, None))]
+        return [channel for key in tuple(self._channels) if (channel := self._channels.pop(key, None))]
+
+    def _use(self, target: str, call: object) -> _Channel:
+        """Return the channel of a target, and keep it open until `_release`."""
+        while True:
+            channel = self._channels.get(target) or self._open_channel(target)
+            # In this order, either `configure` sees the call, or the call sees that the channel is retired.
+            channel.calls.add(call)
+            if not channel.retired:
+                return channel
+            self._release(channel, call)
+
+    def _release(self, channel: _Channel | None, call: object) -> None:
+        if channel is not None:
+            channel.calls.discard(call)
+            if channel.retired and not channel.calls and self._channels.pop(channel, None):
+                _close([channel], 0)
 
     def _open_channel(self, target: str) -> _Channel:
         self._check_open()

@@ -7,7 +7,7 @@ import shlex
 import shutil
 import subprocess
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -40,20 +40,20 @@ def _settings(language: str, port: int, members: Sequence[str]) -> str:
     return "".join(lines)
 
 
-def _command(name: str, directory: Path, port: int, members: Sequence[str]) -> list[str]:
+def _command(name: str, directory: Path, settings: Callable[[str], str]) -> list[str]:
     """Write the configuration, and return the program's arguments."""
     if name == "nginx":
-        return nginx.configure(directory, _settings("nginx", port, members))
+        return nginx.configure(directory, settings("nginx"))
     if name == "haproxy":
         # By default, it sizes its tables by the limit of open files, which may be a billion.
-        (directory / "haproxy.cfg").write_text("global\n    maxconn 400\n" + _settings("haproxy", port, members))
+        (directory / "haproxy.cfg").write_text("global\n    maxconn 400\n" + settings("haproxy"))
         return ["-db", "-f", "haproxy.cfg"]
     if name == "caddy":
         # The port of its administration API is fixed.
-        (directory / "Caddyfile").write_text(_settings("caddyfile", port, members).replace("{", "{\nadmin off", 1))
+        (directory / "Caddyfile").write_text(settings("caddyfile").replace("{", "{\nadmin off", 1))
         return ["run"]
-    (directory / "raftkv.yaml").write_text(_settings("yaml", port, members))
-    return [*shlex.split(_settings("sh", port, members).replace("\\\n", ""))[1:], "--global.checkNewVersion=false"]
+    (directory / "raftkv.yaml").write_text(settings("yaml"))
+    return [*shlex.split(settings("sh").replace("\\\n", ""))[1:], "--global.checkNewVersion=false"]
 
 
 def _forwards(endpoint: str) -> bool:
@@ -63,15 +63,16 @@ def _forwards(endpoint: str) -> bool:
 
 
 @contextlib.contextmanager
-def balancer(name: str, directory: Path, members: Sequence[str]) -> Iterator[str]:
+def balancer(name: str, directory: Path, members: Sequence[str], without: str = "") -> Iterator[str]:
     """Run one of `PROGRAMS` in front of running members (HOST:PORT), and yield its endpoint.
 
-    Its files, such as `output.log`, are in `directory / name`.
+    The text `without` is removed from its settings. Its files, such as `output.log`, are in `directory / name`.
     """
     (port,) = free_ports(1)
     endpoint, home = f"127.0.0.1:{port}", directory / name
     home.mkdir(exist_ok=True)
-    command = [str(PROGRAMS[name]), *_command(name, home, port, members)]
+    arguments = _command(name, home, lambda language: _settings(language, port, members).replace(without, ""))
+    command = [str(PROGRAMS[name]), *arguments]
     with (
         (home / "output.log").open("wb") as log,
         subprocess.Popen(command, cwd=home, env={"HOME": str(home)}, stdout=log, stderr=log) as process,

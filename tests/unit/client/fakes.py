@@ -10,6 +10,7 @@ import pytest
 
 from raftkv.client import AsyncClient, rpcs
 from raftkv.client._async.transport import Transport
+from raftkv.client._core.channels import ChannelSettings
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
@@ -25,6 +26,7 @@ class FakeStream:
         self.token = token
         self.requests: list[Any] = []
         self.closed = False
+        self.retired = False
         self._deliver = deliver
         self._serve = serve
 
@@ -68,8 +70,15 @@ class FakeTransport(Transport):
         """The newest stream."""
         return self.streams[-1]
 
-    async def configure(self, *_: Any) -> None:
-        pass
+    def configure(self, target: str, settings: ChannelSettings) -> None:
+        old, self._settings[target] = self._settings.get(target, settings), settings
+        if old != settings:
+            self.reconnected(target)
+
+    def reconnected(self, target: str) -> None:
+        """Handle the replacement of a connection."""
+        for stream in self.streams:
+            stream.retired |= stream.target == target
 
     async def call(self, target: str, rpc: Any, request: Any, seconds: float, *_: Any) -> Any:
         if target in self.frozen:

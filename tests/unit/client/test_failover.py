@@ -7,7 +7,7 @@ import pytest
 from raftkv import errors
 from raftkv.client import OutcomeUnknown, Refused, Unavailable
 from raftkv.client._core import endpoints
-from raftkv.client._core.failover import FIRST_PROBE_SECONDS, Attempts, Rotation
+from raftkv.client._core.failover import FIRST_PROBE_SECONDS, RECONNECT_SECONDS, Attempts, Rotation
 from raftkv.client._core.paging import Pages
 from raftkv.client._core.scope import key_range
 from raftkv.client.errors import classify
@@ -230,3 +230,19 @@ def test_credentials_in_an_endpoint_are_refused_and_not_repeated(form: str, pass
             parse(form.format(password))
         assert "secret" not in str(caught.value)
     assert endpoints.targets("unix:/run/a@b") == ["unix:/run/a@b"]
+
+
+def test_a_connection_is_replaced_only_if_it_has_answered_and_not_too_often() -> None:
+    rotation = Rotation(["a:1", "b:1"])
+    rotation.leave("a:1")
+    assert not rotation.begin_reconnect("a:1", 0), "its handshake may still succeed"
+    rotation.responded("a:1")
+    assert not rotation.begin_reconnect("a:1", 0)
+    rotation.leave("a:1")
+    assert rotation.begin_reconnect("a:1", 0)
+    rotation.leave("a:1")
+    assert not rotation.begin_reconnect("a:1", 100)
+    rotation.responded("a:1")
+    rotation.leave("a:1")
+    assert not rotation.begin_reconnect("a:1", 1.9 * RECONNECT_SECONDS)
+    assert rotation.begin_reconnect("a:1", 2 * RECONNECT_SECONDS)
