@@ -9,10 +9,10 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, Protocol
 
 from raftkv.load.accounts import Account, Trust
-from raftkv.load.memory import HeldStream, Holder, MemoryBudget
+from raftkv.load.memory import Holder, MemoryBudget
 from raftkv.load.policy import IDLE_BYTES, SHRUNK_EIGHTHS, SMALL_BYTES, STALLED_SECONDS, Priority
 from raftkv.load.waiting import queue_of
 from raftkv.system import resources
@@ -23,6 +23,19 @@ logger = logging.getLogger(__name__)
 _SWEEP_SECONDS = 0.5
 """Minimum time between two searches through all holders, unless a cap is exceeded."""
 _NOT_READING = "memory is short, and it does not read or sends too much"
+
+
+class HeldStream(Protocol):
+    """An HTTP/2 stream, as the evictor sees it. On a proxy's connection, each may belong to another client."""
+
+    stalled_since: float
+    """As in `Holder`."""
+
+    def is_stalled(self) -> bool:
+        """Return whether its data waits for its own flow-control window, rather than for the connection."""
+
+    def evict(self) -> None:
+        """Reset the stream, which frees its data at once."""
 
 
 class Evictor:

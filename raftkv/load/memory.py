@@ -9,26 +9,13 @@ The budget belongs to the thread of the event loop.
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from raftkv.load.policy import IDLE_BYTES, Limits, Priority
 from raftkv.system.resources import UNLIMITED
 
 MEASURED_BYTES: Final = 1 << 20
 """Growth after which the process is measured again."""
-
-
-class HeldStream(Protocol):
-    """An HTTP/2 stream, as the evictor sees it. On a proxy's connection, each may belong to another client."""
-
-    stalled_since: float
-    """As in `Holder`."""
-
-    def is_stalled(self) -> bool:
-        """Return whether its data waits for its own flow-control window, rather than for the connection."""
-
-    def evict(self) -> None:
-        """Reset the stream, which frees its data at once."""
 
 
 class Holder:
@@ -39,8 +26,8 @@ class Holder:
         """Loop time at which a shortage found its buffers in use; 0 after the client has read something."""
         self.swept_at = float("-inf")
         """Loop time at which its own calls have last started the evictor."""
-        self.streams: Collection[HeldStream] = ()
-        """The open streams of an HTTP/2 connection."""
+        self.streams: Collection[Any] = ()
+        """The open streams of an HTTP/2 connection, each an `evictor.HeldStream`."""
 
     def buffered(self) -> int:
         """Return the bytes that wait because the client reads too little or sends too much."""

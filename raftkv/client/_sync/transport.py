@@ -366,8 +366,8 @@ class Transport:
     def _release(self, channel: _Channel | None, call: object) -> None:
         if channel is not None:
             channel.calls.discard(call)
-            if channel.retired and not channel.calls and self._channels.pop(channel, None):
-                _close([channel], 0)
+            if channel.retired and not channel.calls and (idle := self._channels.pop(channel, None)):
+                _close([idle], 0)
 
     def _open_channel(self, target: str) -> _Channel:
         self._check_open()

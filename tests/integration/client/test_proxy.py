@@ -1,8 +1,9 @@
 """Both clients behind nginx, which allows 128 streams and 1,000 requests on a connection."""
 
 import asyncio
+import contextlib
+import tempfile
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -88,11 +89,12 @@ async def test_more_tasks_than_streams_hold_leases_and_wait_for_a_lock(proxy: Ng
 def test_streams_survive_limits_of_size_and_idle_time(live: str, tmp_path: Path, prefix: str) -> None:
     """These are the limits that long streams meet by default after 1 MB of requests, or after 60 s of silence."""
     limits = "client_max_body_size 1k; client_body_timeout 2s; grpc_read_timeout 2s;"
-    with (
-        nginx(tmp_path, live, limits) as proxy,
-        both_clients(proxy.endpoint) as clients,
-        both_clients(proxy.endpoint) as quiet,
-    ):
+    with contextlib.ExitStack() as stack:
+        # A client changes its connection after each failure, so only a proxy of its own tells its streams apart.
+        directories = [Path(tempfile.mkdtemp(dir=tmp_path)) for _ in range(4)]
+        proxies = [stack.enter_context(nginx(directory, live, limits)) for directory in directories]
+        four = [stack.enter_context(both_clients(one.endpoint))[number % 2] for number, one in enumerate(proxies)]
+        clients, quiet = four[:2], four[2:]
         spaces = [client.namespace(prefix) for client in clients]
         watches = [keys.watch("k") for keys in spaces]
         # One round of renewals is larger than the limit. With a single lease, the stream is idle for too long instead.
@@ -106,6 +108,5 @@ def test_streams_survive_limits_of_size_and_idle_time(live: str, tmp_path: Path,
         assert not any(lease.lost for lease in leases)
         spaces[0].put("k", "v")
         assert [values(watch, 1) for watch in watches] == [[b"v"], [b"v"]]
-        assert "too large" in proxy.errors()
-        streams = Counter(proxy.connections("LeaseKeepAlive"))
-        assert sum(count > 1 for count in streams.values()) == 4, "nginx has ended streams of each client"
+        assert all("too large" in proxy.errors() for proxy in proxies[:2])
+        assert all(len(proxy.connections("LeaseKeepAlive")) > 1 for proxy in proxies), "nginx has ended their streams"
