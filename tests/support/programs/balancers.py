@@ -46,7 +46,7 @@ def _command(name: str, directory: Path, settings: Callable[[str], str]) -> list
         return nginx.configure(directory, settings("nginx"))
     if name == "haproxy":
         # By default, it sizes its tables by the limit of open files, which may be a billion.
-        (directory / "haproxy.cfg").write_text("global\n    maxconn 400\n" + settings("haproxy"))
+        (directory / "haproxy.cfg").write_text("global\n    maxconn 400\n" + settings("text"))
         return ["-db", "-f", "haproxy.cfg"]
     if name == "caddy":
         # The port of its administration API is fixed.
