@@ -10,7 +10,6 @@ import logging
 import os
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from raftkv import errors
 from raftkv.pb.rpc_pb2 import Member
@@ -91,7 +90,6 @@ class MemberLifecycle:
         """Number of replicas in a row that have stopped before they counted as healthy."""
         self._wait_until = 0.0
         """Time until which connections to the client port may wait, on the event loop's clock."""
-        self._joined = asyncio.Event()
         self._caught_up = asyncio.Event()
         """Set once the current replica has applied its first read index."""
         self.replica: Replica | None = None
@@ -161,7 +159,6 @@ class MemberLifecycle:
         """Serve with a replica until it fails. Return the next state, and the failure."""
         clock = asyncio.get_running_loop().time
         began, self.replica = clock(), replica
-        self._joined.clear()
         self._caught_up.clear()
         self._repairs.returned()
         self._current.enter(State.JOINING if lacks_data(replica) else State.CATCHING_UP)
@@ -174,9 +171,9 @@ class MemberLifecycle:
         self._start_tasks(replica, stay_seconds)
         await self._start_timers(replica)
         self._host.serve_clients(replica)
-        if self._current.state is State.JOINING:
-            await self._let_clients_wait(replica)
-        if self._current.state is State.JOINING:
+        # Joining usually takes less than `START_WAIT_SECONDS`, so let connections wait for it.
+        seconds = max(0.0, self._wait_until - clock())
+        if not await replica.until(lambda: not lacks_data(replica) or replica.fail_stop.stopped, seconds):
             logger.info("this member serves no data until it has caught up with its cluster")
         await self._host.accept_clients()
         self.started.set()
@@ -189,14 +186,6 @@ class MemberLifecycle:
         self._relapses = self._relapses + 1 if clock() - began < HEALTHY_SECONDS + stay_seconds else 0
         return self._after_failure(replica), error
 
-    async def _let_clients_wait(self, replica: Replica) -> None:
-        """Let connections wait until the member has joined, but at most until `START_WAIT_SECONDS` after its start."""
-        seconds = self._wait_until - asyncio.get_running_loop().time()
-        if seconds > 0:
-            joined = self._scope.task(self._joined.wait())
-            ends: list[asyncio.Future[Any]] = [joined, replica.fail_stop.failed]
-            await asyncio.wait(ends, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
-
     def _follow(self, replica: Replica) -> None:
         """Enter the state that the replica is in now."""
         current = self._current
@@ -208,12 +197,10 @@ class MemberLifecycle:
             current.enter(State.YIELDED)
         elif current.state in (State.JOINING, State.YIELDED) and lacks_data(replica):
             current.enter(State.JOINING)
-            return
         elif not self._caught_up.is_set():
             current.enter(State.CATCHING_UP)
         else:
             current.serve(replica.components.availability.problem, replica.components.availability.outage)
-        self._joined.set()
 
     def _drain_before_leaving(self, replica: Replica) -> None:
         """Drain clients from a replica that has just failed, unless the process exits at once."""
