@@ -133,7 +133,7 @@ class Standing:
 
     @property
     def displaced(self) -> list[NodeId]:
-        """The other members at whose URLs a stranger has run last, sorted. Starting it again may split the cluster."""
+        """The other members at whose URLs a stranger last answered, sorted. Starting it again may split the cluster."""
         recorded = {one.url for one in self.current}
         return sorted(
             member

@@ -336,7 +336,7 @@ class Metrics:
         others = [({"id": one}, 1) for one in self._components.api.standing.yields_to]
         yield gauge("raftkv_yields_to", "1 for a history to which that of this member yields.", others)
         displaced = [({"member": f"{one:x}"}, 1) for one in self._components.api.standing.displaced]
-        yield gauge("raftkv_displaced", "1 for a member at whose URL another history has run last.", displaced)
+        yield gauge("raftkv_displaced", "1 for a member at whose URL another history last answered.", displaced)
         yield gauge("raftkv_strangers", "1 for a member of another history that calls or refuses this one.", strangers)
         yield counter("raftkv_refused_strangers_total", "Calls from other histories.", authenticator.refused_strangers)
 

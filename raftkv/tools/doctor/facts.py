@@ -103,7 +103,7 @@ class Observation:
 
     @property
     def displaced(self) -> set[int]:
-        """IDs of the members at whose URLs another history has run last."""
+        """IDs of the members at whose URLs another history last answered."""
         return {int(labels["member"], 16) for labels, _ in self.after.samples("raftkv_displaced")}
 
     @property
