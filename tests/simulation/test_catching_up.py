@@ -14,7 +14,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.access import RULES
-from raftkv.server.api.drain import KEEP_ALIVE, WATCH
+from raftkv.server.api.drain import HOLD_AFTER_SECONDS, KEEP_ALIVE, WATCH
 from raftkv.server.assembly import publish
 from raftkv.server.member import lifecycle
 from raftkv.server.member.states import State
@@ -398,10 +398,12 @@ def test_a_go_call_that_keeps_returning_waits_instead_of_spending_its_attempts(c
     stop(cluster)
     cut_off(cluster)
     cluster.start(0)
-    for _ in range(20):
+    began = cluster.client_loop.time()
+    for _ in range(100):
         read = Call(cluster, RANGE, OLD_READ, GO)
         if not cluster.run_until(lambda: not read.waits, LONG_SECONDS):  # noqa: B023
             break
+    assert cluster.client_loop.time() - began > HOLD_AFTER_SECONDS, "a client that polls would hang"
     assert read.waits
     cluster.network.cuts.clear()
     assert read.result(pb.RangeResponse).kvs[0].value == b"new"

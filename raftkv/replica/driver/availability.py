@@ -26,6 +26,8 @@ class Outage(Enum):
     NO_ROOM = "this member's disk has no room to catch up"
     BEHIND = "this member is too far behind the leader"
     DAMAGED = "this member needs a repair"
+    AUDIT_LOG = "this member cannot write its audit log"
+    """Reported by the server, because the audit log outlasts a replica."""
 
 
 class Availability:

@@ -164,7 +164,9 @@ class AuditLog:
         self._idle.set()
 
     def _update_blocked(self) -> None:
-        if self.blocked != (self._failing or self._waiting_bytes > self._max_waiting_bytes):
+        # A slow disk must not toggle the member's state with each write.
+        limit = self._max_waiting_bytes // (2 if self.blocked else 1)
+        if self.blocked != (self._failing or self._waiting_bytes > limit):
             self.blocked = not self.blocked
             self._on_blocked(self.blocked)
 

@@ -76,7 +76,7 @@ def with_call_checks(
 
     def unary(request: bytes, context: Context) -> Awaitable[Response]:
         # This is a plain function, because a coroutine would add a frame to every call.
-        if drain is not None and drain.reason and (refusal := drain.refusal(path, request, context)):
+        if drain is not None and drain.outage and (refusal := drain.refusal(path, request, context)):
             return refusal()
         if status.learner:
             check_learner_support(path, request)

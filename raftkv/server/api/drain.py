@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import lru_cache, partial
 from typing import NoReturn
@@ -37,6 +38,8 @@ PAUSES_PER_DEADLINE = 20
 """Ratio of a call's remaining time to its longest delay. Its attempts then last until about its deadline."""
 STREAM_PAUSE_SECONDS = 0.25
 """Delay of the refusal of a watch or keep-alive stream, which the Go client would open again at once, without limit."""
+HOLD_AFTER_SECONDS = 300.0
+"""Time of attempts after which a Go call waits for a member that starts, as at etcd. They would soon run out."""
 QUORUM_SECONDS = 2.0
 """Time for which a Go call waits for a quorum at a member that does not drain."""
 REMEMBERED_CALLS = 1 << 14
@@ -50,48 +53,43 @@ class ClientDrain:
     """Decides which calls a member drains. It outlives a replica."""
 
     def __init__(self) -> None:
-        self.reason = ""
-        """Why the member drains its clients; empty if it does not."""
+        self.outage: Outage | None = None
+        """Why the member drains its clients although it has its data."""
         self.calls = 0
         """Number of refusals, for metrics."""
-        self._outage: Outage | None = None
         self._logged = False
         self._changed = asyncio.Event()
-        self._returns = lru_cache(REMEMBERED_CALLS)(lambda call: itertools.count())
+        self._returns = lru_cache(REMEMBERED_CALLS)(lambda call: (itertools.count(), _now()))
 
-    def follow(self, cause: Outage | str, *, quietly: bool = False) -> None:
-        """Drain clients because of an outage, or for a reason that affects all calls; empty: drain no more.
-
-        With `quietly`, neither a beginning nor an end is logged.
-        """
-        outage, reason = (cause, cause.value) if isinstance(cause, Outage) else (None, cause)
-        if not quietly and bool(reason) != self._logged:
-            if reason:
-                logger.warning("draining clients to the other members, because %s", reason)
+    def follow(self, outage: Outage | None, *, has_data: bool = True) -> None:
+        """Adapt to a change of the member's state. Without its data, a member only calls `redirect`."""
+        self.outage = outage if has_data else None
+        if has_data and bool(outage) != self._logged:
+            self._logged = not self._logged
+            if outage:
+                logger.warning("draining clients to the other members, because %s", outage.value)
             else:
                 logger.info("serving all clients again")
-        self._logged = bool(reason) and (self._logged or not quietly)
-        if reason != self.reason:
-            self._outage, self.reason = outage, reason
-            self._returns.cache_clear()
-            self._changed.set()
-            self._changed = asyncio.Event()
+        self._returns.cache_clear()
+        self._changed.set()
+        self._changed = asyncio.Event()
 
     def ends_stream(self, path: str, context: Context) -> bool:
         """Return whether a stream has asked for `no leader`, and gets it although the member may know one."""
-        return path == WATCH and self._outage in (Outage.STALLED, Outage.NO_ROOM) and requires_leader(context)
+        return path == WATCH and self.outage in (Outage.STALLED, Outage.NO_ROOM) and requires_leader(context)
 
     def refusal(self, path: str, request: bytes | AsyncIterator[bytes], context: Context) -> Refusal | None:
         """Return the refusal of a call whose handler has not started; None if the call is not drained."""
         # Status asks about this particular member, so its caller should get this member's answer.
-        if not self.reason or path == STATUS:
+        if self.outage is None or path == STATUS:
             return None
-        if self._outage is not None and path in _RESUMED:
-            ends = requires_leader(context) if self._outage is Outage.CUT_OFF else self.ends_stream(path, context)
-            return partial(self._refuse, errors.NoLeader.TEXT, 0) if ends else None
-        if self._outage is not None and is_local(path, request if isinstance(request, bytes) else b""):
-            return None
-        return self.redirect(path, request, context, self.reason, may_wait=False)
+        if self.outage is not Outage.AUDIT_LOG:
+            if path in _RESUMED:
+                ends = requires_leader(context) if self.outage is Outage.CUT_OFF else self.ends_stream(path, context)
+                return partial(self._refuse, errors.NoLeader.TEXT, 0) if ends else None
+            if is_local(path, request if isinstance(request, bytes) else b""):
+                return None
+        return self.redirect(path, request, context, self.outage.value)
 
     def redirect(
         self,
@@ -100,8 +98,7 @@ class ClientDrain:
         context: Context,
         reason: str,
         leaderless: bool = False,
-        *,
-        may_wait: bool = True,
+        may_wait: bool = False,
     ) -> Refusal | None:
         """Return the refusal of a call that this member cannot serve now; None if its client would not repeat it.
 
@@ -112,7 +109,7 @@ class ClientDrain:
             may_wait: whether the call waits until the member serves, if it is not refused.
         """
         message, advice = request if isinstance(request, bytes) else b"", f"{DRAIN_MESSAGE}, because {reason}"
-        is_cut_off = self._outage is Outage.CUT_OFF
+        is_cut_off = self.outage is Outage.CUT_OFF
         if _is_own_client(context):
             no_leader = (leaderless or is_cut_off) and not is_local(path, message)
             return partial(self._refuse, errors.NoLeader.TEXT if no_leader else advice, 0)
@@ -121,15 +118,14 @@ class ClientDrain:
         if path in _RESUMED:
             return partial(self._refuse, advice, STREAM_PAUSE_SECONDS)
         # The attempts of a call share its deadline, but not its address: a proxy may open a connection for each.
-        returns = next(self._returns(hash((path, message, int(context.deadline or 0)))))
+        attempts, began = self._returns(hash((path, message, int(context.deadline or 0))))
+        returns = next(attempts)
         if returns >= MAX_RETURNS and is_cut_off and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
-        seconds = _pause_seconds(returns, context)
-        if seconds == MAX_PAUSE_SECONDS and may_wait:
-            # The call has no better member, and its attempts might run out before its deadline.
+        if may_wait and _now() - began > HOLD_AFTER_SECONDS:
             return None
         # The client repeats a read after any UNAVAILABLE, so its error can give the reason.
-        return partial(self._refuse, advice if path == RANGE else GO_RETRY_MESSAGE, seconds)
+        return partial(self._refuse, advice if path == RANGE else GO_RETRY_MESSAGE, _pause_seconds(returns, context))
 
     async def _refuse(self, text: str, seconds: float) -> NoReturn:
         self.calls += 1
@@ -140,11 +136,13 @@ class ClientDrain:
         raise StatusError(Code.UNAVAILABLE, text)
 
 
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
 def _pause_seconds(returns: int, context: Context) -> float:
     """Return the delay of the refusal of a call that has been refused `returns` times before."""
-    longest = MAX_PAUSE_SECONDS
-    if context.deadline is not None:
-        longest = min(longest, (context.deadline - asyncio.get_running_loop().time()) / PAUSES_PER_DEADLINE)
+    longest = min(MAX_PAUSE_SECONDS, ((context.deadline or math.inf) - _now()) / PAUSES_PER_DEADLINE)
     return min(FIRST_PAUSE_SECONDS * (1 << min(returns - 1, 16)), longest) if returns else 0.0
 
 

@@ -32,10 +32,8 @@ def describe(current: CurrentState, replica: Replica, *, ready: bool) -> str:
         if node.recovering:
             parts.append("this member's log is recovering, so the election may need every voter")
         return "; ".join(parts)
-    if outage := components.availability.outage:
-        return f"draining clients, because {outage.value}"
     if state is State.DRAINING:
-        return f"not ready, because {current.unready}"
+        return f"{'draining clients' if current.outage else 'not ready'}, because {current.unready}"
     if state in (State.JOINING, State.CATCHING_UP) or not ready:
         return f"catching up with the leader {name(node.leader)}"
     if node.leader == node.id:

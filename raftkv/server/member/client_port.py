@@ -163,7 +163,8 @@ class ClientPort:
     def _render_metrics(self) -> bytes:
         parts = (self._current, self._repairs, self._backup, self._certificates)
         drain, blocked = self._gate.drain, self._current.audit_log_blocked
-        text = gauge("raftkv_draining_clients", "1 while clients are drained to the other members.", bool(drain.reason))
+        drains = drain.outage is not None or self._load.prefaces.withheld
+        text = gauge("raftkv_draining_clients", "1 while clients are drained to the other members.", drains)
         text += counter("raftkv_drained_calls_total", "Calls that were drained to the other members.", drain.calls)
         text += gauge("raftkv_audit_log_blocked", "1 while calls are refused because of the audit log.", blocked)
         text += gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())

@@ -14,6 +14,7 @@ from raftkv.load.accounts import Account
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
+from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.call_checks import AUTHENTICATE, call_after
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.fail_closed import FailClosed
@@ -138,27 +139,15 @@ class ClientGate:
         if not self._closed and current.state is not State.STOPPED:
             prefaces = self._load.prefaces
             (prefaces.release if serves or current.refuses_all else prefaces.withhold)()
-        self._update_drain()
+        has_peers = self._replica is not None and len(self._replica.state.membership.peers) > 1
+        unrecorded = Outage.AUDIT_LOG if current.audit_log_blocked and has_peers else None
+        self.drain.follow(current.outage or unrecorded, has_data=serves)
         if current.absence and not self._was_absent:
             self.app.end_streams(_needs_data, partial(unavailable, self.reason))
         elif current.outage:
             self.app.end_streams(self.drain.ends_stream, errors.NoLeader)
         self._was_absent = bool(current.absence)
         self._load.scheduler.end_calls(list(self._waiters), _wake)
-
-    def _update_drain(self) -> None:
-        current, replica = self._current, self._replica
-        if current.yields or current.state is State.STOPPED:
-            # The gate refuses calls itself. A drain would also refuse those of operators.
-            self.drain.follow("", quietly=True)
-        elif current.absence:
-            # Do not log the drain in the states that every new member passes through.
-            quietly = current.state in (State.STARTING, State.RESTORING, State.JOINING)
-            self.drain.follow(current.absence, quietly=quietly)
-        elif current.audit_log_blocked and replica is not None and len(replica.state.membership.peers) > 1:
-            self.drain.follow(current.unready)
-        else:
-            self.drain.follow(current.outage or "")
 
     # Calls at a member that does not serve all of them
 
@@ -201,16 +190,13 @@ class ClientGate:
 
     def _refusal(self, path: str, request: Any, context: Context) -> Refusal | None:
         """Return the refusal of a call whose client will repeat it on another member."""
-        replica = self._replica
-        if path == STATUS:
-            # Status asks about this particular member, so its caller should get this member's answer.
+        current = self._current
+        replica = None if current.absence else self._replica
+        # Status asks about this particular member, and no other member can serve before a sole voter does.
+        if path == STATUS or (replica and replica.state.membership.conf_state.voters == (replica.status.id,)):
             return None
-        if replica is None or self._current.absence:
-            return self.drain.redirect(path, request, context, self.reason, may_wait=not self._current.refuses_all)
-        if replica.state.membership.conf_state.voters == (replica.status.id,):
-            # No other member can serve before this one does.
-            return None
-        return self.drain.redirect(path, request, context, self.reason, leaderless=not replica.status.leader)
+        leaderless = replica is not None and not replica.status.leader
+        return self.drain.redirect(path, request, context, self.reason, leaderless, may_wait=not current.refuses_all)
 
     def _check_may_wait(self, path: str) -> None:
         if self._closed or self._current.refuses_all or path.startswith(NEVER_WAIT):

@@ -98,7 +98,7 @@ class MemberServer:
 
     @property
     def is_ready(self) -> bool:
-        """Whether this member serves, and has caught up since its start. After a rejoin, it must be a voter again."""
+        """Whether this member is ready, and has published its name. After a rejoin, it must be a voter again."""
         return self.state is State.SERVING and self._lifecycle.ready.is_set()
 
     def activity(self) -> str:

@@ -56,7 +56,6 @@ class State(Enum):
 
 _AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.WAITING, State.STOPPED})
 _WITHOUT_REPLICA = _AFTER_A_PROBLEM | {State.RESTORING, State.JOINING, State.CATCHING_UP}
-_WITH_REPLICA = frozenset({State.JOINING, State.CATCHING_UP, State.SERVING, State.DRAINING})
 TRANSITIONS = {
     State.STARTING: _WITHOUT_REPLICA,
     State.RESTORING: _WITHOUT_REPLICA,
@@ -64,7 +63,7 @@ TRANSITIONS = {
     State.CATCHING_UP: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING, State.YIELDED},
     State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING, State.YIELDED},
     State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING, State.YIELDED},
-    State.YIELDED: _AFTER_A_PROBLEM | _WITH_REPLICA,
+    State.YIELDED: _AFTER_A_PROBLEM | {State.JOINING, State.CATCHING_UP, State.SERVING, State.DRAINING},
     State.REPAIRING: _WITHOUT_REPLICA,
     State.REJOINING: _WITHOUT_REPLICA,
     State.WAITING: _WITHOUT_REPLICA,
@@ -118,16 +117,13 @@ class CurrentState:
     @property
     def unready(self) -> str:
         """Why the member is not ready; empty if it is."""
-        if self.absence:
-            return self.absence
-        if self.state is State.CATCHING_UP:
-            return "this member has not caught up with its cluster since its start"
-        if self.audit_log_blocked:
-            return "this member cannot write its audit log"
-        return self.problem.value if self.problem else ""
+        if self.absence or self.state is State.CATCHING_UP:
+            return self.absence or "this member has not caught up with its cluster since its start"
+        problem = Outage.AUDIT_LOG if self.audit_log_blocked else self.problem
+        return problem.value if problem else ""
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` after each change, except of `waiting`."""
+        """Call `listener` after each change but that of `waiting`."""
         self._listeners.append(listener)
 
     def enter(self, state: State, cause: BaseException | None = None) -> None:

@@ -124,7 +124,7 @@ def test_a_member_without_room_gives_no_backup_and_lets_writes_wait(three: Clust
     small = three.members[1]
     fill(disk, 40 * MIB)
     small.start()
-    wait_log(small, "because this member's disk has no room")
+    wait_log(small, "the disk has no room for a snapshot")
     for path in ("/v3/kv/put", "/v3/lease/grant"):
         with pytest.raises(TimeoutError):
             post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="}, seconds=1.0)

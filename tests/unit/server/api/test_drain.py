@@ -32,7 +32,7 @@ def context(headers: dict[bytes, bytes], deadline: float | None = None) -> Conte
     return Context(headers.items(), ("127.0.0.1", next(PORTS)), deadline)
 
 
-def draining(cause: Outage | str = Outage.CUT_OFF) -> ClientDrain:
+def draining(cause: Outage = Outage.CUT_OFF) -> ClientDrain:
     drain = ClientDrain()
     drain.follow(cause)
     return drain
@@ -50,20 +50,20 @@ async def refused_put(drain: ClientDrain, headers: dict[bytes, bytes], message: 
     return caught.value.message, sum(call.args[0] for call in pause.call_args_list)
 
 
-@pytest.mark.parametrize("cause", [*Outage, "this member is joining"])
-def test_only_clients_that_repeat_a_call_are_drained(cause: Outage | str) -> None:
+@pytest.mark.parametrize("cause", Outage)
+async def test_only_clients_that_repeat_a_call_are_drained(cause: Outage) -> None:
     drain = draining(cause)
     for other in map(context, OTHERS):
         assert not any(drain.refusal(path, b"", other) for path in RULES)
     for known in map(context, (GO, OWN)):
         assert drain.refusal(PUT_PATH, b"", known)
         assert not drain.refusal(STATUS, b"", known)
-    drain.follow("")
+    drain.follow(None)
     assert not drain.refusal(PUT_PATH, b"", context(GO))
 
 
 @pytest.mark.parametrize("client", [GO, OWN, *OTHERS])
-@pytest.mark.parametrize("outage", Outage)
+@pytest.mark.parametrize("outage", [one for one in Outage if one is not Outage.AUDIT_LOG])
 async def test_only_a_stream_that_requires_a_leader_is_ended_or_refused(
     outage: Outage, client: dict[bytes, bytes]
 ) -> None:
@@ -91,10 +91,10 @@ async def test_the_attempts_of_a_call_without_a_deadline_last_for_minutes(member
 
 
 @pytest.mark.loop("virtual")
-@pytest.mark.parametrize("cause", [Outage.CUT_OFF, Outage.STALLED, "this member is joining"])
+@pytest.mark.parametrize("cause", [Outage.CUT_OFF, Outage.STALLED])
 @pytest.mark.parametrize(("members", "seconds"), [(1, 5), (1, 40), (3, 5), (3, 40), (5, 40)])
 async def test_the_attempts_of_a_call_last_until_about_its_deadline(
-    cause: Outage | str, members: int, seconds: float
+    cause: Outage, members: int, seconds: float
 ) -> None:
     clock, drains = asyncio.get_running_loop().time, [draining(cause) for _ in range(members)]
     deadline = clock() + seconds
