@@ -287,15 +287,16 @@ class AsyncHolder(Generic[V]):
         return bool(first.key == own.key)
 
     async def _wait_for_turn(self, deadline: Deadline) -> None:
-        while deadline.remaining:
-            if (predecessor := await self._predecessor(deadline)) is None:
-                self.revision = self._seen
-                return
-            with contextlib.suppress(WatchCompacted):
-                watch = self._watch_deletion(predecessor)
-                async with watch:
-                    await self._wait(watch, deadline)
-        raise deadline.error(f"{self.NOUN} {key_text(self._name)!r} was not acquired")
+        # Look once even without time to wait, because a key of data needs another remedy than a busy lock.
+        while (predecessor := await self._predecessor(deadline)) is not None:
+            if deadline.remaining:
+                with contextlib.suppress(WatchCompacted):
+                    watch = self._watch_deletion(predecessor)
+                    async with watch:
+                        await self._wait(watch, deadline)
+            if not deadline.remaining:
+                raise deadline.error(f"{self.NOUN} {key_text(self._name)!r} was not acquired")
+        self.revision = self._seen
 
     async def _predecessor(self, deadline: Deadline) -> bytes | None:
         """Return the stored key before this one, if there is one.

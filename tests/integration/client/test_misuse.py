@@ -60,10 +60,11 @@ def test_a_watch_or_a_mirror_cannot_be_used_after_its_block(keys):
             pass
 
 
-def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys):
+@pytest.mark.parametrize("timeout", [0, CALL_SECONDS])
+def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys, timeout):
     keys.put("reports/1", "data")
     with pytest.raises(Refused, match="blocked by the key 'reports/1'"):
-        keys.lock("reports", timeout=CALL_SECONDS).acquire()
+        keys.lock("reports", timeout=timeout).acquire()
     with pytest.raises(Refused, match="blocked by the key 'reports/1'"):
         next(keys.election("reports").terms("me", timeout=CALL_SECONDS))
     assert list(keys.keys()) == ["reports/1"]
