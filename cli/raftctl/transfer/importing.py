@@ -157,7 +157,7 @@ class _Export:
         """Read the whole file, and set the attributes.
 
         Raises:
-            Failure: the file is not a complete export.
+            Failure: the file is not a complete export, or the new prefix lacks the slash of the old one.
         """
         show, size = bars.counter("checking", golang.humanize), os.fstat(self._file.fileno()).st_size
         for kv, ttl in self._reader:
@@ -167,6 +167,9 @@ class _Export:
                 show(self._file.tell(), size)
         _, self.keys, prefix = self._reader.summary
         self.prefix = prefix if self._dest_prefix is None else raw(self._dest_prefix)
+        if self.prefix and prefix.endswith(b"/") and not self.prefix.endswith(b"/"):
+            old, new = name(prefix), name(self.prefix)
+            raise Failure(f"the key {old}a would become {new}a: use --dest-prefix {new}/", BAD_ARGUMENTS)
 
     def __iter__(self) -> Iterator[KeyValue]:
         old_prefix = self._reader.summary.prefix

@@ -41,7 +41,9 @@ def test_all_bytes_come_back_under_another_prefix(keys: Keys) -> None:
     assert base64.b64decode(records[3]["value_base64"]) == bytes(range(256))
     assert (last["revision"], last["count"], last["prefix"]) == (then, 4, keys.prefix + "a/")
 
-    imported = keys.run("import", "--dest-prefix", keys.prefix + "b/", stdin=exported)
+    joined = keys.run("import", "--dest-prefix", keys.prefix + "b", stdin=exported)
+    assert joined.status
+    imported = keys.run("import", *joined.stderr.partition(": use ")[2].split(), stdin=exported)
     assert keys.lines(imported) == [f"Imported 4 keys at revision {then + 2}."]
     assert {name[2:]: value for name, value in keys.values().items() if name.startswith("b/")} == values
     emptied = keys.run("import", "--dest-prefix=", stdin=exported)
