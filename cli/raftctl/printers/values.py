@@ -10,6 +10,7 @@ from itertools import islice
 
 from raftctl import golang
 from raftkv.pb.kv_pb2 import Event, KeyValue
+from raftkv.tools.browse.json_text import formatted_json
 from raftkv.tools.doctor.wording import size
 
 TEXT_BYTES = 64 << 10
@@ -35,9 +36,15 @@ def object_yaml(kv: KeyValue, *, revision: bool = True) -> str | None:
 
 
 def lines(kv: KeyValue) -> list[str]:
-    """Return the lines of a value that a diff compares: an object's YAML, text as it is, or else a size and a hash."""
+    """Return the lines of a value that a diff compares: YAML, indented JSON, text, or else a size and a hash."""
     if (document := object_yaml(kv, revision=False)) is not None:
         return document.split("\n")[:-1]
+    if (
+        len(kv.value) <= TEXT_BYTES
+        and kv.value.lstrip().startswith((b"{", b"["))
+        and (text := formatted_json(kv.value))
+    ):
+        return text.split("\n")
     return _stored_lines(kv)
 
 

@@ -1,20 +1,17 @@
 """Keys and values as text for the browser, without losing a byte."""
 
 import difflib
-import json
 import re
 from collections.abc import Callable
 from typing import NamedTuple
 
 from raftkv.client._core import scope
+from raftkv.tools.browse.json_text import formatted_json
 from raftkv.tools.console.site import SiteError
 
 _NOT_EDITABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")
 """Characters that a text area hides or changes. They include the carriage return."""
 _HEX_LINE_BYTES = 16
-_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
-_MAX_JSON_DEPTH = 64
-"""Maximum nesting of JSON that is formatted. Indentation multiplies the size of a value."""
 
 
 class ObjectFormat(NamedTuple):
@@ -55,31 +52,6 @@ def show(value: bytes, objects: ObjectFormat | None) -> tuple[str, str]:
     if text.encode() == value and not _NOT_EDITABLE.search(text):
         return "text", text
     return "hex", "\n".join(value[at : at + _HEX_LINE_BYTES].hex(" ") for at in range(0, len(value), _HEX_LINE_BYTES))
-
-
-def formatted_json(value: bytes) -> str | None:
-    """Return JSON with one field or element per line, or None for any other value.
-
-    Only the space between tokens changes. Parsing and encoding it again would round numbers and drop repeated names.
-    """
-    try:
-        json.loads(text := value.decode())
-    except (ValueError, RecursionError):
-        return None
-    pieces, depth = [], 0
-    for token in _JSON_TOKEN.findall(text):
-        depth += (token in ("{", "[")) - (token in ("}", "]"))
-        if depth > _MAX_JSON_DEPTH:
-            return None
-        if token in ("{", "[", ","):
-            pieces += [token, "\n", "  " * depth]
-        elif token in ("}", "]"):
-            pieces += ["\n", "  " * depth, token]
-        elif token[0] in "{[":
-            pieces.append(token[0] + token[-1])
-        else:
-            pieces.append(": " if token == ":" else token)
-    return "".join(pieces)
 
 
 def diff(old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> list[str]:

@@ -55,6 +55,14 @@ def test_the_last_line_says_where_the_history_ends(kind: str, tmp_path: Path) ->
 
 
 @ONLY_RAFTKV
+def test_json_is_compared_line_by_line(keys: Keys) -> None:
+    for value in ('{"limit":1.10,"tags":[]}', '{"limit":1.20,"tags":[]}', '{"limit": 1.20,"tags":[]}'):
+        keys.put(k=value)
+    output = keys.run("history", keys.prefix + "k").stdout.decode()
+    assert '\n {\n-  "limit": 1.10,\n+  "limit": 1.20,\n   "tags": []\n }\n' in output
+    assert '\n+{"limit": 1.20,"tags":[]}\n' in output
+
+
 def test_objects_are_compared_as_yaml_and_printed_for_jq(keys: Keys) -> None:
     gadget = {"apiVersion": "example.com/v1", "kind": "Gadget", "metadata": {"name": "g"}}
     for size in (1, 2):

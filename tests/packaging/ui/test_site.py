@@ -17,11 +17,11 @@ import pytest
 from raftkv.client import AsyncClient, Client
 from raftkv.testing import until
 from raftkv.tools.browse import tree
+from raftkv.tools.browse.json_text import formatted_json
 from raftkv.tools.console import console_pages
 from raftkv.tools.console.keys import KeyBrowser
 from raftkv.tools.console.site import SiteError, bind
 from raftkv.tools.console.site import serve as serve_site
-from raftkv.tools.console.values import formatted_json
 from raftkv.tools.lab.command import follow_members
 from tests.packaging.ui.browser import console
 from tests.packaging.ui.lab import call, request
