@@ -67,6 +67,9 @@ def test_the_newcomers_path(shell: Shell) -> None:
         if "--restore-from" in command:
             command = prepared_restore(shell, command)
         output = shell.run(command)
+        if "-w table" in command and (command, printed) in tutorial:
+            assert "IS LEADER" in output
+            assert max(map(len, output.splitlines())) <= 120, output
         if printed is not None:
             assert VARYING.sub("…", output) == VARYING.sub("…", shell.with_free_ports(printed)), command
     assert shell.run("jobs -r") == ""
