@@ -215,12 +215,13 @@ class Attachment:
             # There is nothing to keep running, so settings that fail are an error. They may ask for a restore.
             with contextlib.suppress(FileNotFoundError):
                 directory.working.replace(directory.previous)
-        if recorded is not None and is_running and key in _asked_for:
+        if recorded is not None and is_running and key in _asked_for and recorded != _written.get(key[0]):
             launch = recorded
         else:
             launch = self._choose(launch, recorded, warnings, is_running=is_running)
         if launch != recorded or not is_running:
             launch.write(directory.launch)
+            _written[key[0]] = launch
         self._recorded = launch
         _asked_for.add(key)
         return True
@@ -393,6 +394,8 @@ def _running_future() -> Future[None]:
 _attachments: set[Attachment] = set()
 _asked_for: set[tuple[Path, str]] = set()
 """The launches that this process and its parents have asked for. Asking again could revert a later deployment."""
+_written: dict[Path, Launch] = {}
+"""The last launch that this process has written to each run directory. While it stands, there is no later one."""
 
 
 @functools.cache

@@ -13,6 +13,7 @@ from raftkv.embed import EmbedError, SettingsConflict
 from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.testing import until
 from tests.integration.embed.observing import (
+    application,
     is_alive,
     is_supervised,
     member,
@@ -21,7 +22,7 @@ from tests.integration.embed.observing import (
     supervisor_pid,
     three_peers,
 )
-from tests.support.programs.processes import free_ports
+from tests.support.programs.processes import START_SECONDS, free_ports
 
 NEW = "--max-txn-ops=7"
 
@@ -41,12 +42,27 @@ def log_of(data):
     return RunDirectory.of(data).log.read_text()
 
 
+def deploy(data, flag):
+    """Attach with a flag from another process."""
+    code = f"from tests.integration.embed.observing import *\nwith member(Path({str(data)!r}), flags=[{flag!r}]): pass"
+    with application(data.parent, "-c", code) as process:
+        assert process.wait(START_SECONDS) == 0
+
+
+def test_a_process_can_go_back_to_its_own_earlier_settings(root):
+    data, first = root / "data", "--max-txn-ops=8"
+    with member(data, flags=[first]):
+        for flag in (NEW, first):
+            with member(data, flags=[flag]):
+                until(lambda flag=flag: runs_with(data, flag), f"the member has {flag}")
+
+
 def test_new_settings_apply_while_calls_wait_and_an_old_worker_does_not_revert_them(root):
     data = root / "data"
-    with member(data) as old, old.lock("job") as held:
-        with member(data, flags=[NEW]):
-            write_until(old, lambda: runs_with(data, NEW))
-        with member(data):
+    with member(data, flags=[]) as old, old.lock("job") as held:
+        deploy(data, NEW)
+        write_until(old, lambda: runs_with(data, NEW))
+        with member(data, flags=[]):
             assert NEW in Launch.read(RunDirectory.of(data).launch).arguments
         old.put("k", "v", fence=held)
         with pytest.raises(SettingsConflict, match="--name changes from a to b"):
