@@ -125,6 +125,7 @@ class DecodeError(ClientError, ValueError):
         super().__init__(Code.DATA_LOSS, f"cannot decode the value of {key!r}: {reason}")
         self.key = key
         self.stored = stored
+        self.reason = reason
 
 
 class Closed(ClientError):

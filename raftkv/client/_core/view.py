@@ -24,6 +24,7 @@ class _Decoded(Generic[V]):
 @dataclass(frozen=True, slots=True)
 class _Undecodable:
     stored: bytes
+    reason: str
     revision: int
 
 
@@ -33,7 +34,7 @@ _Entry = _Decoded[V] | _Undecodable
 class MirrorView(Mapping[str, V]):
     """The keys of a mirror at one revision, in sorted order. It never changes.
 
-    A key whose value the codec rejects is left out, and listed in `undecodable`. Looking it up raises `DecodeError`.
+    A key whose value the codec rejects counts as absent, and is listed in `undecodable`.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class MirrorView(Mapping[str, V]):
         recent: dict[str, _Entry[V] | None],
         revision: int,
         changed: int,
+        suspects: Iterable[str] = (),
     ) -> None:
         """Create a view. Programs get one from a mirror.
 
@@ -52,6 +54,7 @@ class MirrorView(Mapping[str, V]):
             recent: the changes since `base`; None marks a deleted key.
             revision: revision of the store that the view shows.
             changed: revision of the last change.
+            suspects: keys among which are all those that the codec rejects.
         """
         self._scope = scope
         self._base = base
@@ -62,17 +65,16 @@ class MirrorView(Mapping[str, V]):
         """The revision of the store that the view shows."""
         self.changed = changed
         """The revision of the last change. A change that was found by listing counts at the revision of the listing."""
+        self._rejected = {key: entry for key in suspects if isinstance(entry := self._entry(key), _Undecodable)}
 
     def __repr__(self) -> str:
         return f"<view of {dict(self)!r} at revision {self.revision}>"
 
     def __getitem__(self, key: str) -> V:
         entry = self._entry(key)
-        if entry is None:
+        if not isinstance(entry, _Decoded):
             raise KeyError(key)
-        # Decode an invalid value again, to raise a fresh error. A stored error would collect the tracebacks of all
-        # lookups.
-        return entry.value if isinstance(entry, _Decoded) else self._scope.decode(key, entry.stored)
+        return entry.value
 
     def __contains__(self, key: object) -> bool:
         return isinstance(self._entry(key), _Decoded)
@@ -86,14 +88,22 @@ class MirrorView(Mapping[str, V]):
     @property
     def undecodable(self) -> dict[str, bytes]:
         """The keys whose values the codec rejects, with the stored bytes."""
-        return {key: entry.stored for key, entry in self._merged().items() if isinstance(entry, _Undecodable)}
+        return {key: entry.stored for key, entry in self._rejected.items()}
+
+    def _problem(self) -> DecodeError | None:
+        """Return an error that names the keys whose values the codec rejects, if there are any."""
+        if not self._rejected:
+            return None
+        first, *others = sorted(self._rejected)
+        entry, more = self._rejected[first], f"; nor those of {', '.join(map(repr, others))}" if others else ""
+        return DecodeError(first, entry.stored, entry.reason + more)
 
     def after(self, update: Range[bytes] | Batch[bytes]) -> "MirrorView[V]":
         """Return the view that follows from a new listing, or from the next changes."""
         if isinstance(update, Range):
             base = {item.key: self._decode(item) for item in update if not self._hides(item)}
             same = _revisions(base.items()) == _revisions(self._merged().items())
-            return MirrorView(self._scope, base, {}, update.revision, self.changed if same else update.revision)
+            return MirrorView(self._scope, base, {}, update.revision, self.changed if same else update.revision, base)
         changes: dict[str, _Entry[V] | None] = {}
         for event in update.events:
             if event.item is not None and not self._hides(event.item):
@@ -101,11 +111,12 @@ class MirrorView(Mapping[str, V]):
             elif event.key in changes or self._entry(event.key) is not None:
                 changes[event.key] = None
         changed = update.revision if changes else self.changed
-        view = MirrorView(self._scope, self._base, self._recent | changes, update.revision, changed)
+        suspects = [*self._rejected, *changes]
+        view = MirrorView(self._scope, self._base, self._recent | changes, update.revision, changed, suspects)
         # Merge the recent changes once they exceed sqrt(n) for n keys. Each update copies them and each merge copies
         # all keys, so this keeps the amortized cost of a change at about sqrt(n).
         if len(view._recent) ** 2 > len(self._base):
-            return MirrorView(self._scope, view._merged(), {}, update.revision, changed)
+            return MirrorView(self._scope, view._merged(), {}, update.revision, changed, suspects)
         return view
 
     @cached_property
@@ -134,7 +145,7 @@ class MirrorView(Mapping[str, V]):
             return _Decoded(self._scope.decode(item.key, item.value), item.revision)
         except DecodeError as error:
             log.warning("the mirror of %r leaves out a key: %s", self._scope.prefix, error)
-            return _Undecodable(item.value, item.revision)
+            return _Undecodable(item.value, error.reason, item.revision)
 
 
 def _revisions(entries: Iterable[tuple[str, _Entry[V]]]) -> dict[str, int]:

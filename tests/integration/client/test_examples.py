@@ -87,6 +87,23 @@ def test_the_nightly_report_runs_on_request_and_has_a_status(tmp_path):
             worker.interrupt()
 
 
+def test_the_config_cache_keeps_its_last_good_settings(tmp_path):
+    def greet() -> str:
+        count = len(cache.lines())
+        cache.process.stdin.write(b"Ada\n")
+        return until(lambda: cache.lines()[count:])[0]
+
+    with serve("raftkv", tmp_path) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+        client.put("config/greeting", "Hi")
+        cache, errors = Example(tmp_path / "cache", endpoint, "config_cache"), tmp_path / "cache/errors"
+        with cache.process:
+            assert greet() == "Hi, Ada!"
+            for writes in ({"greeting": b"\xff"}, {"greeting": b"Hey", "colour": b"red"}):
+                client.txn(then=[Put(f"config/{key}", value) for key, value in writes.items()])
+                until(lambda writes=writes: greet() and repr([*writes][-1]) in errors.read_text())
+                assert greet() == "Hi, Ada!"
+
+
 @pytest.mark.parametrize("fault", [pytest.param("kill", marks=pytest.mark.soak), "pause"])
 @pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):

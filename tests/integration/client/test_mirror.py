@@ -103,11 +103,27 @@ def test_an_undecodable_value_affects_only_its_key(keys):
         mirror.catch_up()
         assert dict(mirror.items()) == {"good": 1, "new": 3}
         assert mirror.view().undecodable == {"bad": b"x", "spoilt": b"y"}
-        with pytest.raises(DecodeError, match="spoilt"):
-            mirror.get("spoilt", 0)
+        assert (mirror.get("spoilt", 0), "spoilt" in mirror, len(mirror)) == (0, False, 2)
+        assert isinstance(mirror.problem, DecodeError)
+        assert all(repr(key) in str(mirror.problem) for key in ("bad", "spoilt"))
         keys.put("bad", "4")
         mirror.catch_up()
-        assert mirror["bad"] == 4
+        assert (mirror["bad"], mirror.problem.key) == (4, "spoilt")
+        keys.delete("spoilt")
+        mirror.catch_up()
+        assert mirror.problem is None
+
+
+def test_an_outage_does_not_hide_an_undecodable_value(connect, live, keys, prefix):
+    keys.put("bad", "x")
+    with Interceptor(live) as proxy:
+        numbers = connect(proxy.endpoint).namespace(codec=codecs.INTEGER)
+        with numbers.mirror(prefix) as mirror:
+            keys.put("good", "1")
+            until(lambda: "good" in mirror)
+            with proxy.outage():
+                problem = until(lambda: not isinstance(found := mirror.problem, DecodeError) and found)
+            assert str(problem).count("'bad'") == 1
 
 
 def test_reports_an_outage_and_lists_again_after_a_compaction(connect, live, client, keys, prefix):

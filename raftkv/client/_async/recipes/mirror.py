@@ -1,5 +1,6 @@
 """A local mapping that follows a prefix."""
 
+import copy
 import logging
 import os
 from collections.abc import AsyncGenerator, ItemsView, Iterator, KeysView, Mapping, ValuesView
@@ -223,13 +224,20 @@ class AsyncMirror(Mapping[str, V]):
 
     @property
     def problem(self) -> ClientError | None:
-        """The error that keeps the mirror from receiving changes; None: this client knows of none.
+        """Why the mirror may differ from the store; None: this client knows of no reason.
+
+        That is the error of an outage, or a `DecodeError` that names the keys which the codec rejects. Those count as
+        absent. During an outage, its message names them too.
 
         A frozen member, or one without a leader, is noticed after several seconds. To be certain, use `catch_up`.
         """
         self._copier.check()
         watch = self._copier.follower.watch
-        return self._copier.problem or (None if watch is None else watch.problem)
+        outage = copy.copy(self._copier.problem) or (None if watch is None else watch.problem)
+        rejected = self._copier.view._problem()
+        if outage and rejected:
+            outage.message += f"; {rejected}"
+        return outage or rejected
 
     def view(self) -> MirrorView[V]:
         """Return the current contents, which later changes do not affect. This copies nothing.
