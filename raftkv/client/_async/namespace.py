@@ -9,11 +9,11 @@ from raftkv.client._async.recipes.lock import AsyncLock
 from raftkv.client._async.recipes.mirror import AsyncMirror
 from raftkv.client._async.recipes.queue import AsyncQueue
 from raftkv.client._async.recipes.registration import AsyncRegistration
-from raftkv.client._async.recipes.schedule import AsyncSchedule, ScheduleSpec
+from raftkv.client._async.recipes.schedule import AsyncSchedule
 from raftkv.client._async.runtime import opens
 from raftkv.client._core.deadline import in_seconds
 from raftkv.client._core.jobs import QueueSpec, Retries
-from raftkv.client._core.schedules import MissedRuns
+from raftkv.client._core.schedules import MissedRuns, ScheduleSpec
 from raftkv.client._core.scope import AnyKey, Scope, key_bytes
 from raftkv.client._core.timetable import Timetable
 from raftkv.client.codecs import Codec, Value

@@ -23,8 +23,6 @@ sleep = asyncio.sleep
 run_blocking = asyncio.to_thread
 
 _MAX_WAIT_SECONDS = 3600.0
-_IN_JOB = contextvars.ContextVar("raftkv_in_job", default=False)
-"""Whether an `Executor` has created the current task or one of its ancestors."""
 
 
 def current_owner() -> object:
@@ -102,11 +100,16 @@ class Background:
             await asyncio.wait([self._task])
 
 
+def at_exit(function: Callable[[], object]) -> None:
+    """Do nothing: no event loop runs when the interpreter exits, and its end has cancelled all tasks."""
+
+
 class Executor:
     """Calls the program's functions one at a time, each in a new task, and catches whatever they raise."""
 
     GRACE_SECONDS = 1.0
     """Time that a function gets to end after `abandon`."""
+    CANCELLATIONS: tuple[type[BaseException], ...] = (asyncio.CancelledError,)
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -120,30 +123,31 @@ class Executor:
                 error = task.result()
             except BaseException as raised:
                 error = raised
+            if error is None and task is not self._task:
+                # A function that swallows its cancellation has not finished.
+                error = asyncio.CancelledError()
             done(error)
 
-        loop = asyncio.get_running_loop()
-        if not isinstance(factory := loop.get_task_factory(), _TaskFactory):
-            loop.set_task_factory(_TaskFactory(factory))
         self._task = asyncio.create_task(_catch(function), name=self._name)
         self._task.add_done_callback(report)
 
     def abandon(self) -> None:
         """Cancel the current function, if there is one."""
-        task, self._task = self._task, None
-        if task is not None and not task.get_loop().is_closed():
-            task.cancel()
+        if self._task is not None and not self._task.get_loop().is_closed() and self._task.cancel():
+            self._task = None
 
 
 async def _catch(function: Callable[[], object]) -> BaseException | None:
     """Return the exception of a function. If SystemExit left its task, it would stop the event loop."""
-    _IN_JOB.set(True)
     try:
         if inspect.isawaitable(result := function()):
             await result
     except BaseException as error:
         if _is_from_signal(error):
             raise
+        if isinstance(error, SystemExit) and not error.code:
+            # A signal handler or a subtask may have raised it here, and nothing tells those apart reliably.
+            error.add_note("an exit does not complete an async job: catch SystemExit in the function, and return")
         return error
     return None
 
@@ -167,33 +171,6 @@ def _has_argument(frame: FrameType, value: object) -> bool:
     names, rest_name, _, variables = inspect.getargvalues(frame)
     rest = variables.get(rest_name or "")
     return any(one is value for one in (*map(variables.get, names), *(rest if isinstance(rest, tuple) else ())))
-
-
-class _TaskFactory:
-    """Keeps the subtasks of jobs from stopping the event loop. All tasks still come from the `previous` factory."""
-
-    def __init__(self, previous: Callable[..., asyncio.Future[Any]] | None) -> None:
-        self._previous = previous
-
-    def __call__(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Future[Any]:
-        context = options.get("context")
-        guarded = (_IN_JOB.get() if context is None else context.get(_IN_JOB)) and inspect.iscoroutine(coroutine)
-        main = _without_exit(coroutine) if guarded else coroutine
-        task = self._previous(loop, main, **options) if self._previous else asyncio.Task(main, loop=loop, **options)
-        if guarded:
-            # If the task is cancelled before its first step, nothing awaits the coroutine, and Python would warn.
-            task.add_done_callback(lambda _: coroutine.close())
-        return task
-
-
-async def _without_exit(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Await a coroutine, and replace the exceptions with which asyncio would stop the event loop."""
-    try:
-        return await coroutine
-    except (SystemExit, KeyboardInterrupt) as error:
-        if _is_from_signal(error):
-            raise
-        raise RuntimeError(f"a subtask of the job raised {error!r}") from error
 
 
 class Opening(Coroutine[Any, Any, C], Generic[C]):

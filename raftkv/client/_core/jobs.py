@@ -4,38 +4,41 @@ The keys of a queue begin with its name and `.raftkv-queue/`:
 
     jobs/ID              the value, from the put until the completion
     waiting/PLACE/ID     the `Record` of a job that can be claimed
-    reserved/ID          the record of a job that is running or delayed
-    owners/ID/LEASE      the lease that reserves it: the worker's, or for a delay one that nobody renews
+    postponed/DUE/ID     the record of a delayed job; DUE is in milliseconds since 1970
+    reserved/ID          the record of a running job
+    owners/ID/LEASE      attached to the lease of its worker
     dead/ID              the record of a job that is not tried again
-    done/ID/LEASE        the receipt of a completion, attached to the worker's lease
+    claims/ID            the ID of the job's latest claim, and the key of the job's record
+    done/ID/LEASE        the receipt of a completion with further operations, attached to the worker's lease
     idle/RANDOM          an idle worker, attached to its lease; the revisions of these keys give the order of the line
     barrier              written to stop a put that got no response from taking effect later
 
-PLACE is a revision that was read before the job joined the waiting ones, so the order of the keys is the order of the
-jobs. An ID begins with such a revision as well.
+PLACE is a revision just before the job was added, or that of its last claim. So the order of the keys is the order of
+the jobs. An ID begins with such a revision as well.
 
-A reservation ends with its lease, so the cluster measures the time. If there are fewer owners than reserved jobs, a
-delay is over or a worker has failed. The next worker to claim moves that job on. The clock of a worker decides only
-whether the backoff or the time limit of a dead worker's attempt has passed already.
+A worker takes a delayed job directly, when it is due by that worker's clock. The records that can be claimed sort after
+`jobs/`, so that an import in several transactions never shows one before its value.
+
+If there are fewer owners than reserved jobs, a worker has lost its lease. The next worker to claim moves that job on,
+but only a new claim replaces the old one. Until then, the result of the old claim counts.
 """
 
 import json
 import logging
 import math
-import secrets
 import time
 from dataclasses import asdict, dataclass, field, replace
 from typing import ClassVar, Generic, Literal, TypeVar
 
 from raftkv.client import codecs
-from raftkv.client._core.operations import Put
+from raftkv.client._core.operations import Delete, Operation, Put
 from raftkv.client._core.scope import QUEUE_MARK, Scope, key_text, queue_of
 
 V = TypeVar("V")
 
 JobState = Literal["waiting", "delayed", "running", "dead"]
 
-FOLDERS: dict[JobState, str] = {"waiting": "waiting/", "delayed": "reserved/", "running": "reserved/", "dead": "dead/"}
+FOLDERS: dict[JobState, str] = {"waiting": "waiting/", "delayed": "postponed/", "running": "reserved/", "dead": "dead/"}
 """The prefix of the records of each state."""
 MAX_ERROR_CHARACTERS = 1000
 RECONNECT_SECONDS = 10
@@ -54,9 +57,13 @@ class Record:
     error: str = ""
     owner: str = ""
     time: float = 0
-    """When the last attempt began or, if it has failed, ended: seconds since 1970 on the clock of a worker."""
+    """When the job was added, or its last attempt began or ended: seconds since 1970 on the clock of the writer."""
     limit: float = 0
-    """Seconds after which a running job is given up; 0: it has no time limit, or is retried after that."""
+    """Seconds after which a running job is given up; 0: it has no time limit."""
+    delay: float = 0
+    """Seconds after `time` at which a delayed job is due."""
+    claim: str = ""
+    """The random ID of the job's latest claim, if any. A revert would change a revision, but not this."""
 
     def encode(self, **more: str) -> bytes:
         """Return the record as JSON, with any further fields."""
@@ -67,9 +74,9 @@ class Record:
         """Return a stored record. A damaged one counts as new, because an error would stop every worker."""
         try:
             fields = json.loads(stored)
-            error, owner = str(fields["error"]), str(fields["owner"])
-            began, limit = float(fields["time"]), float(fields.get("limit", 0))
-            return cls(fields["state"], int(fields["attempts"]), error, owner, began, limit)
+            error, owner, claim = (str(fields[name]) for name in ("error", "owner", "claim"))
+            since, limit, delay = (float(fields[name]) for name in ("time", "limit", "delay"))
+            return cls(fields["state"], int(fields["attempts"]), error, owner, since, limit, delay, claim)
         except (ValueError, TypeError, KeyError):
             return cls()
 
@@ -78,17 +85,31 @@ class Record:
         """The error of a running job whose claim has ended without a result."""
         return f"its worker {self.owner} has died, or lost its lease"
 
-    def writes(self, job: str, *, revision: int = 0, lease: int = 0) -> list[Put[bytes]]:
-        """Return the writes that store this. A waiting job needs a recent `revision`, a reserved one a `lease`."""
-        if self.state == "waiting":
-            return [Put(f"waiting/{revision:016x}/{job}", self.encode())]
-        owner = [] if self.state == "dead" else [Put(f"owners/{job}/{lease:x}", b"", lease=lease)]
-        return [Put(FOLDERS[self.state] + job, self.encode()), *owner]
+    def key(self, job: str, revision: int = 0) -> str:
+        """Return the key for this record. A waiting job needs a recent `revision`."""
+        if self.state == "delayed":
+            return f"postponed/{math.ceil((self.time + self.delay) * 1000):016d}/{job}"
+        return f"waiting/{revision:016x}/{job}" if self.state == "waiting" else FOLDERS[self.state] + job
+
+    def writes(self, key: str) -> list[Operation[bytes]]:
+        """Return the writes that store this record under a key, where a late result of its claim will find it."""
+        claim = f"claims/{job_id(key)}"
+        return [Put(key, self.encode()), Put(claim, f"{self.claim} {key}".encode()) if self.claim else Delete(claim)]
+
+    def replaces(self, key: str, revision: int = 0) -> list[Operation[bytes]]:
+        """Return the writes that replace the record under a key, which is that of another state."""
+        return [Delete(key), *self.writes(self.key(job_id(key), revision))]
 
 
-def new_job_id(revision: int) -> str:
-    """Return the ID for a job that is added after this recent revision."""
-    return f"{revision:016x}-{secrets.token_hex(8)}"
+def removal(key: str) -> list[Operation[bytes]]:
+    """Return the writes that delete the job whose record has this key."""
+    return [Delete(key), Delete(f"jobs/{job_id(key)}"), Delete(f"claims/{job_id(key)}")]
+
+
+def due_time(key: str) -> float:
+    """Return when the job with this record's key may run, in seconds since 1970; 0 unless it is delayed."""
+    folder, milliseconds, *_ = key.split("/")
+    return int(milliseconds) / 1000 if folder == "postponed" and milliseconds.isdecimal() else 0
 
 
 def job_id(key: str) -> str:
@@ -96,8 +117,8 @@ def job_id(key: str) -> str:
     return key.rpartition("/")[2]
 
 
-def delay_seconds(name: str, delay: float) -> int:
-    """Return a delay as the TTL of a lease, rounded up.
+def valid_delay(name: str, delay: float) -> float:
+    """Return a delay in seconds.
 
     Raises:
         TypeError: it is not a number.
@@ -107,7 +128,7 @@ def delay_seconds(name: str, delay: float) -> int:
         raise TypeError(f"{name} must be a number of seconds, not {delay!r}")
     if not 0 <= delay < math.inf:
         raise ValueError(f"{name} must be finite and at least 0 seconds, not {delay}")
-    return math.ceil(delay)
+    return delay
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,12 +142,12 @@ class Retries:
     def __post_init__(self) -> None:
         if self.max_attempts is not None and not (isinstance(self.max_attempts, int) and self.max_attempts > 0):
             raise ValueError(f"max_attempts must be None or a whole number above 0, not {self.max_attempts!r}")
-        delay_seconds("backoff", self.backoff)
-        delay_seconds("max_backoff", self.max_backoff)
+        valid_delay("backoff", self.backoff)
+        valid_delay("max_backoff", self.max_backoff)
 
-    def delay(self, attempts: int) -> int:
+    def delay(self, attempts: int) -> float:
         """Return the backoff in seconds after this many attempts."""
-        return math.ceil(min(self.backoff * 2.0 ** min(attempts - 1, 64), self.max_backoff))
+        return min(self.backoff * 2.0 ** min(attempts - 1, 64), self.max_backoff)
 
 
 @dataclass(frozen=True)
@@ -165,53 +186,46 @@ class QueueSpec(Generic[V]):
         """Return how the log names a job."""
         return f"job {job} of {self}"
 
-    def outcome(self, job: str, record: Record) -> list[Put[bytes]]:
+    def outcome(self, job: str, record: Record) -> list[Operation[bytes]]:
         """Return further writes for the end of an attempt. The record of a completed job is still that of its claim."""
         return []
 
-    def failed(self, attempts: int, error: str, delay: int | None = None, *, final: bool = False) -> tuple[Record, int]:
-        """Return the record of a job whose attempt has failed, and its delay in seconds.
+    def failed(self, attempt: Record, error: str, delay: float | None = None, *, final: bool = False) -> Record:
+        """Return the record of a job whose attempt has failed.
 
         Args:
-            attempts: the number of that attempt.
+            attempt: the record of that attempt.
             error: why it has failed.
             delay: the seconds until the next attempt; None: the backoff.
             final: whether the job is given up even if it has attempts left.
         """
-        record = Record("dead", attempts, error[:MAX_ERROR_CHARACTERS], "", self.now())
+        record = Record("dead", attempt.attempts, error[:MAX_ERROR_CHARACTERS], time=self.now(), claim=attempt.claim)
         limit = self.retries.max_attempts
-        if final or (limit is not None and attempts >= limit):
-            return record, 0
-        delay = self.retries.delay(attempts) if delay is None else delay
-        return replace(record, state="delayed" if delay else "waiting"), delay
+        if final or (limit is not None and record.attempts >= limit):
+            return record
+        delay = self.retries.delay(record.attempts) if delay is None else delay
+        return replace(record, state="delayed" if delay else "waiting", delay=delay)
 
-    def abandoned(self, running: Record) -> tuple[Record, int]:
+    def abandoned(self, running: Record) -> Record:
         """Return the result of `failed` for a job whose worker has died."""
         elapsed, backoff = self.now() - running.time, self.retries.delay(running.attempts)
         # That may be long ago. A script that does not wait would only start the backoff, and run nothing.
         delay = 0 if elapsed >= backoff else backoff
         if 0 < running.limit <= elapsed:
             delay = max(delay, RECONNECT_SECONDS)
-        return self.failed(running.attempts, running.abandoned, delay)
+        return self.failed(running, running.abandoned, delay)
 
-    def log_failure(self, job: str, attempt: int, error: str, cause: BaseException | None = None) -> None:
-        """Log that an attempt has failed.
+    def log_failure(self, job: str, record: Record, cause: BaseException | None = None) -> None:
+        """Log the error in a result of `failed`, with the traceback of its `cause`."""
+        log.error("attempt %d of %s failed: %s", record.attempts, self.describe(job), record.error, exc_info=cause)
 
-        Args:
-            job: the ID of the job.
-            attempt: the number of the attempt.
-            error: why it has failed.
-            cause: the exception whose traceback is logged, if there is one.
-        """
-        log.error("attempt %d of %s failed: %s", attempt, self.describe(job), error, exc_info=cause)
-
-    def log_decision(self, job: str, record: Record, delay: int) -> None:
+    def log_decision(self, job: str, record: Record) -> None:
         """Log a result of `failed`, after it was stored."""
         if record.state == "dead":
             attempts = f"{record.attempts} attempt{'' if record.attempts == 1 else 's'}"
             log.error("gave up %s after %s: %s", self.describe(job), attempts, record.error)
         else:
-            log.warning("%s is tried again in %d s: %s", self.describe(job), delay, record.error)
+            log.warning("%s is tried again in %g s: %s", self.describe(job), record.delay, record.error)
 
 
 @dataclass(frozen=True)

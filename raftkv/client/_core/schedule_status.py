@@ -85,7 +85,7 @@ class ScheduleStatus:
         return cls(
             str(progress.times),
             datetime.fromisoformat(progress.next_due(now)),
-            next(iter(folders("reserved/", "waiting/")), None),
+            next(iter(folders("postponed/", "reserved/", "waiting/")), None),
             outcome(SUCCESS_KEY, "completed"),
             outcome(ERROR_KEY),
             tuple(folders("dead/")),

@@ -18,9 +18,15 @@ import itertools
 import json
 import math
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
+from raftkv.client._core.conditions import Key
+from raftkv.client._core.jobs import QueueSpec, Record
+from raftkv.client._core.operations import Operation, Put, Txn
+from raftkv.client._core.scope import SCHEDULE_MARK
 from raftkv.client._core.timetable import Timetable
+
+V = TypeVar("V")
 
 PROGRESS_KEY = "schedule"
 SUCCESS_KEY = "success"
@@ -45,6 +51,22 @@ def due_times(run: str) -> tuple[str, str]:
     """Return the first and the last time in a result of `run_id`."""
     times = run.partition("-")[2].split("_")
     return times[0], times[-1]
+
+
+class ScheduleSpec(QueueSpec[V]):
+    """The queue of a schedule's runs. It also records the last success and the last error."""
+
+    MARK = SCHEDULE_MARK
+    NOUN = "schedule"
+
+    def describe(self, job: str) -> str:
+        return f"the run of {self} for {due_times(job)[0]}"
+
+    def outcome(self, job: str, record: Record) -> list[Operation[bytes]]:
+        if record.state != "running":
+            return [Put(ERROR_KEY, record.encode(run=job))]
+        # The late result of a run that was given up must not replace the success of a later one.
+        return [Txn(when=[Key(f"dead/{job}").missing], then=[Put(SUCCESS_KEY, record.encode(run=job))])]
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from typing import Any, TypeVar, overload
 
 from raftkv.client._core.deadline import in_seconds
 from raftkv.client._core.jobs import QueueSpec, Retries
-from raftkv.client._core.schedules import MissedRuns
+from raftkv.client._core.schedules import MissedRuns, ScheduleSpec
 from raftkv.client._core.scope import AnyKey, Scope, key_bytes
 from raftkv.client._core.timetable import Timetable
 from raftkv.client._sync.keyspace import Keyspace
@@ -15,7 +15,7 @@ from raftkv.client._sync.recipes.lock import Lock
 from raftkv.client._sync.recipes.mirror import Mirror
 from raftkv.client._sync.recipes.queue import Queue
 from raftkv.client._sync.recipes.registration import Registration
-from raftkv.client._sync.recipes.schedule import Schedule, ScheduleSpec
+from raftkv.client._sync.recipes.schedule import Schedule
 from raftkv.client.codecs import Codec, Value
 
 V = TypeVar("V")

@@ -16,7 +16,7 @@ SEARCH_REQUESTS = 25
 """Maximum number of requests for one page. The store has no index of queues, so a search reads the names of keys."""
 QUEUE_PAGE = 50
 READ_RECORDS = 200
-"""Maximum number of reserved jobs that are read to find the workers."""
+"""Maximum number of running jobs, and of delayed ones, that are read to find the workers and an error."""
 OVERDUE_SECONDS = 10
 """Time after which a due time without a run is shown as overdue. It allows for differences between clocks."""
 
@@ -54,6 +54,7 @@ class Queues:
         """Return the counts, workers and latest error of a queue."""
         reads = {
             "waiting": GetRange(prefix="waiting/", limit=1),
+            "delayed": GetRange(prefix="postponed/", limit=READ_RECORDS),
             "reserved": GetRange(prefix="reserved/", limit=READ_RECORDS),
             "owners": GetRange(prefix="owners/", limit=READ_RECORDS),
             "dead": GetRange(prefix="dead/", limit=1, descending=True),
@@ -62,7 +63,8 @@ class Queues:
         state = await self._client.namespace(key_bytes(name) + QUEUE_MARK).txn(then=reads.values())
         found = {folder: state[read] for folder, read in reads.items()}
         owned = {item.key.split("/")[1] for item in found["owners"]}
-        records = {job_id(item.key): Record.decode(item.value) for item in [*found["reserved"], *found["dead"]]}
+        items = [*found["reserved"], *found["delayed"], *found["dead"]]
+        records = {job_id(item.key): Record.decode(item.value) for item in items}
         return {
             "name": name,
             "counts": {folder: keys.count for folder, keys in found.items()},

@@ -3,20 +3,24 @@
 import asyncio
 import contextlib
 import gc
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftkv.client import DecodeError, JobLost, OutcomeUnknown, Put, Refused, codecs
+from raftkv import errors
+from raftkv.client import DecodeError, Delete, JobLost, OutcomeUnknown, Put, Refused, codecs, rpcs
 from raftkv.client._core.jobs import Record
+from raftkv.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from raftkv.testing import until
+from tests.integration.client.workers import Clock
 from tests.support.faults.interceptor import Interceptor
 from tests.support.load.idle_workers import MAX_REQUESTS, requests_per_job
 from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.zygote import raftctl
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""
+DAY = 86400
 LINE = "q.raftkv-queue/idle/"
 FAILURES = {
     "exception": "ZeroDivisionError: no luck",
@@ -30,6 +34,11 @@ FAILURES = {
 @pytest.fixture
 def queue(keys):
     return keys.queue("q", backoff=0)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    return Clock(monkeypatch, 2e9)
 
 
 @pytest.fixture
@@ -83,13 +92,14 @@ def test_invalid_arguments_raise_at_once(keys, queue):
 
 def fail(keys, job, how):
     """End an attempt in one of the ways of `FAILURES`."""
-    with contextlib.suppress(ZeroDivisionError, DecodeError, JobLost), job:
+    if how == "death":
+        keys.revoke_lease(job.lease.id)
+        return
+    with contextlib.suppress(ZeroDivisionError, DecodeError), job:
         if how == "exception":
             raise ZeroDivisionError("no luck")
         if how == "release":
             job.release(error="busy")
-        elif how == "death":
-            keys.revoke_lease(job.lease.id)
         else:
             _ = job.value
 
@@ -116,44 +126,71 @@ def test_a_failing_job_goes_behind_the_others_until_it_is_dead(keys, how):
 
 
 @pytest.mark.parametrize("how", FAILURES)
-def test_a_failed_job_is_delayed_by_the_backoff(keys, how):
+def test_a_failed_job_is_delayed_by_the_backoff(keys, clock, how):
     queue = keys.namespace(codec=codecs.INTEGER).queue("q", backoff=LONG, max_backoff=3 * LONG)
     keys.queue("q").put("bad")
     for attempt, delay in enumerate((LONG, 2 * LONG, 3 * LONG), 1):
         fail(keys, queue.claim(ttl=LONG, timeout=0), how)
         queue.put(attempt)
         assert (take_all(queue), states(queue)) == ([attempt], [(b"bad", "delayed", attempt)])
-        (timer,) = keys.scan("q.raftkv-queue/owners/")
-        assert keys.lease_info(timer.lease).ttl == delay
-        keys.revoke_lease(timer.lease)
+        clock.now += delay - 1
+        assert take_all(queue) == []
+        clock.now += 1
 
 
-def test_a_delay_ends_by_the_clock_of_the_cluster(queue, monkeypatch):
-    started, now, day = time.monotonic(), time.time(), 86400
-    queue.put("later", delay=LONG)
-    monkeypatch.setattr(time, "time", lambda: now + 2 * day)
-    queue.put("soon", delay=1.5)
-    monkeypatch.setattr(time, "time", lambda: now + day)
-    with queue.claim(ttl=LONG, timeout=CALL_SECONDS) as job:
-        assert (job.value, job.attempt) == (b"soon", 1)
-        assert time.monotonic() - started >= 1.5
-        job.release(delay=LONG)
-    assert (take_all(queue), queue.count()) == ([], 2)
+def test_delayed_jobs_need_no_lease_and_take_their_place_at_their_time(keys, queue, clock):
+    leases = set(keys.lease_ids())
+    for value, delay in (("third", 2.5), ("second", 2), ("never", 1e12), ("first", 0)):
+        queue.put(value, delay=delay)
+    assert set(keys.lease_ids()) <= leases
+    clock.now += 3
+    queue.put("fourth")
+    assert take_all(queue) == [b"first", b"second", b"third", b"fourth"]
 
 
-def test_a_delay_that_ends_before_it_is_stored_loses_no_job(keys, proxy, remote, queue):
-    before = set(keys.lease_ids())
+def test_a_worker_with_a_fast_clock_makes_no_job_early_for_others(queue, clock):
+    for value in "ab":
+        queue.put(value, delay=DAY)
+    clock.now += DAY
+    queue.claim(ttl=LONG, timeout=0).complete()
+    clock.now -= 1
+    assert (take_all(queue), queue.count()) == ([], 1)
 
-    def expire():
-        for lease in set(keys.lease_ids()) - before:
-            if keys.lease_info(lease).ttl == 2 * LONG:
-                keys.revoke_lease(lease)
 
-    proxy.before(b'"delayed"', expire)
-    remote.put("a", delay=2 * LONG)
-    proxy.before(b'"delayed"', expire)
-    remote.claim(ttl=LONG, timeout=0).release(delay=2 * LONG)
-    assert states(queue) == [(b"a", "waiting", 1)]
+@pytest.mark.parametrize("how", ["revert", "import"])
+def test_a_delayed_job_keeps_its_time_in_a_copy(keys, live, prefix, queue, clock, how):
+    def run(*arguments, stdin=b""):
+        result = raftctl("--endpoints", live, f"--command-timeout={CALL_SECONDS}s", *arguments, stdin=stdin)
+        assert not result.status, result.stderr
+        return result.stdout
+
+    queue.put("a", delay=30 * DAY)
+    revision, exported = keys.range(prefix="").revision, run("export", prefix)
+    keys.delete(prefix="")
+    if how == "revert":
+        run("revert", prefix, "--prefix", f"--rev={revision}", "--yes", "--max-txn-ops=1")
+    else:
+        run("import", "--max-txn-ops=1", stdin=exported)
+    # A worker would drop a record that it finds before its value.
+    assert keys.range(prefix="", sort_by="revision")[0].key.startswith("q.raftkv-queue/jobs/")
+    clock.now += 30 * DAY - 1
+    assert take_all(queue) == []
+    clock.now += 1
+    assert take_all(queue) == [b"a"]
+
+
+@pytest.mark.parametrize("delayed", [1, 2000, pytest.param(100_000, marks=pytest.mark.soak)])
+def test_delayed_jobs_cost_an_idle_worker_no_requests(keys, proxy, remote, queue, clock, delayed):
+    stored, record = keys.namespace("q.raftkv-queue/"), Record("delayed", time=clock.now, delay=DAY)
+    with ThreadPoolExecutor() as pool:
+        idle = line_up(pool, keys, remote, timeout=LONG)
+        for first in range(0, delayed, 100):
+            stored.txn(then=[Put(record.key(str(job)), record.encode()) for job in range(delayed)[first : first + 100]])
+        queue.put("soon", delay=1)
+        clock.now += 1
+        assert idle.result().value == b"soon"
+    # The worker reads, joins the line, reads at the due time, and claims.
+    assert (proxy.calls["Txn"], proxy.calls["Range"]) == (4, 0)
 
 
 def test_an_interrupted_worker_returns_its_job_without_a_backoff(keys):
@@ -203,7 +240,7 @@ def test_an_idle_worker_gets_the_job_of_one_that_has_died(connect, live, prefix,
         assert (again.value, again.attempt) == (b"a", 2)
 
 
-def test_a_lost_claim_can_neither_complete_nor_write_nor_release(keys, queue):
+def test_a_replaced_claim_can_neither_complete_nor_write_nor_release(keys, queue, caplog):
     for value in "abc":
         queue.put(value)
     stale = [queue.claim(ttl=LONG) for _ in range(3)]
@@ -212,6 +249,7 @@ def test_a_lost_claim_can_neither_complete_nor_write_nor_release(keys, queue):
     successors = [queue.claim(ttl=LONG) for _ in range(3)]
     with pytest.raises(JobLost), stale[0]:
         pass
+    assert "does not count: the job was claimed again" in caplog.text
     with pytest.raises(JobLost):
         keys.put("result", "stale", fence=stale[1])
     stale[2].release()
@@ -223,6 +261,70 @@ def test_a_lost_claim_can_neither_complete_nor_write_nor_release(keys, queue):
     assert list(keys.keys()) == ["a", "b", "c", "fenced"]
     with pytest.raises(JobLost):
         successors[0].complete()
+
+
+@pytest.mark.parametrize("state", ["running", "waiting", "delayed", "dead", "retried", "reverted"])
+def test_a_late_result_counts_until_the_job_is_claimed_again(keys, state):
+    attempts = 1 if state in ("dead", "retried") else 2
+    queue = keys.queue("q", max_attempts=attempts, backoff=LONG if state == "delayed" else 0)
+    queue.put("a")
+    late = queue.claim(ttl=LONG)
+    queue.put("b")
+    keys.revoke_lease(late.lease.id)
+    with pytest.raises(JobLost):
+        keys.put("fenced", "", fence=late)
+    if state == "reverted":
+        items = list(keys.scan())
+        keys.delete(prefix="")
+        keys.txn(then=[Put(item.key, item.value) for item in items])
+    elif state != "running":
+        # Put "b" ahead of the job's next attempt.
+        (waiting,) = keys.scan("q.raftkv-queue/waiting/")
+        keys.txn(then=[Delete(waiting.key), Put(waiting.key.replace("waiting/0", "waiting/-"), waiting.value)])
+        queue.claim(ttl=LONG).complete()
+        assert queue.retry(late.id) if state == "retried" else states(queue) == [(b"a", state, 1)]
+    late.complete(then=[Put("result", "")])
+    assert set(take_all(queue)) <= {b"b"}
+    assert list(keys.keys()) == ["result"]
+
+
+@pytest.mark.parametrize("sign", ["none", "lost", "check", "wait_lost", "fence"])
+def test_a_block_that_has_seen_the_loss_of_its_claim_may_be_unfinished(keys, queue, sign):
+    queue.put("a")
+    unfinished = pytest.raises(JobLost, match="call `complete` if the work was finished")
+    with contextlib.nullcontext() if sign == "none" else unfinished, queue.claim(ttl=LONG) as job:
+        job.lease.revoke()
+        signs = {"lost": lambda: job.lost, "fence": lambda: keys.put("a", "", fence=job), "none": lambda: repr(job)}
+        with contextlib.suppress(JobLost):
+            (signs.get(sign) or getattr(job, sign))()
+    assert queue.count() == (sign != "none")
+
+
+def test_an_exit_from_a_block_does_not_complete_the_job(queue):
+    queue.put("a")
+    with pytest.raises(SystemExit), queue.claim(ttl=LONG):
+        raise SystemExit(0)
+    assert states(queue) == [(b"a", "waiting", 1)]
+
+
+def test_a_plain_completion_needs_no_space(client, keys, queue):
+    for value in "ab":
+        queue.put(value)
+    jobs, run = [queue.claim(ttl=LONG) for _ in "ab"], keys.schedule("s", every=1).claim(ttl=LONG)
+    alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=client.admin.members()[0].id, alarm=NOSPACE)
+    client.call(rpcs.ALARM, alarm)
+    try:
+        revision = keys.range(prefix="").revision
+        with pytest.raises(errors.NoSpace):
+            jobs[0].complete(then=[Put("result", "")])
+        assert keys.range(prefix="").revision == revision
+        jobs[0].complete()
+        jobs[1].complete(then=[Delete("order")])
+        run.complete()
+    finally:
+        alarm.action = AlarmRequest.DEACTIVATE
+        client.call(rpcs.ALARM, alarm)
+    assert (queue.count(), keys.schedule("s").status().current) == (0, None)
 
 
 def test_a_failed_completion_is_not_repeated_without_its_results(queue):
@@ -274,10 +376,10 @@ def test_the_cost_of_a_job_does_not_grow_with_the_idle_workers(live, prefix, wor
     assert sum(sent.values()) <= MAX_REQUESTS, sent
 
 
-def line_up(pool, keys, queue, ttl=LONG):
+def line_up(pool, keys, queue, ttl=LONG, timeout=CALL_SECONDS):
     """Return the future of a claim, once its worker is in the line."""
     with keys.watch(prefix=LINE) as line:
-        claim = pool.submit(queue.claim, ttl=ttl, timeout=CALL_SECONDS)
+        claim = pool.submit(queue.claim, ttl=ttl, timeout=timeout)
         while line.next(CALL_SECONDS).deleted:
             pass
     return claim
@@ -339,25 +441,19 @@ def test_a_waiting_worker_outlasts_an_outage_with_a_compaction(client, proxy, re
 
 
 def test_a_claim_reads_little_of_a_long_queue(keys, proxy, remote):
-    stored, lease = keys.namespace("q.raftkv-queue/"), keys.lease(LONG)
+    stored, delayed = keys.namespace("q.raftkv-queue/"), Record("delayed", delay=1e12)
     for first in range(0, 2000, 25):
         writes = []
-        for number in range(first, first + 25):
-            writes += [Put(f"jobs/{number:016x}-w", ""), *Record().writes(f"{number:016x}-w", revision=0)]
-            writes += Record("delayed").writes(f"{number // 32:016x}-{number}", lease=lease.id)
+        for job in (f"{number:016x}" for number in range(first, first + 25)):
+            writes += [Put(f"jobs/{job}", ""), Put(Record().key(job), Record().encode())]
+            writes += [Put(delayed.key(job + "-delayed"), delayed.encode())]
         stored.txn(then=writes)
     with pytest.raises(ZeroDivisionError), remote.claim(ttl=LONG):
         raise ZeroDivisionError
     with remote.claim(ttl=LONG) as job:
-        assert job.id == f"{1:016x}-w"
-    assert (proxy.calls["Txn"], proxy.calls["Range"]) == (6, 1)
-    assert proxy.response_bytes < 10_000
-
-    for number in (0, 1999):
-        stored.delete(prefix=f"owners/{number // 32:016x}-{number}/")
-    remote.claim(ttl=LONG).complete()
-    assert stored.count("reserved/") == stored.count("owners/") == 1998
-    lease.revoke()
+        assert job.id == f"{1:016x}"
+    assert (proxy.calls["Txn"], proxy.calls["Range"]) == (6, 0)
+    assert proxy.response_bytes < 15_000
 
 
 def test_a_put_without_a_response_adds_the_job_once(proxy, remote, queue):
@@ -404,6 +500,14 @@ def test_a_claim_without_a_response_costs_the_job_neither_an_attempt_nor_its_pla
     assert states(queue) == [(b"b", "waiting", 0)]
 
 
+def test_a_plain_completion_without_a_response_succeeds_and_logs_its_doubt(proxy, remote, queue, caplog):
+    queue.put("a")
+    job = remote.claim(ttl=LONG)
+    proxy.intercept(b"q.raftkv-queue/claims/", lambda send: send())
+    job.complete()
+    assert (queue.count(), "this or another worker has completed the job" in caplog.text) == (0, True)
+
+
 def test_a_repeated_completion_does_not_deny_the_first_one(keys, proxy, remote, queue):
     queue.put("a")
     job = remote.claim(ttl=LONG)
@@ -419,9 +523,15 @@ def test_a_repeated_completion_does_not_deny_the_first_one(keys, proxy, remote, 
 def test_a_completion_without_a_response_takes_no_credit_for_another_worker(
     keys, proxy, remote, queue, finished, error
 ):
+    def replace(_):
+        keys.revoke_lease(job.lease.id)
+        other = queue.claim(ttl=LONG)
+        if finished:
+            other.complete()
+
     queue.put("a")
     job = remote.claim(ttl=LONG)
-    proxy.intercept(b"q.raftkv-queue/done/", lambda _: (keys.revoke_lease(job.lease.id), finished and take_all(queue)))
+    proxy.intercept(b"q.raftkv-queue/done/", replace)
     with pytest.raises(error):
         job.complete(then=[Put("result", "1")])
     assert keys.get("result") is None

@@ -7,9 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv.client import Client, JobLost, Put
+from raftkv.client._core.owners import this_process
 from raftkv.testing import until
 from tests.integration.client.programs import started
-from tests.integration.client.workers import Hang, for_client
+from tests.integration.client.workers import Clock, Hang, for_client
 from tests.support.faults.interceptor import Interceptor
 from tests.support.programs.processes import CALL_SECONDS
 
@@ -21,22 +22,12 @@ START = 50 * YEAR
 KEPT_FAILURES = 3
 
 
-class Clock:
-    now = START + 1
-
-    def time(self):
-        return self.now
-
-
 @pytest.fixture
 def clock(monkeypatch):
     """The wall clock of all schedules."""
-    clock = Clock()
     for side in ("_sync", "_async"):
-        monkeypatch.setattr(f"raftkv.client.{side}.recipes.schedule.time", clock)
-        monkeypatch.setattr(f"raftkv.client.{side}.recipes.schedule.CLOCK_CHECK_SECONDS", 0.02)
         monkeypatch.setattr(f"raftkv.client.{side}.recipes.schedule.KEPT_FAILURES", KEPT_FAILURES)
-    return clock
+    return Clock(monkeypatch, START + 1)
 
 
 @pytest.fixture
@@ -90,21 +81,21 @@ def test_a_run_that_is_added_without_a_response_exists_once(hourly, proxy, remot
 def test_the_next_run_waits_for_the_current_one(hourly, clock, proxy, remote):
     with ThreadPoolExecutor() as pool:
         with take(hourly):
-            assert hourly.owner().endswith(f":{os.getpid()}")
+            assert hourly.status().current.owner.endswith(f":{os.getpid()}")
             clock.now += 3 * HOUR
             assert take(hourly) is None
             waiting = pool.submit(remote.claim, ttl=LONG, timeout=CALL_SECONDS)
             until(lambda: proxy.calls["Watch"])
         with waiting.result() as run:
             assert run.due.timestamp() == START + 4 * HOUR
-    assert hourly.owner() is None
+    assert hourly.status().current is None
 
 
 def test_a_lost_run_is_retried_first_and_cannot_write(keys, hourly, clock):
     hourly = keys.schedule("s", cron="0 * * * *", catch_up=2, backoff=0)
     stale = take(hourly)
     keys.revoke_lease(stale.lease.id)
-    assert hourly.owner() is None
+    assert not hourly.status().current.owner
     clock.now += HOUR
     with take(hourly) as again:
         assert (again.due, again.attempt) == (stale.due, 2)
@@ -114,12 +105,36 @@ def test_a_lost_run_is_retried_first_and_cannot_write(keys, hourly, clock):
     assert keys.get("result").version == 1
 
 
+@pytest.mark.parametrize("state", ["running", "dead"])
+def test_a_late_result_of_a_run_counts_and_hides_no_later_success(keys, hourly, clock, state):
+    late = take(hourly)
+    keys.revoke_lease(late.lease.id)
+    if state == "dead":
+        clock.now += HOUR
+        take(hourly).complete()
+    late.complete(then=[Put("result", "")])
+    status = hourly.status()
+    assert (status.current, status.failures, keys.count("result"), take(hourly)) == (None, (), 1, None)
+    assert hours(status.last_success.due) == (2 if state == "dead" else 1)
+
+
+def test_a_failed_run_is_tried_again_at_its_time(keys, hourly, clock, proxy, remote):
+    take(hourly).release(delay=60)
+    clock.now += 59.9
+    assert take(hourly) is None
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(remote.claim, ttl=LONG, timeout=CALL_SECONDS)
+        until(lambda: proxy.calls["Watch"])
+        clock.now += 0.2
+        assert waiting.result().attempt == 2
+
+
 def test_failed_runs_neither_stop_the_schedule_nor_pile_up(keys, hourly, clock):
     for _ in range(KEPT_FAILURES + 1):
         take(hourly).reject("no luck")
         clock.now += HOUR
     take(hourly).complete()
-    assert keys.count() == 3 + 2 * KEPT_FAILURES
+    assert keys.count() == 3 + 3 * KEPT_FAILURES
     assert [hours(run.due) for run in hourly.status().failures] == [2, 3, 4]
 
 
@@ -229,7 +244,7 @@ def test_the_status_needs_only_the_name(keys, hourly, clock):
     take(hourly).release(error="no luck")
     with take(hourly):
         current = named.status().current
-        assert (current.state, current.attempts, current.owner) == ("running", 2, named.owner())
+        assert (current.state, current.attempts, current.owner) == ("running", 2, this_process())
         clock.now += 5
     status = named.status()
     assert (status.timetable, hours(status.next_due), status.current) == ("0 * * * * (UTC)", 2, None)

@@ -6,25 +6,28 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
+import click
 import pytest
 
 from raftkv.client import AsyncClient, Client, JobLost, Refused, codecs
 from raftkv.testing import until
+from tests.integration.client.programs import started
 from tests.integration.client.workers import Hang, for_client
 from tests.support.faults.interceptor import Interceptor
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.servers import serve
+from tests.support.programs.servers import SLOW_KINDS, serve
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""
 
 
-@pytest.fixture(scope="module")
-def kind():
-    """Workers send only the requests of claims, which the tests of queues and schedules also send to etcd."""
-    return "raftkv"
+@pytest.fixture(scope="module", params=SLOW_KINDS)
+def kind(request):
+    """Workers send only the requests of claims, which the tests of queues and schedules always send to etcd."""
+    return request.param
 
 
 @pytest.fixture
@@ -66,7 +69,7 @@ def test_whatever_a_job_raises_fails_only_its_attempt(client, queue, caplog, err
 def test_an_exit_is_retried_after_the_backoff(client, keys):
     queue = keys.queue("q", backoff=timedelta(seconds=LONG))
     queue.put("a")
-    with queue.start(for_client(client, lambda job: sys.exit(0)), ttl=LONG):
+    with queue.start(for_client(client, lambda job: sys.exit(1)), ttl=LONG):
         until(lambda: list(queue.jobs("delayed")))
     assert [job.attempts for job in queue.jobs()] == [1]
 
@@ -82,12 +85,13 @@ async def cancel_itself(job):
     await asyncio.sleep(LONG)
 
 
-async def fail(error):
-    raise error
+async def exit_with_success(job):
+    sys.exit(0)
 
 
-async def exit_in_a_subtask(job):
-    await asyncio.gather(asyncio.wait_for(fail(SystemExit(0)), LONG))
+async def swallow_the_cancellation(job):
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.sleep(LONG)
 
 
 async def release_when_cancelled(job):
@@ -95,9 +99,9 @@ async def release_when_cancelled(job):
         await asyncio.sleep(LONG)
 
 
-async def block_the_loop_and_write(job):
+async def block_the_loop_and_check(job):
     time.sleep(0.2)
-    await job.complete()
+    job.check()
 
 
 @pytest.mark.parametrize(
@@ -105,9 +109,10 @@ async def block_the_loop_and_write(job):
     [
         (cancelled_subtask, None, "CancelledError"),
         (cancel_itself, None, "CancelledError"),
-        (exit_in_a_subtask, None, "a subtask of the job raised SystemExit(0)"),
+        (exit_with_success, None, "catch SystemExit in the function, and return"),
+        (swallow_the_cancellation, 0.1, "time limit"),
         (release_when_cancelled, 0.1, "time limit"),
-        (block_the_loop_and_write, 0.1, "time limit"),
+        (block_the_loop_and_check, 0.1, "time limit"),
     ],
 )
 async def test_an_async_job_can_neither_cancel_nor_outrun_its_worker(live, prefix, function, limit, error):
@@ -155,36 +160,128 @@ def test_any_signal_handler_can_end_the_program_during_a_job(live, prefix, handl
         signal.signal(signal.SIGTERM, before)
 
 
-def test_only_a_signal_lets_a_subtask_end_the_program(live, prefix):
-    created = []
+@pytest.mark.parametrize("source", ["subtask", "signal"])
+def test_an_exit_that_ends_the_event_loop_completes_no_job(live, prefix, source):
+    async def leave():
+        sys.exit(0)
 
-    def factory(loop, coroutine, **options):
-        created.append(task := asyncio.Task(coroutine, loop=loop, **options))
-        return task
-
-    async def subtask(job):
-        assert asyncio.current_task() in created
-        if job.value == b"signal":
+    async def work(job):
+        if source == "signal":
             signal.raise_signal(signal.SIGTERM)
-        raise KeyboardInterrupt
+        await asyncio.create_task(leave())
 
     async def main():
-        asyncio.get_running_loop().set_task_factory(factory)
         async with AsyncClient(live, timeout=CALL_SECONDS) as client:
-            queue = client.queue(prefix, max_attempts=1)
-            for value in ("raise", "signal"):
-                await queue.put(value)
-            await queue.start(lambda job: asyncio.create_task(subtask(job)), ttl=LONG)
+            await client.queue(prefix).put("a")
+            await client.queue(prefix).start(work, ttl=LONG)
             await asyncio.sleep(CALL_SECONDS)
 
-    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     try:
-        with pytest.raises(SystemExit, match="7"), asyncio.Runner() as runner:
+        with pytest.raises(SystemExit), asyncio.Runner() as runner:
             runner.run(main())
     finally:
         signal.signal(signal.SIGTERM, before)
     with Client(live, timeout=CALL_SECONDS) as client:
-        assert dead(client.queue(prefix))[0] == (1, "RuntimeError: a subtask of the job raised KeyboardInterrupt()")
+        assert client.queue(prefix).count() == 1
+
+
+def exit_in_a_thread(job):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(sys.exit, 0).result()
+
+
+def exit_in_a_task(job):
+    async def main():
+        await asyncio.create_task(exit_with_success(job))
+
+    with asyncio.Runner() as runner:
+        runner.run(main())
+
+
+def exit_in_a_block(job):
+    with job:
+        sys.exit(0)
+
+
+@pytest.mark.parametrize(
+    ("function", "error"),
+    [
+        (lambda job: sys.exit(0), None),
+        (lambda job: sys.exit(), None),
+        (lambda job: click.Command("invoice").main([]), None),
+        (exit_in_a_thread, "catch it, and return"),
+        (exit_in_a_task, "catch it, and return"),
+        (exit_in_a_block, "SystemExit: 0"),
+    ],
+)
+def test_only_its_own_exit_with_status_0_completes_a_blocking_job(live, prefix, function, error):
+    with Client(live, timeout=CALL_SECONDS) as client:
+        queue = client.queue(prefix, max_attempts=1)
+        queue.put("a")
+        with queue.start(function, ttl=LONG):
+            until(lambda: queue.count() == 0)
+        assert [error in text for _, text in dead(queue)] == ([True] if error else [])
+
+
+@pytest.mark.parametrize("recipe", ["queue", "schedule"])
+def test_a_result_outlasts_an_outage_and_its_lease(connect, live, keys, prefix, caplog, recipe):
+    with Interceptor(live) as proxy, contextlib.ExitStack() as outage:
+        client = connect(proxy.endpoint, timeout=2)
+        source = client.namespace(prefix).queue("q") if recipe == "queue" else client.schedule(prefix, every=10**9)
+        with Hang(client) as hang, source.start(hang.function, ttl=LONG):
+            if recipe == "queue":
+                keys.queue("q").put("a")
+            else:
+                until(keys.schedule("").status)
+                keys.schedule("").run_now()
+            until(lambda: hang.jobs)
+            outage.enter_context(proxy.outage())
+            keys.revoke_lease(hang.jobs[0].lease.id)
+            hang.end()
+            until(lambda: "is not recorded yet" in caplog.text)
+            outage.close()
+            until(lambda: not any("/jobs/" in item.key for item in keys.scan()))
+    assert len(hang.jobs) == 1
+
+
+async def test_a_result_outlasts_a_blocked_event_loop(live, prefix):
+    attempts = []
+
+    async def work(job):
+        attempts.append(job.attempt)
+        until(lambda: not observer.count(prefix + ".raftkv-queue/owners/"))
+
+    with Client(live, timeout=CALL_SECONDS) as observer:
+        observer.queue(prefix).put("a")
+        async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.queue(prefix).start(work, ttl=2):
+            await asyncio.to_thread(until, lambda: observer.queue(prefix).count() == 0)
+    assert attempts == [1]
+
+
+def test_a_claim_is_renewed_after_its_client_has_lost_trust_in_the_lease(connect, live, keys, prefix, queue):
+    queue.put("a")
+    with Interceptor(live) as proxy:
+        client = connect(proxy.endpoint)
+        with client.namespace(prefix).queue("q").start((hang := Hang(client)).function, ttl=LONG), hang:
+            until(lambda: hang.jobs)
+            hang.jobs[0].lease._validity.until = 0
+            until(lambda: proxy.messages["LeaseKeepAlive"] >= 2)
+    assert queue.count() == 0
+
+
+def test_a_function_that_returns_because_its_claim_is_lost_has_not_finished(live, prefix, caplog):
+    def work(job):
+        job.lease.revoke()
+        if not job.lost:
+            client.put(prefix + "result", "")
+
+    with Client(live, timeout=CALL_SECONDS) as client:
+        queue = client.queue(prefix, max_attempts=1)
+        queue.put("a")
+        with queue.start(work, ttl=LONG):
+            until(lambda: dead(queue))
+    assert "call `complete` if the work was finished" in caplog.text
 
 
 def test_the_end_of_the_event_loop_stops_a_worker_and_its_job(live, prefix, caplog):
@@ -203,22 +300,32 @@ def test_the_end_of_the_event_loop_stops_a_worker_and_its_job(live, prefix, capl
     assert "has ended without being closed" in caplog.text
 
 
-@pytest.mark.parametrize("retry", [False, True])
-def test_a_time_limit_fails_the_attempt_and_its_writes(client, keys, queue, caplog, retry):
+def test_a_time_limit_fails_the_attempt_and_its_writes(client, keys, queue, caplog):
     queue.put("a")
-    limit, attempts = timedelta(seconds=0.1), 1 + retry
-    with Hang(client) as hang, queue.start(hang.function, ttl=LONG, time_limit=limit, retry_after_limit=retry):
-        until(lambda: dead(queue) and len(hang.jobs) == attempts)
-        assert dead(queue) == [(attempts, "it exceeded its time limit of 0.1 s")]
+    with Hang(client) as hang, queue.start(hang.function, ttl=LONG, time_limit=timedelta(seconds=0.1)):
+        until(lambda: dead(queue) and hang.jobs)
+        assert dead(queue) == [(1, "it exceeded its time limit of 0.1 s")]
         assert all(job.lost for job in hang.jobs)
         with pytest.raises(JobLost, match="time limit"):
             keys.put("result", "late", fence=hang.jobs[0])
         assert keys.count("q.raftkv-queue/owners/") == 0
     if isinstance(client, Client):
-        assert caplog.text.count("still runs after its time limit") == attempts
-        until(lambda: caplog.text.count("has ended after its time limit") == attempts)
+        assert caplog.text.count("still runs after its time limit") == 1
+        until(lambda: caplog.text.count("has ended after its time limit") == 1)
     else:
-        assert (hang.cancelled, "still runs" in caplog.text) == (attempts, False)
+        assert (hang.cancelled, "still runs" in caplog.text) == (1, False)
+    assert len(dead(queue)) == 1
+
+
+def test_a_blocking_function_that_finishes_after_its_time_limit_completes_its_dead_job(live, prefix):
+    with Client(live, timeout=CALL_SECONDS) as client, Hang(client) as hang:
+        queue = client.queue(prefix)
+        queue.put("a")
+        with queue.start(hang.function, ttl=LONG, time_limit=0.1):
+            until(lambda: dead(queue))
+            hang.end()
+            until(lambda: client.count(prefix + ".raftkv-queue/jobs/") == 0)
+        assert dead(queue) == []
 
 
 @pytest.mark.parametrize("noticed", [False, True])
@@ -244,8 +351,8 @@ def test_a_time_limit_that_passes_in_an_outage_causes_no_retry(
                     queue.claim(timeout=0)
             outage.close()
             until(lambda: "gave up" in caplog.text)
-    assert (dead(queue), len(hang.jobs)) == ([(1, "it exceeded its time limit of 0.1 s")], 1)
-    assert keys.count(prefix="q.raftkv-queue/owners/") == queue.count() == 0
+            assert (dead(queue), len(hang.jobs)) == ([(1, "it exceeded its time limit of 0.1 s")], 1)
+            assert keys.count(prefix="q.raftkv-queue/owners/") == queue.count() == 0
 
 
 def test_a_worker_that_returns_late_does_not_give_up_a_retried_job(connect, live, keys, prefix, caplog):
@@ -331,30 +438,138 @@ def test_a_function_that_would_never_run_completes_no_job(live, prefix):
         assert "use the client for asyncio" in dead(queue)[0][1]
 
 
-def test_close_waits_for_the_current_job_and_claims_no_other(client, queue):
+@pytest.mark.parametrize("closed", ["worker", "client"])
+@pytest.mark.parametrize("how", ["close", "block"])
+def test_a_stop_waits_for_the_current_job_and_claims_no_other(connect, live, prefix, queue, caplog, closed, how):
     for value in "ab":
         queue.put(value)
-    with Hang(client) as hang:
-        worker = queue.start(hang.function, ttl=LONG)
+    client = connect(live)
+    with ThreadPoolExecutor() as pool, Hang(client) as hang:
+        worker = client.namespace(prefix).queue("q").start(hang.function, ttl=LONG)
         until(lambda: hang.jobs)
-        worker.close(timeout=0.05)
-        assert not hang.jobs[0].lost
-    worker.close()
+        target = worker if closed == "worker" else client
+        stop = pool.submit(target.close) if how == "close" else pool.submit(target.__exit__, None, None, None)
+        until(lambda: f"waits for <attempt 1 of job {hang.jobs[0].id}" in caplog.text)
+        assert not stop.done()
+        hang.end()
+        stop.result()
     assert [(job.value, job.attempts) for job in queue.jobs()] == [(b"b", 0)]
 
 
-def test_a_job_can_close_its_worker(live, prefix):
-    with Client(live, timeout=LONG) as client:
-        queue = client.queue(prefix)
-        worker = queue.start(lambda job: worker.close())
-        queue.put("a")
-        until(lambda: queue.count() == 0)
+def test_a_timeout_ends_the_wait_but_not_the_claim(client, queue, caplog):
+    queue.put("a")
+    with Hang(client) as hang:
+        with queue.start(hang.function, ttl=LONG) as worker:
+            until(lambda: hang.jobs)
+            worker.close(timeout=0.05)
+        assert "no longer waits" in caplog.text
+        assert not hang.jobs[0].lost
+    worker.close()
+    assert queue.count() == 0
+
+
+def test_a_stop_waits_only_until_the_time_limit(client, queue):
+    queue.put("a")
+    with Hang(client) as hang:
+        with queue.start(hang.function, ttl=LONG, time_limit=1):
+            until(lambda: hang.jobs)
+        assert len(dead(queue)) == 1
+
+
+def test_a_stop_gives_up_a_result_after_three_timeouts(connect, live, prefix, queue, caplog):
+    queue.put("a")
+    with Interceptor(live) as proxy:
+        client = connect(proxy.endpoint, timeout=1)
+        with Hang(client) as hang:
+            worker = client.namespace(prefix).queue("q").start(hang.function, ttl=LONG)
+            until(lambda: hang.jobs)
+            with proxy.outage():
+                began = time.monotonic()
+                hang.end()
+                worker.close()
+    assert time.monotonic() - began > 2.5
+    assert "is not recorded, so it may run again" in caplog.text
+
+
+@pytest.mark.parametrize("when", ["in the block", "during the stop"])
+async def test_a_cancellation_ends_an_async_job(live, prefix, caplog, when):
+    hang = Hang(None)
+
+    async def serve():
+        async with AsyncClient(live, timeout=CALL_SECONDS) as client, client.queue(prefix).start(hang.function):
+            await client.queue(prefix).put("a")
+            await asyncio.to_thread(until, lambda: hang.jobs)
+            if when == "in the block":
+                await asyncio.sleep(LONG)
+
+    task = asyncio.create_task(serve())
+    await asyncio.to_thread(until, lambda: hang.jobs and (when == "in the block" or "waits for" in caplog.text))
+    task.cancel()
+    await asyncio.wait([task])
+    assert (task.cancelled(), hang.cancelled) == (True, 1)
+
+
+@pytest.mark.parametrize("closed", ["worker", "client"])
+def test_a_job_can_close_its_worker_or_its_client(connect, live, prefix, queue, closed):
+    client = connect(live)
+
+    def work(job):
+        target = worker if closed == "worker" else client
+        return getattr(target, "wrapped", target).close()
+
+    worker = client.namespace(prefix).queue("q").start(work, ttl=LONG)
+    queue.put("a")
+    until(lambda: queue.count() == 0)
+
+
+PROGRAM = """
+import logging, os, sys, threading, time
+from raftkv.client import Client
+logging.basicConfig(stream=sys.stdout, format="%(message)s")
+endpoint, name, how = sys.argv[1:]
+client, began = Client(endpoint, timeout=60), threading.Event()
+def work(job):
+    began.set()
+    while not client.get(name + "go"):
+        time.sleep(0.05)
+worker = client.queue(name).start(work, ttl=600)
+began.wait()
+if how == "fork":
+    if not os.fork():
+        worker.close(), client.close(), sys.exit(0)
+    assert os.wait()[1] == 0
+if how.startswith("Ctrl-C"):
+    try:
+        with client, worker:
+            print("running", flush=True)
+            threading.Event().wait()
+    except KeyboardInterrupt:
+        pass
+"""
+
+
+@pytest.mark.parametrize("how", ["exit", "fork", "Ctrl-C", "Ctrl-C twice"])
+def test_the_end_of_the_program_waits_for_the_job_until_a_second_interrupt(live, prefix, how):
+    with Client(live, timeout=CALL_SECONDS) as client:
+        client.queue(prefix).put("a")
+        interruptible = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
+        with started("-uc", interruptible + PROGRAM, live, prefix, how) as process:
+            if how.startswith("Ctrl-C"):
+                assert process.stdout.readline() == "running\n"
+                process.send_signal(signal.SIGINT)
+            assert "waits for <attempt 1" in process.stdout.readline()
+            if how == "Ctrl-C twice":
+                process.send_signal(signal.SIGINT)
+                assert "no longer waits" in process.stdout.readline()
+            else:
+                client.put(prefix + "go", "")
+        assert client.queue(prefix).count() == (how == "Ctrl-C twice")
 
 
 @pytest.mark.parametrize("recipe", ["queue", "schedule"])
 def test_an_idle_worker_sends_nothing_and_ends_at_once(connect, live, keys, prefix, monkeypatch, recipe):
     for side in ("_sync", "_async"):
-        monkeypatch.setattr(f"raftkv.client.{side}.recipes.schedule.CLOCK_CHECK_SECONDS", LONG)
+        monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.CLOCK_CHECK_SECONDS", LONG)
     with Interceptor(live) as proxy:
         client = connect(proxy.endpoint)
         source = client.queue(prefix) if recipe == "queue" else client.schedule(prefix, every=10**9)
@@ -389,7 +604,7 @@ def test_a_long_outage_is_logged_once(connect, live, keys, prefix, caplog, monke
 def test_an_idle_worker_of_a_queue_logs_an_outage(connect, live, keys, prefix, caplog, monkeypatch):
     for side in ("_sync", "_async"):
         monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.OUTAGE_SECONDS", 0)
-        monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.OUTAGE_CHECK_SECONDS", 0.01)
+        monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.CLOCK_CHECK_SECONDS", 0.01)
     with Interceptor(live) as proxy:
         client = connect(proxy.endpoint)
         with client.queue(prefix).start(for_client(client, lambda job: None), ttl=LONG):

@@ -1,9 +1,11 @@
-"""Functions for the workers of both clients."""
+"""A clock and functions for the workers of both clients."""
 
 import asyncio
 import threading
 from collections.abc import Callable
 from typing import Any, Self
+
+import pytest
 
 from raftkv.client import Client
 
@@ -15,6 +17,19 @@ def for_client(client: object, function: Callable[[Any], object]) -> Callable[[A
         function(job)
 
     return function if isinstance(client, Client) else asynchronous
+
+
+class Clock:
+    """A wall clock for queues and schedules, which stands still until a test changes `now`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, now: float) -> None:
+        self.now = now
+        monkeypatch.setattr("raftkv.client._core.jobs.time", self)
+        for side in ("_sync", "_async"):
+            monkeypatch.setattr(f"raftkv.client.{side}.recipes.worker.CLOCK_CHECK_SECONDS", 0.02)
+
+    def time(self) -> float:
+        return self.now
 
 
 class Hang:

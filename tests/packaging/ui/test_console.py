@@ -246,11 +246,12 @@ def test_a_queue_and_a_schedule_of_one_name_are_listed(page: Page, client: Clien
         mail.put("", delay=delay)
     mail.claim(ttl=600, timeout=0).reject("no such address")
     with mail.claim(ttl=600, timeout=0), tick.claim(ttl=600, timeout=60) as run:
+        owner = tick.status().current.owner
         page.goto(url + "#queues?prefix=app/")
         queue, schedule = (named(page, "region", name).get_by_role("cell") for name in ("Queues", "Schedules"))
-        expect(queue).to_have_text(["app/mail", "1", "2", "1", "0", tick.owner(), "no such address"])
+        expect(queue).to_have_text(["app/mail", "1", "2", "1", "0", owner, "no such address"])
         expect(schedule.first).to_have_text("app/mailevery 1 s")
-        expect(schedule.nth(2)).to_have_text(f"{run.due.isoformat()}running{tick.owner()}")
+        expect(schedule.nth(2)).to_have_text(f"{run.due.isoformat()}running{owner}")
         check_usable(page)
 
 
@@ -287,7 +288,7 @@ def test_a_schedule_is_inspected_run_and_removed(page: Page, client: Client, url
 def test_schedules_that_do_not_run_are_marked(page: Page, client: Client, url: str, monkeypatch: Any) -> None:
     for name, clocks in (("a", [0]), ("b", [time.time(), time.time() + 7200]), ("c", [0])):
         for now in clocks:
-            monkeypatch.setattr("raftkv.client._sync.recipes.schedule.time", SimpleNamespace(time=now.__float__))
+            monkeypatch.setattr("raftkv.client._core.jobs.time", SimpleNamespace(time=now.__float__))
             with contextlib.suppress(TimeoutError):
                 client.schedule(name, every=3600).claim(ttl=600, timeout=0).complete()
     client.put("c.raftkv-schedule/schedule", "damaged")

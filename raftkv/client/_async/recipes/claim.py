@@ -1,24 +1,24 @@
-"""Wait for a job and claim it. A claim reads only the first waiting keys, and two counts.
+"""Wait for a job and claim it. A claim reads only the first waiting and delayed keys, and two counts.
 
 `raftkv.client._core.jobs` describes the keys.
 """
 
 import contextlib
+import heapq
 import itertools
-from collections.abc import Iterable
-from dataclasses import replace
+import math
+from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 from raftkv import errors
 from raftkv.client._async.keyspace import AsyncKeyspace, back_off
 from raftkv.client._async.recipes.job import AsyncAttempt
 from raftkv.client._async.recipes.line import AsyncPlace
-from raftkv.client._async.recipes.worker import AsyncWaiter
-from raftkv.client._async.session import AsyncSession
+from raftkv.client._async.recipes.worker import AsyncClaimant
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
-from raftkv.client._core.jobs import JobInfo, QueueSpec, Record, job_id
+from raftkv.client._core.jobs import QueueSpec, Record, due_time, job_id, removal
 from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
 from raftkv.client._core.owners import this_process
 from raftkv.client._core.scope import key_range
@@ -30,37 +30,55 @@ A = TypeVar("A", bound=AsyncAttempt[Any])
 
 CANDIDATES = 8
 """Number of waiting jobs that a claim tries in one transaction, because other workers may take the first ones."""
-BATCH = 32
-"""Maximum jobs that one transaction moves or lists. Servers allow 128 operations by default."""
-SEARCHED = 128
-"""Maximum reserved jobs that are read at once, in the search for those without an owner."""
+
+
+class AsyncMover:
+    """Changes the state of jobs that no worker holds, and logs that. Timeouts are in seconds."""
+
+    def __init__(self, keys: AsyncKeyspace[bytes], queue: QueueSpec[Any]) -> None:
+        self._keys = keys
+        self._spec = queue
+
+    async def move(self, item: Item[bytes], record: Record, timeout: float | None) -> bool:
+        """Replace a stored record after a failed attempt. Return False if it has changed."""
+        job = job_id(item.key)
+
+        def report() -> None:
+            if item.key.startswith("reserved/"):
+                self._spec.log_failure(job, record)
+            self._spec.log_decision(job, record)
+
+        writes = [*record.replaces(item.key, item.revision), *self._spec.outcome(job, record)]
+        return await self.write(Txn(when=[Key(item.key).revision == item.revision], then=writes), report, timeout)
+
+    async def write(self, txn: Txn[bytes], report: Callable[[], None], timeout: float | None) -> bool:
+        """Run a transaction, and return whether its conditions held. If they may have held, call `report`."""
+        try:
+            result = await self._keys.txn(when=txn.when, then=txn.then, timeout=timeout)
+        except OutcomeUnknown:
+            # Rather log it twice than never.
+            report()
+            raise
+        if result.succeeded:
+            report()
+        return result.succeeded
 
 
 class AsyncClaim:
-    """One call that claims a job.
+    """One call that claims a job."""
 
-    Args:
-        session: the client's session.
-        queue: the queue or schedule.
-        ttl: TTL of the worker's lease, in seconds.
-        waiter: ends the call with `Closed` when its worker stops.
-    """
-
-    def __init__(self, session: AsyncSession, queue: QueueSpec[Any], ttl: int, waiter: AsyncWaiter) -> None:
-        self._session = session
-        self._spec = queue
-        self._waiter = waiter
-        self._stored = queue.keys
-        self._keys = AsyncKeyspace(session, self._stored)
-        self._place = AsyncPlace(self._keys, ttl)
-        self._title = f"<{queue}>"
+    def __init__(self, claimant: AsyncClaimant) -> None:
+        self._claimant = claimant
+        self._session = claimant.session
+        self._spec = claimant.queue
+        self._keys = AsyncKeyspace(self._session, self._spec.keys)
+        self._mover = AsyncMover(self._keys, self._spec)
+        self._place = AsyncPlace(self._keys, claimant.ttl)
 
     async def run(self, kind: type[A], deadline: Deadline) -> A:
         """Return a claimed job as an instance of `kind`. `AsyncQueue.claim` lists the errors."""
         try:
-            return await self._session.repeat(
-                lambda _: self._waiter.log_outage(lambda: self._claim(kind, deadline)), deadline
-            )
+            return await self._claimant.repeat(lambda: self._claim(kind, deadline), deadline)
         finally:
             await self._place.leave(deadline.request_seconds(self._session.timeout))
 
@@ -70,75 +88,83 @@ class AsyncClaim:
         # does not wait.
         conflicts, contention = itertools.count(), Deadline(max(deadline.remaining, self._session.timeout))
         while True:
-            self._waiter.check()
+            self._claimant.check()
             # After a compaction or the loss of the lease, the queue is read again.
             with contextlib.suppress(errors.Compacted, errors.LeaseNotFound):
-                candidates, revision = await self._read(deadline)
+                candidates, due, revision = await self._read(deadline)
                 if not candidates:
-                    candidates, conflicts = await self._wait(revision, deadline), itertools.count()
+                    candidates, conflicts = await self._wait(revision, due, deadline), itertools.count()
                 if candidates:
                     if job := await self._take(kind, candidates, deadline.request_seconds(self._session.timeout)):
                         return job
-                    await back_off(next(conflicts), contention, f"other workers took each job of {self._title}")
+                    await back_off(next(conflicts), contention, f"other workers took each job of <{self._spec}>")
 
-    async def _read(self, deadline: Deadline) -> tuple[list[Item[bytes]], int]:
-        """Return the first waiting jobs and the revision. If there are none, and time is left, join the line."""
-        reads = [GetRange(prefix="waiting/", limit=CANDIDATES)]
-        reads += [GetRange(prefix="reserved/", limit=1), GetRange(prefix="owners/", limit=1)]
+    async def _read(self, deadline: Deadline) -> tuple[list[Item[bytes]], float, int]:
+        """Return the first jobs that may run, the first due time of a delayed job, and the revision.
+
+        If no job may run, and time is left, join the line.
+        """
+        reads = [GetRange(prefix=folder, limit=CANDIDATES) for folder in ("waiting/", "postponed/")]
+        reads += [GetRange(prefix=folder, limit=1) for folder in ("reserved/", "owners/")]
         send = self._place.read
         while True:
             seconds = deadline.request_seconds(self._session.timeout)
             state = await send(reads, seconds)
-            waiting, reserved, owners = (state[read] for read in reads)
-            if reserved.count > owners.count and await self._recover(state.revision, seconds):
+            waiting, delayed, reserved, owners = (state[read] for read in reads)
+            ready = _in_order(waiting, [item for item in delayed if due_time(item.key) <= self._spec.now()])
+            if reserved.count > owners.count and await self._recover(seconds):
                 send = self._place.read
-            elif waiting or self._place.joined or not deadline.remaining:
-                return waiting.items, state.revision
+            elif ready or self._place.joined or not deadline.remaining:
+                return ready, due_time(delayed[0].key) if delayed else math.inf, state.revision
             else:
                 send = self._place.join
 
-    async def _wait(self, after: int, deadline: Deadline) -> list[Item[bytes]]:
+    async def _wait(self, after: int, due: float, deadline: Deadline) -> list[Item[bytes]]:
         """Wait until the line moves after this revision, or as its first worker for work. Return any new jobs."""
         if deadline.remaining:
             predecessor = self._place.predecessor
             first, end = (predecessor, None) if predecessor else ("owners/", "waiting0")
-            key, range_end = key_range(first, end, namespace=self._stored.prefix)
+            due = math.inf if predecessor else due
+            key, range_end = key_range(first, end, namespace=self._spec.keys.prefix)
             # Start at a revision that exists. On a busy store, a watch from the next one would be created twice.
             request = WatchCreateRequest(key=key, range_end=range_end, start_revision=after)
-            changes = AsyncWatch(self._session, self._stored, request, reached=after)
+            changes = AsyncWatch(self._session, self._spec.keys, request, reached=after)
             async with changes:
-                while await self._waiter.wait(changes, deadline.remaining):
-                    events = [event for event in (await changes.next_batch()).events if event.revision > after]
-                    if (predecessor and events) or _offers_work(events):
-                        return _new_jobs(events)
-            if predecessor:
-                # The workers ahead may be dead, so only another read can tell that there is no job.
+                while deadline.remaining and (seconds := due - self._spec.now()) > 0:
+                    if await self._claimant.wait(changes, min(seconds, deadline.remaining)):
+                        events = [event for event in (await changes.next_batch()).events if event.revision > after]
+                        if (predecessor and events) or _offers_work(events):
+                            return _written(events, "waiting/")[:CANDIDATES]
+                        due = min([due, *(due_time(item.key) for item in _written(events, "postponed/"))])
+            # The workers ahead may be dead, so only another read can tell that there is no job.
+            if predecessor or due <= self._spec.now():
                 return []
-        raise deadline.error(f"{self._title} had no job")
+        raise deadline.error(f"<{self._spec}> had no job")
 
     async def _take(self, kind: type[A], candidates: list[Item[bytes]], timeout: float) -> A | None:
-        """Claim the first of some waiting jobs that no other worker has claimed, if there is one."""
+        """Claim the first of some jobs that no other worker has claimed, if there is one."""
         lease = await self._place.lease(timeout)
+        # The ID of the lease is random, and serves only this claim.
+        claim, now, limit = f"{lease.id:x}", self._spec.now(), self._claimant.time_limit
         try:
             attempts: list[Operation[bytes]] = []
             claims = []
-            for waiting in reversed(candidates):
-                job, record = job_id(waiting.key), Record.decode(waiting.value)
-                read = Get(f"jobs/{job}")
-                now, limit = self._spec.now(), self._waiter.final_limit
-                record = Record("running", record.attempts + 1, record.error, this_process(), now, limit)
-                then = [read, Delete(waiting.key), Delete(self._place.key), *record.writes(job, lease=lease.id)]
-                attempts = [Txn(when=[Key(waiting.key).revision == waiting.revision], then=then, otherwise=attempts)]
-                claims.append((job, record, read))
+            for ready in reversed(candidates):
+                job, before = job_id(ready.key), Record.decode(ready.value)
+                record = Record("running", before.attempts + 1, before.error, this_process(), now, limit, claim=claim)
+                owner = Put(f"owners/{job}/{claim}", b"", lease=lease.id)
+                reads = Get(f"jobs/{job}"), Get(record.key(job))
+                then = [owner, Delete(self._place.key), *record.replaces(ready.key), *reads]
+                attempts = [Txn(when=[Key(ready.key).revision == ready.revision], then=then, otherwise=attempts)]
+                claims.append((job, *reads))
             result = await self._keys.txn(then=attempts, timeout=timeout)
-            for job, record, read in (claim for claim in claims if claim[2] in result):
-                if (item := result[read]) is not None:
-                    scope = self._spec.scope
-                    info = JobInfo(job, record.state, record.attempts, record.error, item.value, scope, record.owner)
+            for job, value, claimed in ((job, result[a], result[b]) for job, a, b in claims if a in result):
+                if value and claimed:
                     self._place.hand_over()
-                    return kind(self._session, self._spec, info, lease, token=result.revision)
-                # Someone has deleted the value.
-                await self._keys.txn(then=[Delete(f"reserved/{job}"), Delete(prefix=f"owners/{job}/")], timeout=timeout)
+                    return kind(self._session, self._spec, value, claimed, lease)
+                # Someone has deleted the value. If a revert has just restored it, the job only loses this attempt.
+                forget = Txn(when=[Key(f"jobs/{job}").missing], then=removal(f"reserved/{job}"))
+                await self._keys.txn(then=[forget, Delete(f"owners/{job}/{claim}")], timeout=timeout)
         except BaseException as error:
             try:
                 if not isinstance(error, Refused | NotConnected):
@@ -154,81 +180,42 @@ class AsyncClaim:
         The end of its lease would free the job too, but as a failed attempt. So a job could die without ever running.
         """
         undo: list[Operation[bytes]] = []
-        for waiting in candidates:
-            job = job_id(waiting.key)
+        for ready in candidates:
+            job, before = job_id(ready.key), Record.decode(ready.value)
             owner = f"owners/{job}/{lease:x}"
-            then: list[Operation[bytes]] = [Delete(owner), Delete(f"reserved/{job}"), Put(waiting.key, waiting.value)]
-            undo.append(Txn(when=[Key(owner).exists], then=then))
+            then = [Delete(owner), Delete(f"reserved/{job}"), *before.writes(ready.key)]
+            undo = [Txn(when=[Key(owner).exists], then=then, otherwise=undo)]
         with contextlib.suppress(ClientError):
             await self._session.repeat(lambda limit: self._keys.txn(then=undo, timeout=limit), Deadline(timeout))
 
-    async def _recover(self, revision: int, timeout: float) -> bool:
-        """Move on the reserved jobs without an owner, as of this recent revision. Return whether there were any."""
-        unowned = await self._unowned(0, None, revision, timeout)
-        for first in range(0, len(unowned), BATCH):
-            moves: list[Operation[bytes]] = []
-            failures: dict[Txn[bytes], tuple[str, Record, int]] = {}
-            timers = {0: 0}
-            for reserved in unowned[first : first + BATCH]:
-                job, before = job_id(reserved.key), Record.decode(reserved.value)
-                died = before.state == "running"
-                record, delay = self._spec.abandoned(before) if died else (replace(before, state="waiting"), 0)
-                if delay not in timers:
-                    timers[delay] = (await self._keys.lease(delay, timeout=timeout)).id
-                writes: list[Operation[bytes]] = [] if delay else [Delete(reserved.key)]
-                writes += record.writes(job, revision=revision, lease=timers[delay])
-                writes += self._spec.outcome(job, record) if died else []
-                moves.append(move := Txn(when=[Key(reserved.key).revision == reserved.revision], then=writes))
-                if died:
-                    failures[move] = job, record, delay
-            # If a timer has expired already, the caller finds these jobs again.
-            with contextlib.suppress(errors.LeaseNotFound):
-                try:
-                    result = await self._keys.txn(then=moves, timeout=timeout)
-                except OutcomeUnknown:
-                    # Rather log a failure twice than never.
-                    self._log(failures.values())
-                    raise
-                self._log(failure for move, failure in failures.items() if result[move].succeeded)
+    async def _recover(self, timeout: float) -> bool:
+        """Move on the reserved jobs without an owner. Return whether there were any."""
+        reserved, owners = GetRange(prefix="reserved/"), GetRange(prefix="owners/")
+        state = await self._keys.txn(then=[reserved, owners], timeout=timeout)
+        owned = {owner.key.split("/")[1] for owner in state[owners]}
+        unowned = [item for item in state[reserved] if job_id(item.key) not in owned]
+        for item in unowned:
+            await self._mover.move(item, self._spec.abandoned(Record.decode(item.value)), timeout)
         return bool(unowned)
 
-    def _log(self, failures: Iterable[tuple[str, Record, int]]) -> None:
-        for job, record, delay in failures:
-            self._spec.log_failure(job, record.attempts, record.error)
-            self._spec.log_decision(job, record, delay)
 
-    async def _unowned(self, low: int, high: int | None, revision: int, timeout: float) -> list[Item[bytes]]:
-        """Return the reserved jobs without an owner whose IDs begin with a revision in [low, high); None: no limit.
-
-        There may be very many delayed jobs, so this halves the range, and skips any part whose two counts are equal.
-        """
-        middle = (low + (revision + 1 if high is None else high)) // 2
-        first, end, limit = f"{low:016x}", "~" if high is None else f"{high:016x}", SEARCHED if middle > low else 0
-        reads = [GetRange(folder + first, folder + end, limit=limit) for folder in ("reserved/", "owners/")]
-        result = await self._keys.txn(then=reads, timeout=timeout)
-        reserved, owners = (result[read] for read in reads)
-        if reserved.count <= owners.count:
-            return []
-        if reserved.more:
-            earlier = await self._unowned(low, middle, revision, timeout)
-            return earlier + await self._unowned(middle, high, revision, timeout)
-        owned = {owner.key.split("/")[1] for owner in owners}
-        return [item for item in reserved if job_id(item.key) not in owned]
+def _in_order(waiting: Iterable[Item[bytes]], due: Iterable[Item[bytes]]) -> list[Item[bytes]]:
+    """Return the first jobs of both kinds. A delayed job follows those that were waiting at its due time."""
+    merged = heapq.merge(waiting, due, key=lambda item: due_time(item.key) or Record.decode(item.value).time)
+    return list(merged)[:CANDIDATES]
 
 
 def _offers_work(events: list[Event[bytes]]) -> bool:
-    """Return whether the events show a new waiting job, or a reserved job whose lease has ended."""
-    # A worker that ends its claim also changes the job's record in that revision. A lease that ends does not.
-    recorded = {(job_id(event.key), event.revision) for event in events if event.key.startswith("reserved/")}
-    return any(
-        event.key.startswith("owners/") and (event.key.split("/")[1], event.revision) not in recorded
-        if event.deleted
-        else event.key.startswith("waiting/")
-        for event in events
+    """Return whether the events show a new waiting job, or may have left a reserved job without an owner."""
+    # Workers change both keys in one revision. The end of a lease changes only one of them, and so does a revert.
+    reserved, owners = (
+        {(event.key.split("/")[1], event.revision) for event in events if event.key.startswith(folder)}
+        for folder in ("reserved/", "owners/")
     )
+    return reserved != owners or bool(_written(events, "waiting/"))
 
 
-def _new_jobs(events: list[Event[bytes]]) -> list[Item[bytes]]:
-    """Return the first jobs that are waiting after the events, in a queue that had none before."""
-    latest = {event.key: event.item for event in events if event.key.startswith("waiting/")}
-    return [item for key in sorted(latest) if (item := latest[key]) is not None][:CANDIDATES]
+def _written(events: list[Event[bytes]], folder: str) -> list[Item[bytes]]:
+    """Return the keys of a folder that the events have written and not deleted again, in their order."""
+    latest = {event.key: event.item for event in events if event.key.startswith(folder)}
+    return [item for key in sorted(latest) if (item := latest[key]) is not None]

@@ -67,9 +67,9 @@ class AsyncKeeper(ABC):
             self._stopped = reason
         self.changed.notify()
 
-    async def join(self, seconds: float = 2 * CHECK_SECONDS) -> None:
-        """Wait up to `seconds` for the end of a stopped task. By default, do not wait out an unanswered request."""
-        await self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(seconds).at)
+    async def join(self, seconds: float = 2 * CHECK_SECONDS) -> bool:
+        """Return whether a stopped task ends within `seconds`. By default, do not wait out an unanswered request."""
+        return await self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(seconds).at)
 
     @abstractmethod
     async def _step(self) -> None:

@@ -2,28 +2,34 @@
 """One claim of a job. `raftkv.client._core.jobs` describes the keys."""
 
 import contextlib
-import math
+import logging
 import traceback
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TypeVar
 
 from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
-from raftkv.client._core.jobs import JobInfo, QueueSpec, Record, delay_seconds
+from raftkv.client._core.failover import PAUSE_SECONDS
+from raftkv.client._core.jobs import QueueSpec, Record, job_id, removal, valid_delay
 from raftkv.client._core.operations import Delete, Get, Operation, Put, Txn
+from raftkv.client._results import Item
 from raftkv.client._sync.holder import Holder
-from raftkv.client._sync.keyspace import Keyspace
 from raftkv.client._sync.lease import Lease
+from raftkv.client._sync.lease_stream import EXPIRED
+from raftkv.client._sync.runtime import sleep
 from raftkv.client._sync.session import Session
 from raftkv.client.codecs import Value
-from raftkv.client.errors import ClientError, JobLost, Lost, OutcomeUnknown
+from raftkv.client.errors import ClientError, JobLost, Lost, OutcomeUnknown, is_transient
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import Code
 
 V = TypeVar("V")
+
+log = logging.getLogger("raftkv.client")
 
 
 def error_text(error: BaseException) -> str:
@@ -37,45 +43,53 @@ class Attempt(Holder[V]):
     LOST = JobLost
     NOUN = "job"
 
-    def __init__(self, session: Session, queue: QueueSpec[V], job: JobInfo[V], lease: Lease, *, token: int) -> None:
+    def __init__(
+        self, session: Session, queue: QueueSpec[V], value: Item[bytes], record: Item[bytes], lease: Lease
+    ) -> None:
         """Wrap a claim that has succeeded. Programs get a job from its queue.
 
         Args:
             session: the client's session.
             queue: the queue or schedule of the job.
-            job: the job after the claim.
+            value, record: what is stored for the job after the claim.
             lease: the lease of this claim.
-            token: the fencing token, which is the revision of the claim.
         """
-        self.id = job.id
+        self.id = job_id(value.key)
         """The ID that `put` returned. It is the same for each attempt."""
         super().__init__(session, queue.scope, queue.name + queue.MARK + b"owners/" + self.id.encode(), lease)
-        self.attempt = job.attempts
+        self._record = Record.decode(record.value)
+        self.attempt = self._record.attempts
         """Number of times that the job has been claimed, including this one."""
-        self.token = self.revision = self._seen = token
+        self.token = self.revision = self._seen = record.revision
         self._spec = queue
-        self._queue = queue.keys
-        self._info = job
-        self._limit = Deadline(None)
-        """The time limit, which a worker sets."""
-        self._limit_error = ""
-        """The error with which the job is given up after that limit; empty if it is retried, or released in time."""
+        self._stored = value.value
+        self._limit = Deadline(self._record.limit or None)
+        self._stopping: Callable[[], object] = lambda: False
+        """Returns whether the worker of this job has been stopped."""
         self._decided = False
         """Whether a method was called to end the claim. Even if it failed or never ran, the block must not complete."""
+        self._warned = False
+        """Whether the program has learned that the claim is lost. It may then have left its work unfinished."""
         self._unanswered = False
-        """Whether a request to complete the job got no response."""
+        """Whether a request to end the claim got no response."""
+
+    def __repr__(self) -> str:
+        return f"<attempt {self.attempt} of {self._spec.describe(self.id)}>"
 
     @property
     def lost(self) -> bool:
-        """Whether the claim has ended, as far as this client knows, or its time limit has passed."""
+        """Whether the lease or the time limit has ended. Once the program has seen that, only `complete` completes."""
         # Read the clock here. A job that blocks the event loop keeps its worker from ending the claim in time.
-        return super().lost or not self._limit.remaining
+        self._warned = self._warned or super().lost or not self._limit.remaining
+        return self._warned
 
     def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
-        """Complete the job as `complete` does, unless the block has raised an exception or ended the claim."""
+        """Complete the job as `complete` does, unless the block has failed, ended the claim or seen its loss."""
         error = details[0] if details else None
         try:
             if kind is None and not self._decided:
+                if self._warned:
+                    raise self._unfinished()
                 self.complete()
         except BaseException as failure:
             error = failure
@@ -92,15 +106,15 @@ class Attempt(Holder[V]):
     def complete(self, *, then: Iterable[Operation[Value[V]]] = (), timeout: float | None = None) -> None:
         """Remove the job from the queue, and run the operations of `then` in the same transaction: at most once.
 
-        Plain keys belong to the namespace of the queue. A request without a response is repeated for up to `timeout`
-        seconds; None: three times the timeout of the client.
+        This works even after the lease or the time limit has ended, until the job is claimed again. Plain keys belong
+        to the namespace of the queue. An outage delays this by up to `timeout` seconds; None: no limit.
 
         etcd RPCs: `KV.Txn`, then `Lease.LeaseRevoke`.
 
         Raises:
-            JobLost: the claim has ended, and nothing was changed. Another worker may have the job.
+            JobLost: the job was released, claimed again or deleted, and nothing was changed.
             OutcomeUnknown: the job was either completed with its operations, or returns to the queue without them.
-            NoSpace: the store is over its quota, or the alarm NOSPACE is active.
+            NoSpace: `then` has a put, and the store is over its quota or the alarm NOSPACE is active.
             Refused: the operations of `then` caused one of the errors of `Client.txn`.
 
         Example:
@@ -119,10 +133,9 @@ class Attempt(Holder[V]):
         The job is tried again after `delay` seconds; None: the backoff of the queue. After its last attempt, it is dead
         instead. `Queue.jobs` shows the `error`.
 
-        etcd RPCs: `Lease.LeaseGrant` or `KV.Range`, then `KV.Txn` and `Lease.LeaseRevoke`.
+        etcd RPCs: `KV.Txn`, then `Lease.LeaseRevoke`.
 
         Raises:
-            LeaseTTLTooLarge: the delay is above the server's maximum TTL.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
 
         Example:
@@ -133,11 +146,11 @@ class Attempt(Holder[V]):
             print([one.state for one in mail.jobs()])  # ['delayed']
         """
         self._decided = True
-        seconds = None if delay is None else delay_seconds("delay", delay)
-        return self._fail(*self._spec.failed(self.attempt, str(error), seconds), timeout)
+        seconds = None if delay is None else valid_delay("delay", delay)
+        return self._fail(self._spec.failed(self._record, str(error), seconds), timeout)
 
     def reject(self, error: str, *, timeout: float | None = None) -> None:
-        """Make the job dead at once, because no attempt can succeed. If the claim is lost first, it is tried again.
+        """Make the job dead at once, because no attempt can succeed, unless it has been claimed again.
 
         etcd RPCs: `KV.Txn`, then `Lease.LeaseRevoke`.
 
@@ -152,123 +165,142 @@ class Attempt(Holder[V]):
             print([one.error for one in mail.jobs("dead")])  # ['no such address']
         """
         self._decided = True
-        return self._fail(*self._spec.failed(self.attempt, str(error), final=True), timeout)
+        return self._fail(self._spec.failed(self._record, str(error), final=True), timeout)
 
     def _complete(self, then: Iterable[Operation[Value[V]]], timeout: float | None) -> None:
-        # Skip the local check for `JobLost` after a call without a response. That call may have completed the job,
-        # which only the server knows.
-        if not self._unanswered:
-            self.check()
-        receipt = f"done/{self.id}/{self.lease.id:x}"
-        request = self._ending(
-            Delete(f"reserved/{self.id}"),
-            Delete(f"jobs/{self.id}"),
-            Put(receipt, b"", lease=self.lease.id),
-            *self._spec.outcome(self.id, Record("running", self.attempt, "", self._info.owner, self._spec.now())),
-        )
-        request.success.extend(Txn(then=then).request(self._scope).success)
-        request.failure.extend(Txn(then=[Get(receipt), Get(f"jobs/{self.id}")]).request(self._queue).success)
+        if self._connections.ended or (self._released and self._limit.remaining):
+            raise self._lost_error()
         try:
-            response = self._session.repeat(lambda limit: self._send(request, limit), self._session.deadline(timeout))
+            self._persist(partial(self._remove, then=Txn(then=then).request(self._scope).success), timeout)
         except ClientError as error:
-            if self._unanswered:
+            if error.code is Code.ABORTED or (self._unanswered and not isinstance(error, JobLost)):
                 raise OutcomeUnknown(error.code, f"job {self.id} may have been completed: {error}") from error
             raise
-        if not response.succeeded:
-            completed, unfinished = (bool(read.response_range.kvs) for read in response.responses)
-            if not completed:
-                lost = self.rejected()
-                if unfinished or not self._unanswered:
-                    raise lost
-                raise OutcomeUnknown(lost.code, f"job {self.id} was completed, but perhaps by another worker")
-        self._unanswered = False
+        self._stop_clock()
         with contextlib.suppress(ClientError):
             super().release()
 
-    def _fail(self, record: Record, delay: int, timeout: float | None) -> None:
+    def _fail(self, record: Record, timeout: float | None) -> None:
         """End the claim, and store the job's new record."""
-        if self._limit.remaining:
-            self._limit_error = ""
-        elif self._limit_error:
-            # A function that releases its job when it is cancelled has not asked for a retry after the time limit.
-            record, delay = self._spec.failed(self.attempt, self._limit_error, final=True)
+        # A function that releases its job when it is cancelled has not asked for a retry after the time limit.
+        if not self._stop_clock():
+            return
         try:
-            if not super().lost:
+            if not self._released and not self._connections.ended:
                 # Revoking the lease would end the attempt too, but would record neither the error nor the delay.
                 seconds = min(self._session.timeout, max(self.lease.remaining, MIN_REQUEST_SECONDS))
-                seconds = seconds if timeout is None else timeout
                 self.lease.abandon()
-                try:
-                    self._store(record, delay, seconds)
-                except errors.LeaseNotFound:
-                    # The delay is over already.
-                    self._store(replace(record, state="waiting"), 0, seconds)
+                self._persist(partial(self._store, record), seconds if timeout is None else timeout)
         finally:
             super().release(timeout=timeout)
 
-    def _store(self, record: Record, delay: int, timeout: float) -> None:
-        keys, revision, timer = Keyspace(self._session, self._queue), 0, 0
-        if delay:
-            timer = (keys.lease(delay, timeout=timeout)).id
-        elif record.state == "waiting":
-            revision = (keys.range(prefix="barrier", timeout=timeout)).revision
-        unreserve = [] if delay else [Delete(f"reserved/{self.id}")]
-        write, *owner = record.writes(self.id, revision=revision, lease=timer)
-        request = self._ending(*unreserve, write, *owner, *self._spec.outcome(self.id, record))
-        # If the request is sent twice, only the record shows that it has taken effect.
-        request.failure.extend(Txn(then=[Get(write.key)]).request(self._queue).success)
-        response = self._connections.call(rpcs.REPEATABLE_TXN, request, timeout)
-        if response.succeeded or any(kv.value == record.encode() for kv in response.responses[0].response_range.kvs):
-            self._spec.log_decision(self.id, record, delay)
-
-    def _give_up(self, record: Record) -> None:
-        """Store a dead record even if the lease has ended, unless the job has gone on. This may be repeated."""
-        keys, reserved = Keyspace(self._session, self._queue), f"reserved/{self.id}"
-        writes: list[Operation[bytes]] = [Delete(reserved), Delete(prefix=f"owners/{self.id}/")]
-        writes += [*record.writes(self.id), *self._spec.outcome(self.id, record)]
+    def _persist(self, send: Callable[[float], None], timeout: float | None, *, refused: bool = False) -> None:
+        """Repeat a request through an outage, and with `refused` also until an operator has cured a refusal."""
+        deadline, quiet = Deadline(timeout), Deadline(self._session.timeout)
         while True:
-            # A forked child must not act for its parent.
-            self._connections.check()
-            found = keys.txn(then=[current := Get(reserved), dead := Get(f"dead/{self.id}")])
-            if (item := found[dead]) is not None and item.value == record.encode():
+            if timeout is None and self._stopping():
+                deadline = Deadline(timeout := 3 * self._session.timeout)
+            try:
+                return send(deadline.request_seconds(self._session.timeout))
+            except ClientError as error:
+                self._unanswered |= isinstance(error, OutcomeUnknown)
+                curable = is_transient(error) or (refused and not isinstance(error, Lost))
+                if not curable or self._connections.ended or deadline.remaining <= PAUSE_SECONDS:
+                    raise
+                if not quiet.remaining:
+                    log.warning("the result of %r is not recorded yet, and is sent again: %s", self, error)
+                    quiet = Deadline(None)
+                sleep(PAUSE_SECONDS if is_transient(error) else MIN_REQUEST_SECONDS)
+
+    def _remove(self, timeout: float, then: Sequence[rpc_pb2.RequestOp] = ()) -> None:
+        """Send the completion. This may be repeated."""
+        notes = self._spec.outcome(self.id, replace(self._record, error="", time=self._spec.now()))
+        notes += [Put(f"done/{self.id}/{self._record.claim}", b"", lease=self.lease.id)] if then else []
+        doubt, latest = self._unanswered, None
+        while latest is None:
+            try:
+                latest = self._end(lambda key: [*removal(key), *notes], timeout, then)
+            except (errors.LeaseNotFound, errors.NoSpace) as error:
+                # The receipt needs the lease, and each note needs space. The completion is more important.
+                if not notes:
+                    raise
+                notes.pop()
+                # etcd applies the write that exceeds its quota, and still reports the error.
+                doubt |= isinstance(error, errors.NoSpace)
+        if doubt and not latest:
+            if then:
+                raise ClientError(Code.ABORTED, f"job {self.id} is gone, but perhaps another worker has completed it")
+            log.warning("the result of %r got no response: this or another worker has completed the job", self)
+        elif latest != self._record.claim:
+            self.rejected()
+            log.warning("%s", late := f"the result of {self!r} does not count: the job was claimed again, or deleted")
+            raise JobLost(late)
+
+    def _store(self, record: Record, timeout: float) -> None:
+        """Send the record of a failed attempt, and log it. This may be repeated."""
+
+        def writes(key: str) -> list[Operation[bytes]]:
+            # Another worker may have recorded a failure already. Replace that only to prevent a retry.
+            if key.startswith("reserved/") or (record.state == "dead" and not key.startswith("dead/")):
+                return [*record.replaces(key, self.token), *self._spec.outcome(self.id, record)]
+            return []
+
+        if self._end(writes, timeout) == record.claim:
+            self._spec.log_decision(self.id, record)
+
+    def _end(
+        self, writes: Callable[[str], list[Operation[bytes]]], timeout: float, then: Sequence[rpc_pb2.RequestOp] = ()
+    ) -> str:
+        """Return the ID of the job's latest claim; empty if the job is gone. If it is this one, end it.
+
+        The transaction runs what `writes` returns for the key of the job's record, and `then`.
+        """
+        latest, claim, key = f"claims/{self.id}", self._record.claim, self._record.key(self.id)
+        while operations := writes(key):
+            request = Txn(
+                when=[Key(latest).value == f"{claim} {key}".encode()],
+                then=[Delete(f"owners/{self.id}/{claim}"), *operations],
+                otherwise=[Get(latest), Get(f"done/{self.id}/{claim}")],
+            ).request(self._spec.keys)
+            request.success.extend(then)
+            response = self._connections.call(rpcs.TXN, request, timeout)
+            if response.succeeded or response.responses[1].response_range.kvs:
                 break
-            # Each claim creates this key anew. The number of the attempt would repeat after `Queue.retry`.
-            if (item := found[current]) is None or item.create_revision != self.token:
-                return
-            if keys.txn(when=[Key(reserved).revision == item.revision], then=writes):
-                break
-        self._deleted = True
-        self._spec.log_decision(self.id, record, 0)
+            found = response.responses[0].response_range.kvs
+            other, _, key = (found[0].value.decode(errors="replace") if found else "").partition(" ")
+            if other != claim:
+                return other
+        return claim
+
+    def _tend(self) -> None:
+        """Look after the claim. A worker calls this regularly while its function runs."""
+        # After an outage, the client no longer trusts the lease. But a new leader has extended it, and it still keeps
+        # other workers from beginning the job.
+        if self.lease.loss.startswith(EXPIRED) and not self._released:
+            with contextlib.suppress(ClientError):
+                renewal = rpc_pb2.LeaseKeepAliveRequest(ID=self.lease.id)
+                self._connections.call(rpcs.LEASE_KEEP_ALIVE, renewal, MIN_REQUEST_SECONDS)
+
+    def _supervise(self, stopping: Callable[[], object]) -> Deadline:
+        """Register the function that tells whether this job's worker has been stopped. Return the time limit."""
+        self._stopping = stopping
+        return self._limit
+
+    def _stop_clock(self) -> bool:
+        """Lift the time limit unless it has passed, and return whether it was lifted."""
+        if in_time := bool(self._limit.remaining):
+            self._limit = Deadline(None)
+        return in_time
+
+    def _unfinished(self) -> JobLost:
+        """Return the error for code that has ended without an exception after it had seen the loss of its claim."""
+        return JobLost(f"{self._lost_error()}; call `complete` if the work was finished nevertheless")
 
     def _lost_error(self) -> Lost:
+        self._warned = True
         if self._limit.remaining:
             return super()._lost_error()
         return JobLost(f"{self._spec.describe(self.id)} is not held: its time limit has passed")
-
-    def _set_limit(self, seconds: float | None, error: str = "") -> Deadline:
-        """Let the claim count as lost after this many seconds from now; None: never. Workers call this.
-
-        With an `error`, the job is not retried after that.
-        """
-        self._limit, self._limit_error = Deadline(seconds), error
-        return self._limit
-
-    def _seconds_until_late(self) -> float:
-        """Return the seconds after which to ask again whether this attempt delays other work. Log it if it does."""
-        return math.inf
-
-    def _ending(self, *operations: Operation[bytes]) -> rpc_pb2.TxnRequest:
-        """Return the transaction that ends this claim and runs the operations. Sent again, it has no effect."""
-        request = Txn(then=[Delete(f"owners/{self.id}/{self.lease.id:x}"), *operations]).request(self._queue)
-        request.compare.append(self.fence())
-        return request
-
-    def _send(self, request: rpc_pb2.TxnRequest, timeout: float) -> rpc_pb2.TxnResponse:
-        try:
-            return self._connections.call(rpcs.TXN, request, timeout)
-        except OutcomeUnknown:
-            self._unanswered = True
-            raise
 
 
 class Job(Attempt[V]):
@@ -281,4 +313,4 @@ class Job(Attempt[V]):
     @cached_property
     def value(self) -> V:
         """The value of the job. It is decoded here, so that a `DecodeError` fails only this attempt."""
-        return self._info.value
+        return self._scope.decode(self.id, self._stored)

@@ -68,9 +68,9 @@ class Keeper(ABC):
             self._stopped = reason
         self.changed.notify()
 
-    def join(self, seconds: float = 2 * CHECK_SECONDS) -> None:
-        """Wait up to `seconds` for the end of a stopped thread. By default, do not wait out an unanswered request."""
-        self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(seconds).at)
+    def join(self, seconds: float = 2 * CHECK_SECONDS) -> bool:
+        """Return whether a stopped thread ends within `seconds`. By default, do not wait out an unanswered request."""
+        return self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(seconds).at)
 
     @abstractmethod
     def _step(self) -> None:

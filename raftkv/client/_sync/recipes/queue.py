@@ -4,35 +4,39 @@
 `raftkv.client._core.jobs` describes the keys.
 """
 
+import secrets
 from collections.abc import Callable, Generator
 from datetime import timedelta
+from functools import partial
 from typing import Any, Generic, TypeVar
 
-from raftkv import errors
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline, in_seconds
 from raftkv.client._core.failover import PAUSE_SECONDS
-from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, QueueSpec, Record, delay_seconds, job_id, new_job_id
-from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
+from raftkv.client._core.jobs import FOLDERS, JobInfo, JobState, QueueSpec, Record, job_id, removal, valid_delay
+from raftkv.client._core.operations import Get, GetRange, Put
+from raftkv.client._results import Item
 from raftkv.client._sync.holder import Holder
-from raftkv.client._sync.keyspace import Keyspace, drop_lease
-from raftkv.client._sync.lease import valid_ttl
-from raftkv.client._sync.recipes.claim import BATCH, Claim
+from raftkv.client._sync.keyspace import Keyspace
+from raftkv.client._sync.recipes.claim import Claim
 from raftkv.client._sync.recipes.job import Job
-from raftkv.client._sync.recipes.worker import Waiter, Work, Worker
+from raftkv.client._sync.recipes.worker import Claimant, Worker, WorkLoop
 from raftkv.client._sync.runtime import sleep
 from raftkv.client._sync.session import Session
 from raftkv.client.codecs import Value
-from raftkv.client.errors import ClientError, OutcomeUnknown, Refused, is_transient
+from raftkv.client.errors import ClientError, OutcomeUnknown, is_transient
 from raftkv.protocol.status import Code
 
 V = TypeVar("V")
+
+BATCH = 32
+"""Maximum values that one transaction reads for a listing. Servers allow 128 operations by default."""
 
 
 class Queue(Generic[V]):
     """A queue of jobs with values of type `V`. Any number of threads and processes may put and claim jobs.
 
-    A job whose attempt fails is delayed, and then goes to the end of the queue. After its last attempt, it is dead: it
+    A job whose attempt fails is delayed, and follows the jobs that are waiting. After its last attempt, it is dead: it
     stays in the store until `retry` or `discard`.
     """
 
@@ -40,7 +44,6 @@ class Queue(Generic[V]):
         """Create a queue without sending a request. Programs use `Client.queue`."""
         self._session = session
         self._spec = spec
-        self._scope = spec.scope
         self._keys = Keyspace(session, spec.keys)
 
     def __repr__(self) -> str:
@@ -58,12 +61,11 @@ class Queue(Generic[V]):
 
         If the request gets no response, this finds out whether it took effect, and sends it again only if it did not.
 
-        etcd RPCs: `KV.Range` and `KV.Txn`; `Lease.LeaseGrant` for a delay; after a lost response, also `KV.Put` and
-        `Watch.Watch`.
+        etcd RPCs: `KV.Range` and `KV.Txn`; after a lost response, also `KV.Put` and `Watch.Watch`.
 
         Args:
             value: the value of the job.
-            delay: the minimum seconds until the job joins the queue.
+            delay: the seconds until the job is due, from now on the clock of this process.
             fence: a held lock, a term or a job. The job is added only while it is held.
             timeout: the time limit of all requests in seconds; None: three times the timeout of the client.
 
@@ -71,7 +73,6 @@ class Queue(Generic[V]):
             OutcomeUnknown: the cluster did not recover in time. The job was added once or not at all.
             TimeoutError: no attempt took effect in time.
             Lost: `fence` is no longer held.
-            LeaseTTLTooLarge: the delay is above the server's maximum TTL.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
 
         Example:
@@ -80,15 +81,13 @@ class Queue(Generic[V]):
             mail.put("bob@example.com", delay=3600)
             print([job.state for job in mail.jobs()])  # ['waiting', 'delayed']
         """
-        stored, deadline = self._scope.encode(value), self._session.deadline(timeout)
-        record, lease, timer = Record(), None, 0
-        if ttl := delay_seconds("delay", in_seconds(delay)):
-            lease = self._session.repeat(lambda limit: self._keys.lease(ttl, timeout=limit), deadline)
-            record, timer = Record("delayed"), lease.id
+        stored, deadline = self._spec.scope.encode(value), self._session.deadline(timeout)
+        delay = valid_delay("delay", in_seconds(delay))
+        record = Record("delayed" if delay else "waiting", time=self._spec.now(), delay=delay)
         while True:
             now = self._session.repeat(self._revision, deadline)
-            job = new_job_id(now)
-            writes = [Put(f"jobs/{job}", stored), *record.writes(job, revision=now, lease=timer)]
+            job = f"{now:016x}-{secrets.token_hex(8)}"
+            writes = [Put(f"jobs/{job}", stored), *record.writes(record.key(job, now))]
             # Half of the time is left for finding out the outcome.
             seconds = deadline.request_seconds(min(self._session.timeout, max(deadline.remaining / 2, 1.0)))
             try:
@@ -98,13 +97,8 @@ class Queue(Generic[V]):
             except OutcomeUnknown:
                 if self._was_added(job, now, deadline):
                     return job
-            except errors.LeaseNotFound:
-                # The delay is over already.
-                record = Record()
             except ClientError as error:
                 if not is_transient(error) or not deadline.remaining:
-                    if lease is not None and isinstance(error, Refused):
-                        drop_lease(lease)
                     raise
                 sleep(PAUSE_SECONDS)
             if not deadline.remaining:
@@ -116,17 +110,13 @@ class Queue(Generic[V]):
         *,
         ttl: int = 10,
         time_limit: float | timedelta | None = None,
-        retry_after_limit: bool = False,
     ) -> Worker:
         """Start a worker that calls `function` with one job after another, in a background thread.
 
-        etcd RPCs: those of `claim`.
+        The function takes the job. If it returns, that is completed. If it raises an error, the attempt fails, as it
+        does `ttl` seconds after this process has died. After `time_limit` seconds, the job is dead; None: no limit.
 
-        Args:
-            function: takes the job. If it returns, that is completed. If it raises anything, the attempt fails.
-            ttl: the seconds after which the attempt fails if this process dies.
-            time_limit: the seconds after which the attempt fails if the function has not returned; None: no limit.
-            retry_after_limit: whether such an attempt is retried, although its function may still be running.
+        etcd RPCs: those of `claim`.
 
         Example:
             def send(job):
@@ -137,13 +127,9 @@ class Queue(Generic[V]):
                 event = sent.next()
                 print(event.value)  # b'ada@example.com'
         """
-        work, ttl = Work(function, time_limit, retry_after_limit), valid_ttl(ttl)
-        self._session.connections.check()
-
-        def claim(waiter: Waiter) -> Job[V]:
-            return Claim(self._session, self._spec, ttl, waiter).run(Job, Deadline(None))
-
-        return Worker(self._session, self._spec, claim, work)
+        claimant = Claimant(self._session, self._spec, ttl, time_limit)
+        claim = partial(Claim(claimant).run, Job, Deadline(None))
+        return Worker(WorkLoop(claimant, claim, function))
 
     def claim(self, *, ttl: int = 10, timeout: float | None = None) -> Job[V]:
         """Claim the first waiting job. Wait up to `timeout` seconds for one; 0: do not wait, None: no limit.
@@ -166,8 +152,7 @@ class Queue(Generic[V]):
             with mail.claim() as job:
                 print(job.value)  # b'ada@example.com'
         """
-        claim = Claim(self._session, self._spec, valid_ttl(ttl), Waiter(self._spec))
-        return claim.run(Job, Deadline(timeout))
+        return Claim(Claimant(self._session, self._spec, ttl)).run(Job, Deadline(timeout))
 
     def count(self, *, timeout: float | None = None) -> int:
         """Return the number of jobs that are waiting, delayed or running. Dead ones do not count.
@@ -179,15 +164,15 @@ class Queue(Generic[V]):
             mail.put("ada@example.com")
             print(mail.count())  # 1
         """
-        reads = [GetRange(prefix=folder, limit=1) for folder in ("waiting/", "reserved/")]
+        reads = [GetRange(prefix=folder, limit=1) for folder in ("waiting/", "postponed/", "reserved/")]
         result = self._keys.txn(then=reads, timeout=timeout)
         return sum(result[read].count for read in reads)
 
     def jobs(self, state: JobState | None = None, *, timeout: float | None = None) -> Generator[JobInfo[V], None, None]:
         """Yield the jobs in a state, or all jobs, beginning with the waiting ones in their order.
 
-        The states are those of one revision. After the end of a delay or the death of a worker, a job keeps its state
-        until any worker looks for a job. `timeout` applies to each request.
+        The states are those of one revision. A job is "delayed" until it is claimed. After the death of its worker, it
+        is "running" until any worker looks for a job. `timeout` applies to each request.
 
         etcd RPCs: `KV.Range` and `KV.Txn`.
 
@@ -203,12 +188,10 @@ class Queue(Generic[V]):
         if state is not None and state not in FOLDERS:
             raise ValueError(f"there is no state {state!r}: use one of {', '.join(FOLDERS)}")
         revision = self._revision(timeout)
-        for folder in dict.fromkeys(FOLDERS.values()) if state is None else [FOLDERS[state]]:
+        for folder in FOLDERS.values() if state is None else [FOLDERS[state]]:
             for page in self._keys.pages(prefix=folder, revision=revision, timeout=timeout):
-                records = [(job_id(item.key), Record.decode(item.value)) for item in page]
-                records = [(job, record) for job, record in records if state in (None, record.state)]
-                for first in range(0, len(records), BATCH):
-                    yield from self._with_values(records[first : first + BATCH], timeout)
+                for first in range(0, len(page), BATCH):
+                    yield from self._with_values(page.items[first : first + BATCH], timeout)
 
     def retry(self, job: str, *, timeout: float | None = None) -> bool:
         """Append the dead job with this ID to the queue, with all its attempts. Return False if there is none.
@@ -225,7 +208,13 @@ class Queue(Generic[V]):
                 job.reject("no such address")
             print(mail.retry(job.id))  # True
         """
-        return self._take_dead(job, [*Record().writes(job, revision=self._revision(timeout))], timeout)
+        key = _dead_key(job)
+        while dead := self._keys.range(key, key + "\0", timeout=timeout):
+            record = Record(time=self._spec.now(), claim=Record.decode(dead[0].value).claim)
+            unchanged = Key(key).revision == dead[0].revision
+            if self._keys.txn(when=[unchanged], then=record.replaces(key, dead.revision), timeout=timeout):
+                return True
+        return False
 
     def discard(self, job: str, *, timeout: float | None = None) -> bool:
         """Delete the dead job with this ID. Return False if there is none.
@@ -239,25 +228,21 @@ class Queue(Generic[V]):
                 job.reject("no such address")
             print(mail.discard(job.id))  # True
         """
-        return self._take_dead(job, [Delete(f"jobs/{job}")], timeout)
-
-    def _take_dead(self, job: str, then: list[Operation[bytes]], timeout: float | None) -> bool:
-        if not isinstance(job, str):
-            raise TypeError(f"job must be the `id` of a job, not {job!r}")
-        key = f"dead/{job}"
-        return (self._keys.txn(when=[Key(key).exists], then=[Delete(key), *then], timeout=timeout)).succeeded
+        key = _dead_key(job)
+        return (self._keys.txn(when=[Key(key).exists], then=removal(key), timeout=timeout)).succeeded
 
     def _revision(self, timeout: float | None) -> int:
         """Return the current revision of the store."""
         return (self._keys.range(prefix="barrier", timeout=timeout)).revision
 
-    def _with_values(self, records: list[tuple[str, Record]], timeout: float | None) -> list[JobInfo[V]]:
+    def _with_values(self, items: list[Item[bytes]], timeout: float | None) -> list[JobInfo[V]]:
         """Read the values of jobs, and leave out those that have been completed in the meantime."""
-        reads = [Get(f"jobs/{job}") for job, _ in records]
+        records = {job_id(item.key): Record.decode(item.value) for item in items}
+        reads = [Get(f"jobs/{job}") for job in records]
         result = self._keys.txn(then=reads, timeout=timeout)
         return [
-            JobInfo(job, record.state, record.attempts, record.error, item.value, self._scope, record.owner)
-            for (job, record), read in zip(records, reads, strict=True)
+            JobInfo(job, record.state, record.attempts, record.error, item.value, self._spec.scope, record.owner)
+            for (job, record), read in zip(records.items(), reads, strict=True)
             if (item := result[read]) is not None
         ]
 
@@ -286,3 +271,9 @@ class Queue(Generic[V]):
             return repeat(lambda limit: in_history(barrier, limit), deadline)
         except (ClientError, TimeoutError) as error:
             raise OutcomeUnknown(Code.UNAVAILABLE, f"job {job} may have been added to {self!r}: {error}") from error
+
+
+def _dead_key(job: str) -> str:
+    if not isinstance(job, str):
+        raise TypeError(f"job must be the `id` of a job, not {job!r}")
+    return f"dead/{job}"

@@ -8,7 +8,6 @@ and the first one adds the job.
 import contextlib
 import logging
 import math
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -17,54 +16,25 @@ from typing import Generic, TypeVar
 from raftkv import errors
 from raftkv.client._core.conditions import Key
 from raftkv.client._core.deadline import Deadline
-from raftkv.client._core.jobs import QueueSpec, Record, job_id
-from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put
+from raftkv.client._core.jobs import Record, due_time, job_id, removal
+from raftkv.client._core.operations import Get, GetRange, Operation, Put, Txn
 from raftkv.client._core.schedule_status import ScheduleStatus
-from raftkv.client._core.schedules import (
-    ERROR_KEY,
-    PROGRESS_KEY,
-    SUCCESS_KEY,
-    MissedRuns,
-    Progress,
-    Step,
-    due_times,
-    run_id,
-)
-from raftkv.client._core.scope import SCHEDULE_MARK
+from raftkv.client._core.schedules import PROGRESS_KEY, MissedRuns, Progress, ScheduleSpec, Step, due_times, run_id
 from raftkv.client._core.timetable import Timetable
 from raftkv.client._results import Item, Range
 from raftkv.client._sync.keyspace import Keyspace
-from raftkv.client._sync.lease import valid_ttl
-from raftkv.client._sync.recipes.claim import Claim
+from raftkv.client._sync.recipes.claim import Claim, Mover
 from raftkv.client._sync.recipes.job import Attempt
-from raftkv.client._sync.recipes.worker import Waiter, Work, Worker
+from raftkv.client._sync.recipes.worker import Claimant, Worker, WorkLoop
 from raftkv.client._sync.session import Session
-from raftkv.client.errors import ClientError, OutcomeUnknown
+from raftkv.client.errors import ClientError
 
 V = TypeVar("V")
 
 KEPT_FAILURES = 100
 """Number of dead runs and ranges of missed times that remain when the next run is added."""
-CLOCK_CHECK_SECONDS = 2.0
-"""Maximum wait without a look at the clock. No timer notices that the clock was set, or the machine suspended."""
 
 log = logging.getLogger("raftkv.client")
-
-
-class ScheduleSpec(QueueSpec[V]):
-    """The queue of a schedule's runs. It also records the last success and the last error."""
-
-    MARK = SCHEDULE_MARK
-    NOUN = "schedule"
-
-    def now(self) -> float:
-        return time.time()
-
-    def describe(self, job: str) -> str:
-        return f"the run of {self} for {due_times(job)[0]}"
-
-    def outcome(self, job: str, record: Record) -> list[Put[bytes]]:
-        return [Put(SUCCESS_KEY if record.state == "running" else ERROR_KEY, record.encode(run=job))]
 
 
 class Run(Attempt[V]):
@@ -84,12 +54,11 @@ class Run(Attempt[V]):
         self._next = due, text
         return self
 
-    def _seconds_until_late(self) -> float:
-        if (seconds := self._next[0] - time.time()) > 0:
-            return min(seconds, CLOCK_CHECK_SECONDS)
-        log.warning("%s is still running, and delays the run for %s", self._spec.describe(self.id), self._next[1])
-        self._next = math.inf, ""
-        return math.inf
+    def _tend(self) -> None:
+        super()._tend()
+        if self._next[0] <= self._spec.now():
+            log.warning("%s is still running, and delays the run for %s", self._spec.describe(self.id), self._next[1])
+            self._next = math.inf, ""
 
 
 @dataclass(frozen=True)
@@ -101,8 +70,8 @@ class _State:
     """The `Progress`."""
     run: Item[bytes] | None
     """The record of the unfinished run."""
-    owned: bool
-    """Whether a worker or a delay reserves that run."""
+    running: bool
+    """Whether a worker holds a run."""
     dead: Range[bytes]
     """The first few dead runs."""
 
@@ -115,11 +84,6 @@ class _State:
     def error(self) -> str:
         """Why the last attempt failed, if no worker holds the run."""
         return self.record.abandoned if self.record.state == "running" else self.record.error
-
-    @property
-    def running(self) -> bool:
-        """Whether a worker holds the run."""
-        return self.owned and self.record.state == "running"
 
 
 class Schedule(Generic[V]):
@@ -142,6 +106,7 @@ class Schedule(Generic[V]):
         self._times = times
         self._missed = missed
         self._keys = Keyspace(session, spec.keys)
+        self._mover = Mover(self._keys, spec)
         self._declared = False
         """Whether this object has stored its timetable, or found one. If the schedule is gone later, it was removed."""
         self._warning = ""
@@ -156,20 +121,16 @@ class Schedule(Generic[V]):
         *,
         ttl: int = 10,
         time_limit: float | timedelta | None = None,
-        retry_after_limit: bool = False,
     ) -> Worker:
         """Store the timetable, and start a worker that calls `function` with its runs in a background thread.
 
         A different stored timetable is replaced, and that is logged. The new one has no due time before this moment,
         and what was due under the old one still runs. If the cluster fails to store it now, the worker does so later.
 
-        etcd RPCs: those of `claim`.
+        The function takes the run. If it returns, that is completed. If it raises an error, the attempt fails, as it
+        does `ttl` seconds after this process has died. After `time_limit` seconds, the run is dead; None: no limit.
 
-        Args:
-            function: takes the run. If it returns, that is completed. If it raises anything, the attempt fails.
-            ttl: the seconds after which the attempt fails if this process dies.
-            time_limit: the seconds after which the attempt fails if the function has not returned; None: no limit.
-            retry_after_limit: whether such an attempt is retried, although its function may still be running.
+        etcd RPCs: those of `claim`.
 
         Raises:
             TypeError: the schedule was created without `every` or `cron`.
@@ -180,21 +141,13 @@ class Schedule(Generic[V]):
             worker = client.schedule("report", cron="0 3 * * *").start(report, time_limit=3600)
             worker.close()
         """
-        work, ttl, declared = Work(function, time_limit, retry_after_limit), valid_ttl(ttl), False
+        claimant = Claimant(self._session, self._spec, ttl, time_limit)
+        loop = WorkLoop(claimant, lambda: self._claim(claimant, Deadline(None)), function)
+        self._declared = False
+        self._session.timetables.discard((self._spec.keys.prefix, self._times))
         with contextlib.suppress(ClientError):
-            self._declare(self._session.timeout, replacing=True)
-            declared = True
-        self._session.connections.check()
-
-        def claim(waiter: Waiter) -> Run[V]:
-            nonlocal declared
-            if not declared:
-                waiter.check()
-                self._declare(self._session.timeout, replacing=True)
-                declared = True
-            return self._claim(ttl, Deadline(None), waiter)
-
-        return Worker(self._session, self._spec, claim, work)
+            self._declare(self._session.timeout)
+        return Worker(loop)
 
     def claim(self, *, ttl: int = 10, timeout: float | None = None) -> Run[V]:
         """Claim the next run, for a `with` block. Wait up to `timeout` seconds; 0: do not wait, None: no limit.
@@ -215,12 +168,7 @@ class Schedule(Generic[V]):
             with client.schedule("tick", every=1).claim() as run:
                 run.complete(then=[Put("last tick", run.due.isoformat())])
         """
-        ttl, deadline = valid_ttl(ttl), Deadline(timeout)
-        if not self._declared:
-            # A loop may create this object anew for each run. It must not undo a deployment each time.
-            first = (self._spec.keys.prefix, self._times) not in self._session.timetables
-            self._session.repeat(lambda seconds: self._declare(seconds, replacing=first), deadline)
-        return self._claim(ttl, deadline, Waiter(self._spec))
+        return self._claim(Claimant(self._session, self._spec, ttl), Deadline(timeout))
 
     def status(self, *, timeout: float | None = None) -> ScheduleStatus | None:
         """Return the timetable, the next due time and the latest outcomes, or None if the schedule is not stored.
@@ -235,18 +183,7 @@ class Schedule(Generic[V]):
                 status = client.schedule("tick").status()
                 print(status.current.due == run.due, status.last_error)  # True None
         """
-        return ScheduleStatus.of(self._keys.range(prefix="", timeout=timeout), time.time())
-
-    def owner(self, *, timeout: float | None = None) -> str | None:
-        """Return the worker that holds the current run, as HOST:PID, or None if there is none.
-
-        etcd RPC: `KV.Txn`.
-
-        Example:
-            print(client.schedule("report").owner() or "not running")  # not running
-        """
-        state = self._read(timeout)
-        return state.record.owner if state.running else None
+        return ScheduleStatus.of(self._keys.range(prefix="", timeout=timeout), self._spec.now())
 
     def run_now(self, *, timeout: float | None = None) -> datetime:
         """Add a run that is due now, and return its due time. A worker takes it after any unfinished run.
@@ -275,11 +212,11 @@ class Schedule(Generic[V]):
                 raise LookupError(f"{self._spec} is not stored: check its name, or start a worker first")
             if state.run and state.record.attempts and not state.running:
                 due = due_times(job_id(state.run.key))[0]
-                retry = replace(state.record, state="waiting", error=state.error, owner="")
-                done = self._move(state, state.run, retry, timeout)
+                retry = replace(state.record, state="waiting", error=state.error, owner="", delay=0)
+                done = self._mover.move(state.run, retry, timeout)
             else:
                 progress = Progress.decode(state.stored.value)
-                due = progress.text(time.time())
+                due = progress.text(self._spec.now())
                 done = self._store(state, Step(replace(progress, backlog=(*progress.backlog, due))), timeout)
             if done:
                 return datetime.fromisoformat(due)
@@ -300,20 +237,23 @@ class Schedule(Generic[V]):
 
     def _read(self, timeout: float | None) -> _State:
         # A step adds at most two dead runs, so it need not delete more than a few.
-        reads = [GetRange(prefix=folder, limit=4) for folder in ("waiting/", "reserved/", "owners/", "dead/")]
+        folders = ("reserved/", "waiting/", "postponed/", "owners/", "dead/")
+        reads = [GetRange(prefix=folder, limit=4) for folder in folders]
         result = self._keys.txn(then=[progress := Get(PROGRESS_KEY), *reads], timeout=timeout)
-        waiting, reserved, owners, dead = (result[read] for read in reads)
-        return _State(result.revision, result[progress], next(iter([*reserved, *waiting]), None), bool(owners), dead)
+        *unfinished, owners, dead = (result[read] for read in reads)
+        run = next((found[0] for found in unfinished if found), None)
+        return _State(result.revision, result[progress], run, bool(owners), dead)
 
-    def _declare(self, timeout: float, *, replacing: bool) -> None:
-        """Store the timetable if there is none, or with `replacing` if the stored one differs."""
+    def _declare(self, timeout: float) -> None:
+        """Store the timetable if there is none, or if it differs and this client has not yet declared it."""
         if (times := self._times) is None:
             raise TypeError(f'{self._spec} needs a timetable to run: give every=60 or cron="0 3 * * *", for example')
         while True:
-            state, now = self._read(timeout), time.time()
+            state, now = self._read(timeout), self._spec.now()
             step, old = Step(Progress.begin(times, now)), ""
             if state.stored is not None:
-                if not replacing:
+                # A loop may create this object anew for each run. It must not undo a deployment each time.
+                if (self._spec.keys.prefix, times) in self._session.timetables:
                     break
                 try:
                     before = Progress.decode(state.stored.value)
@@ -329,73 +269,77 @@ class Schedule(Generic[V]):
         self._declared = True
         self._session.timetables.add((self._spec.keys.prefix, times))
 
-    def _claim(self, ttl: int, deadline: Deadline, waiter: Waiter) -> Run[V]:
+    def _claim(self, claimant: Claimant, deadline: Deadline) -> Run[V]:
         """Wait for a run and claim it."""
         while True:
             with contextlib.suppress(errors.Compacted):
-                if run := self._session.repeat(
-                    lambda _: waiter.log_outage(lambda: self._step(ttl, deadline, waiter)), deadline
-                ):
+                if run := claimant.repeat(lambda: self._step(claimant, deadline), deadline):
                     return run
 
-    def _step(self, ttl: int, deadline: Deadline, waiter: Waiter) -> Run[V] | None:
+    def _step(self, claimant: Claimant, deadline: Deadline) -> Run[V] | None:
         """Read the schedule. Then claim its run, give that up, add one that is due, or wait until something changes."""
-        waiter.check()
+        claimant.check()
         seconds = deadline.request_seconds(self._session.timeout)
-        state, now = self._read(seconds), time.time()
+        if not self._declared:
+            self._declare(seconds)
+        state, now = self._read(seconds), self._spec.now()
         if state.stored is None:
             self._warn_once(f"{self._spec} was removed: nothing runs until a worker starts, and stores a timetable")
-            self._wait(state, now, math.inf, deadline, waiter)
+            self._wait(state, now, math.inf, deadline, claimant)
             return None
         progress, record = Progress.decode(state.stored.value), state.record
-        upcoming = progress.upcoming(now)
-        early = progress.ran_early(now)
-        self._warn_once(
-            early
-            and f"{self._spec} does not run again for due times up to {early}, which a worker has used when its clock "
-            "was ahead of this one: check the clocks"
-        )
+        upcoming, retry = progress.upcoming(now), due_time(state.run.key) if state.run else 0
+        self._warn_once(self._trouble(state, progress, now))
         if state.run is None:
             if (step := progress.advance(self._missed, now)).progress != progress:
                 self._store(state, step, seconds)
                 return None
         elif record.attempts and not state.running and self._missed.catch_up == 1 and progress.is_due(now):
-            dead, _ = self._spec.failed(record.attempts, f"{state.error}; the next run is due", final=True)
-            self._move(state, state.run, dead, seconds)
+            dead = self._spec.failed(record, f"{state.error}; the next run is due", final=True)
+            self._mover.move(state.run, dead, seconds)
             return None
-        elif not state.owned:
+        elif not state.running and retry <= now:
             with contextlib.suppress(TimeoutError):
-                run: Run[V] = Claim(self._session, self._spec, ttl, waiter).run(Run, Deadline(0))
+                run: Run[V] = Claim(claimant).run(Run, Deadline(0))
                 return run._precedes(upcoming, progress.text(upcoming))
             return None
-        if state.run and state.running and not deadline.remaining and progress.is_due(now):
-            self._log_delay(state.run, record, progress.next_due(now))
-        if self._wait(state, now, upcoming, deadline, waiter) and state.run and state.running:
-            self._log_delay(state.run, record, progress.text(upcoming))
+        self._wait(state, now, min(upcoming, retry) if retry > now else upcoming, deadline, claimant)
         return None
 
-    def _wait(self, state: _State, since: float, due: float, deadline: Deadline, waiter: Waiter) -> bool:
-        """Wait for a change, for the time `due`, or until the clock is set back. Return whether that time has come."""
+    def _trouble(self, state: _State, progress: Progress, now: float) -> str | None:
+        """Return what keeps due times from running, if anything does."""
+        if early := progress.ran_early(now):
+            return (
+                f"{self._spec} does not run again for due times up to {early}, which a worker has used when its clock "
+                "was ahead of this one: check the clocks"
+            )
+        if state.run and state.running and progress.is_due(now):
+            name = self._spec.describe(job_id(state.run.key))
+            return f"{name} is still running on {state.record.owner}, and delays the run for {progress.next_due(now)}"
+        return None
+
+    def _wait(self, state: _State, since: float, due: float, deadline: Deadline, claimant: Claimant) -> None:
+        """Wait for a change, for the time `due`, or until the clock is set back."""
         if not deadline.remaining:
             raise deadline.error(f"{self!r} had no run")
         seconds, start = deadline.request_seconds(self._session.timeout), state.revision + 1
         with self._keys.watch("owners/", "waiting0", start_revision=start, timeout=seconds) as changes:
-            while deadline.remaining and since <= (now := time.time()) < due:
-                if waiter.wait(changes, min(due - now, deadline.remaining, CLOCK_CHECK_SECONDS)):
-                    return False
-        return time.time() >= due
+            while deadline.remaining and since <= (now := self._spec.now()) < due:
+                if claimant.wait(changes, min(due - now, deadline.remaining)):
+                    return
 
     def _store(self, state: _State, step: Step, timeout: float | None, warning: str = "") -> bool:
         """Take a step, and log it. Return False if another worker was faster."""
         writes: list[Operation[bytes]] = [Put(PROGRESS_KEY, step.progress.encode())]
         if step.due:
-            run = run_id(state.revision, step.due)
-            writes += [Put(f"jobs/{run}", b""), *Record(time=time.time()).writes(run, revision=state.revision)]
+            run, record = run_id(state.revision, step.due), Record(time=self._spec.now())
+            writes += [Put(f"jobs/{run}", b""), *record.writes(record.key(run, state.revision))]
         if step.missed:
-            run, record = run_id(state.revision, *step.missed), Record("dead", 0, str(self._missed), "", time.time())
-            writes += [*record.writes(run), *self._spec.outcome(run, record)]
+            run = run_id(state.revision, *step.missed)
+            record = Record("dead", error=str(self._missed), time=self._spec.now())
+            writes += [*record.writes(record.key(run)), *self._spec.outcome(run, record)]
         for old in state.dead.items[: max(0, state.dead.count - KEPT_FAILURES)]:
-            writes += [Delete(old.key), Delete(f"jobs/{job_id(old.key)}")]
+            writes += removal(old.key)
 
         def report() -> None:
             if warning:
@@ -406,38 +350,8 @@ class Schedule(Generic[V]):
                 log.error("%s missed the due %s: %s", self._spec, times, self._missed)
 
         # Each new run changes this key, so there is still no other run if the key is unchanged.
-        return self._write(PROGRESS_KEY, state.stored.revision if state.stored else 0, writes, report, timeout)
-
-    def _move(self, state: _State, run: Item[bytes], record: Record, timeout: float | None) -> bool:
-        """Replace the record of a run that no worker holds, and log it. Return False if the run has changed."""
-        job = job_id(run.key)
-        writes: list[Operation[bytes]] = [Delete(run.key), Delete(prefix="owners/")]
-        writes += [*record.writes(job, revision=state.revision), *self._spec.outcome(job, record)]
-
-        def report() -> None:
-            if state.record.state == "running":
-                self._spec.log_failure(job, record.attempts, state.error)
-            self._spec.log_decision(job, record, 0)
-
-        return self._write(run.key, run.revision, writes, report, timeout)
-
-    def _write(
-        self, key: str, revision: int, writes: list[Operation[bytes]], report: Callable[[], None], timeout: float | None
-    ) -> bool:
-        """Run `writes` if the key has this revision, and return whether it had. If they may have run, call `report`."""
-        try:
-            result = self._keys.txn(when=[Key(key).revision == revision], then=writes, timeout=timeout)
-        except OutcomeUnknown:
-            # Rather log it twice than never.
-            report()
-            raise
-        if result.succeeded:
-            report()
-        return result.succeeded
-
-    def _log_delay(self, run: Item[bytes], record: Record, due: str) -> None:
-        name = self._spec.describe(job_id(run.key))
-        log.warning("%s is still running on %s, and delays the run for %s", name, record.owner, due)
+        unchanged = Key(PROGRESS_KEY).revision == (state.stored.revision if state.stored else 0)
+        return self._mover.write(Txn(when=[unchanged], then=writes), report, timeout)
 
     def _warn_once(self, warning: str | None) -> None:
         """Log a warning about a lasting condition, unless it was the last one. None: the condition has ended."""

@@ -6,275 +6,313 @@ report the failure and go on.
 """
 
 import contextlib
+import contextvars
 import inspect
 import logging
+import math
 from collections.abc import Callable
 from datetime import timedelta
+from functools import partial
 from typing import Any, Self, TypeVar
 
 from raftkv.client._core.deadline import Deadline, in_seconds
-from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.jobs import QueueSpec
 from raftkv.client._sync.connections import CLOSED
+from raftkv.client._sync.lease import valid_ttl
 from raftkv.client._sync.recipes.job import Attempt, error_text
 from raftkv.client._sync.recipes.keeper import Keeper
-from raftkv.client._sync.runtime import Executor, Signal, current_owner
+from raftkv.client._sync.runtime import Background, Executor, Signal, at_exit
 from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
-from raftkv.client.errors import ClientError, is_transient
+from raftkv.client.errors import ClientError, Closed, JobLost, is_transient
 
 T = TypeVar("T")
+_AnyJob = Attempt[Any]
 
 REFUSED_SECONDS = 5.0
-"""Pause of a worker after the cluster has refused a request."""
+"""Pause of a worker after the cluster has refused a claim."""
 OUTAGE_SECONDS = 30.0
 """Duration of an outage after which it is logged. A failover is shorter."""
-OUTAGE_CHECK_SECONDS = 10.0
-"""Interval at which a queue's idle worker checks its watch for an outage. The check sends no request."""
+CLOCK_CHECK_SECONDS = 0.5
+"""Maximum wait without a look at the clock. No timer notices that the clock was set, or the machine suspended."""
+QUIET_STOP_SECONDS = 0.5
+"""Time after which a stop logs the job that it waits for."""
 _STOPPED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
 
 
-class Work:
-    """The program's function and its time limit. `Queue.start` describes the arguments.
+class Claimant:
+    """The settings of a caller that claims jobs. Its waits can be interrupted, so that it need not poll for its end.
+
+    Args:
+        session: the client's session.
+        queue: the queue or schedule.
+        ttl, time_limit: the arguments of `Queue.start`.
 
     Raises:
-        TypeError, ValueError: one of them is not valid.
+        ValueError: `ttl` or `time_limit` is not valid.
     """
 
     def __init__(
-        self, function: Callable[[Any], object], time_limit: float | timedelta | None, retry_after_limit: bool
+        self, session: Session, queue: QueueSpec[Any], ttl: int, time_limit: float | timedelta | None = None
     ) -> None:
-        if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"function must be a function that takes the job and does not yield, not {function!r}")
         seconds = in_seconds(time_limit)
         if seconds is not None and not (isinstance(seconds, int | float) and seconds > 0):
             raise ValueError(f"time_limit must be None, or seconds or a timedelta above 0, not {time_limit!r}")
-        self.function = function
-        self.seconds = seconds
-        self.final_limit = 0 if retry_after_limit else seconds or 0
-        """Seconds after which a job is given up; 0: never."""
-
-    @property
-    def limit_error(self) -> str:
-        """The error of an attempt that has exceeded the time limit."""
-        return f"it exceeded its time limit of {self.seconds:g} s"
-
-
-class Waiter:
-    """Waits for a watch until another thread interrupts it, so that an idle worker need not poll for its end."""
-
-    def __init__(self, queue: QueueSpec[Any], check: Callable[[], None] = lambda: None, final_limit: float = 0) -> None:
-        self._queue = queue
-        self.check = check
-        """The function that checks whether the worker has ended, as `Keeper.check` does."""
-        self.final_limit = final_limit
-        """The worker's `Work.final_limit`, which each claim records."""
+        self.session = session
+        self.queue = queue
+        self.ttl = valid_ttl(ttl)
+        self.time_limit = seconds or 0
+        self._connections = session.connections
+        self._interrupted = False
         self._watch: Watch[Any] | None = None
         self._outage: Deadline | None = None
         """When to log the current outage, if there is one."""
 
-    def log_outage(self, step: Callable[[], T]) -> T:
-        """Return the result of a step that is repeated until the cluster responds. Log a long outage once."""
-        try:
-            result = step()
-        except ClientError as error:
-            self._note_outage(error)
-            raise
-        self._outage = None
+    def check(self) -> None:
+        """Raise `Closed` if no more jobs may be claimed."""
+        self._connections.check()
+        if self._interrupted:
+            raise Closed(_STOPPED)
+
+    def repeat(self, step: Callable[[], T], deadline: Deadline) -> T:
+        """Repeat a step until the cluster responds, and return its result. Log a long outage once."""
+
+        def attempt(_: float) -> T:
+            try:
+                return step()
+            except ClientError as error:
+                self._note(error)
+                raise
+
+        result = self.session.repeat(attempt, deadline)
+        self._note(None)
         return result
 
     def wait(self, watch: Watch[Any], seconds: float) -> bool:
-        """Return the result of `watch.wait`.
-
-        Raises:
-            Closed: the worker has ended.
-        """
-        self._watch, self._outage = watch, None
+        """Return the result of `watch.wait`, after at most `CLOCK_CHECK_SECONDS`. The errors are those of `check`."""
+        self._watch = watch
         self.check()
-        deadline = Deadline(seconds)
-        while not watch.wait(min(deadline.remaining, OUTAGE_CHECK_SECONDS)):
-            if not deadline.remaining:
-                return False
-            # A watch reconnects without an error, so no request of an idle worker fails.
-            if problem := watch.problem:
-                self._note_outage(problem)
-            else:
-                self._outage = None
-        return True
+        # A watch reconnects without an error, so no request of an idle worker fails.
+        self._note(watch.problem)
+        return watch.wait(min(seconds, CLOCK_CHECK_SECONDS))
 
     def interrupt(self) -> None:
-        """End the current wait. Call this after `check` has begun to raise its error."""
+        """End the current wait, and claim no more jobs."""
+        self._interrupted = True
         if self._watch is not None:
             self._watch.close()
 
-    def _note_outage(self, error: ClientError) -> None:
-        self._outage = self._outage or Deadline(OUTAGE_SECONDS)
-        if is_transient(error) and not self._outage.remaining:
-            log.warning("%s cannot run in this process until the cluster responds: %s", self._queue, error)
+    def _note(self, error: ClientError | None) -> None:
+        self._outage = (self._outage or Deadline(OUTAGE_SECONDS)) if error else None
+        if error and is_transient(error) and self._outage and not self._outage.remaining:
+            log.warning("%s cannot run in this process until the cluster responds: %s", self.queue, error)
             self._outage = Deadline(None)
 
 
-_AnyJob = Attempt[Any]
-Claimer = Callable[[Waiter], _AnyJob]
-"""Waits for the next job, and claims it."""
-
-
 class _Call:
-    """The outcome of one call of the program's function."""
+    """One call of the program's function."""
 
-    def __init__(self, name: str, limit: Deadline) -> None:
-        self._name = name
-        self._limit = limit
-        self.changed = Signal()
+    def __init__(self, job: _AnyJob) -> None:
+        self.job = job
         self.done = False
-        self.in_time = False
         self.error: BaseException | None = None
-        self.overrunning = False
-        """Whether the worker has logged that it no longer waits for the call."""
+        self.succeeded = False
+        """Whether the function has finished the job, and left its completion to the worker."""
+        self._changed = Signal()
 
     def end(self, error: BaseException | None) -> None:
         """Record that the function has returned, or raised this exception."""
-        self.error, self.in_time = error, bool(self._limit.remaining)
-        self.done = True
-        self.changed.notify()
-        if self.overrunning:
-            log.warning("%s has ended after its time limit", self._name, exc_info=error)
+        self.job._stop_clock()
+        returned = error is None and not self.job._decided
+        self.error = self.job._unfinished() if returned and self.job._warned else error
+        self.succeeded, self.done = returned and self.error is None, True
+        self._changed.notify()
 
     def wait(self, seconds: float) -> bool:
         """Wait up to `seconds` for the end of the function, and return whether it has ended."""
-        return self.changed.wait_for(lambda: self.done, Deadline(seconds).at)
+        return self._changed.wait_for(lambda: self.done, Deadline(seconds).at)
 
 
-class _Loop(Keeper):
-    """The background thread of a worker."""
+class WorkLoop(Keeper):
+    """The background thread of a worker. It calls `function` with each job that `claim` returns."""
 
-    def __init__(self, session: Session, queue: QueueSpec[Any], claim: Claimer, work: Work) -> None:
-        super().__init__(session, f"the worker of {queue}")
-        self.waiter = Waiter(queue, self.check, work.final_limit)
-        self.caller: object = None
-        """The thread of the latest call of the function."""
-        self._queue = queue
+    def __init__(self, claimant: Claimant, claim: Callable[[], _AnyJob], function: Callable[[Any], object]) -> None:
+        if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"function must be a function that takes the job and does not yield, not {function!r}")
+        super().__init__(claimant.session, f"the worker of {claimant.queue}")
+        self.claimant = claimant
+        self.left = False
+        """Whether a stop has given up on the current job. The stops on the program's way out do not wait again."""
         self._claim = claim
-        self._work = work
+        self._function = function
         self._executor = Executor("raftkv-job")
+        self._job: _AnyJob | None = None
+
+    def wait(self, deadline: Deadline) -> None:
+        """Wait for the end of this stopped worker, and log the job that delays it."""
+        logged = False
+        while not self.join(min(QUIET_STOP_SECONDS, deadline.remaining)):
+            if not deadline.remaining:
+                self.leave("the timeout has passed")
+                return
+            if not logged and (job := self._job):
+                log.warning("%s waits for %r before it stops", self.name, job)
+                logged = True
+
+    def leave(self, reason: str, *, cancel: bool = False) -> None:
+        """Give up waiting for the current job, if there is one. `cancel` ends it, if that is possible."""
+        if (job := self._job) and not self.connections.ended:
+            log.warning("%s no longer waits for %r, which may run again: %s", self.name, job, reason)
+            self.left = True
+            if cancel:
+                self._executor.abandon()
 
     def _step(self) -> None:
         try:
-            job = self._claim(self.waiter)
+            self._job = job = self._claim()
         except Exception as error:
             self.check()
             # Go on, because an operator can cure a full store or a missing permission.
             log.warning("%s cannot claim a job: %s", self.name, error)
             self.changed.wait_for(lambda: self.ended, Deadline(REFUSED_SECONDS).at)
             return
-        try:
-            self._attempt(job)
-        except Exception as error:
-            # The function's own errors do not get here: a request has failed, or the function could not be started.
-            log.error("attempt %d of %s has no result: %s", job.attempt, self._queue.describe(job.id), error)
-            with contextlib.suppress(ClientError):
-                job.release(error=error_text(error))
-        except BaseException as error:
-            self._executor.abandon()
-            job.__exit__(type(error), error)
-            raise
-
-    def _attempt(self, job: Attempt[Any]) -> None:
-        """Call the function, and end the claim."""
-        limit = job._set_limit(self._work.seconds, self._work.limit_error if self._work.final_limit else "")
-        call = _Call(self._queue.describe(job.id), limit)
 
         def run() -> object:
-            self.caller = current_owner()
-            return self._work.function(job)
+            _CALLER.set(self.session)
+            return self._function(job)
 
-        self._executor.submit(run, call.end)
-        while not call.done and limit.remaining:
-            call.wait(min(limit.remaining, job._seconds_until_late()))
-        if not call.in_time:
-            self._time_out(job, call)
+        call, limit = _Call(job), job._supervise(lambda: self.ended)
+        try:
+            self._executor.submit(run, call.end)
+            while limit.remaining and not call.wait(min(limit.remaining, CLOCK_CHECK_SECONDS)):
+                job._tend()
+            self._conclude(call)
+        except Executor.CANCELLATIONS as cancellation:
+            # The event loop is ending. A function that has ended before still gets its result recorded.
+            self.stop("its background thread was cancelled")
+            self._executor.abandon()
+            if not call.done:
+                call.end(cancellation)
+            self._conclude(call)
+            raise
+        finally:
+            self._job, self.left = None, False
+
+    def _conclude(self, call: _Call) -> None:
+        """Record the result of a function that has ended, or has reached its time limit."""
+        job, done = call.job, call.done
+        if call.succeeded:
+            self._record(job, job._remove)
             return
-        job._set_limit(None)
-        if call.error is None:
-            job.__exit__(None)
+        final = not (done and job._stop_clock())
+        error = error_text(call.error) if call.error else "it was not completed"
+        error = f"it exceeded its time limit of {self.claimant.time_limit:g} s" if final else error
+        record = self.claimant.queue.failed(job._record, error, final=final)
+        if not job._released:
+            job.lease.abandon()
+            self.claimant.queue.log_failure(job.id, record, call.error)
+        elif call.error or not done:
+            log.error("%r failed after it had ended the claim: %s", job, record.error, exc_info=call.error)
+        if not done:
+            self._executor.abandon()
+            if not call.wait(Executor.GRACE_SECONDS):
+                log.warning("%r still runs after its time limit, and cannot be stopped; its fenced writes fail", job)
+                Background("raftkv-late").start(partial(self._await_late, call))
+        if not job._released:
+            self._record(job, job._remove if call.succeeded else partial(job._store, record))
+
+    def _await_late(self, call: _Call) -> None:
+        """Record the success of a function that the worker has left behind."""
+        call.wait(math.inf)
+        log.warning("%r has ended after its time limit", call.job, exc_info=call.error)
+        if call.succeeded:
+            self._record(call.job, call.job._remove)
+
+    def _record(self, job: _AnyJob, send: Callable[[float], None]) -> None:
+        """Send a result until it is recorded or too late, or until a stop runs out of time. Then end the lease."""
+        try:
+            with contextlib.suppress(JobLost):
+                job._persist(send, None, refused=True)
+        except ClientError as error:
+            log.warning("the result of %r is not recorded, so it may run again: %s", job, error)
+            job.lease.abandon()
         else:
-            self._log_failure(job, error_text(call.error), call.error)
-            job.release(error=error_text(call.error))
-
-    def _time_out(self, job: Attempt[Any], call: _Call) -> None:
-        error = self._work.limit_error
-        self._log_failure(job, error)
-        self._executor.abandon()
-        if not call.wait(Executor.GRACE_SECONDS):
-            call.overrunning = True
-            name = self._queue.describe(job.id)
-            log.warning("%s still runs after its time limit, and cannot be stopped; its fenced writes fail", name)
-        if job._limit_error:
-            self._give_up(job, error)
-        with contextlib.suppress(ClientError):
-            job.release(error=error)
-
-    def _give_up(self, job: Attempt[Any], error: str) -> None:
-        """Make the job dead, however long the cluster is unreachable. The end of its lease would cause a retry."""
-        record, _ = self._queue.failed(job.attempt, error, final=True)
-        while True:
-            try:
-                job._give_up(record)
-                return
-            except ClientError as failure:
-                if self.ended:
-                    raise
-                if not (transient := is_transient(failure)):
-                    log.warning("%s cannot give up %s: %s", self.name, self._queue.describe(job.id), failure)
-            pause = Deadline(PAUSE_SECONDS if transient else REFUSED_SECONDS)
-            self.changed.wait_for(lambda: self.ended, pause.at)
-
-    def _log_failure(self, job: Attempt[Any], error: str, cause: BaseException | None = None) -> None:
-        if job._released:
-            name = self._queue.describe(job.id)
-            log.error("the function of %s failed after it had ended the claim: %s", name, error, exc_info=cause)
-        else:
-            self._queue.log_failure(job.id, job.attempt, error, cause)
+            job.lease.__exit__()
 
     def _finish(self) -> None:
+        _LOOPS.discard(self)
         self._executor.abandon()
         if self.ended not in (_STOPPED, CLOSED) and not self.inherited:
             log.warning("%s has ended without being closed: %s", self.name, self.ended)
 
 
-class Worker:
-    """Runs a queue or a schedule until `close`, the end of a `with` block, or the end of its client.
+_LOOPS: set[WorkLoop] = set()
+"""The workers of this process that have not ended."""
+_CALLER = contextvars.ContextVar[Session | None]("raftkv_job", default=None)
+"""The session of the worker whose function is running in this context, if any."""
 
-    It goes on if the program drops it, but does not keep the process alive. After a fork, it stays with the parent.
-    It logs each failure to the logger `raftkv.client`.
+
+def is_job_of(session: Session) -> bool:
+    """Return whether the caller is the function of one of a client's workers."""
+    return _CALLER.get() is session
+
+
+def stop_workers(session: Session | None = None, timeout: float | None = None, error: object = None) -> None:
+    """Stop the workers of a client, or with None those of the process. `_stop` describes the other arguments."""
+    loops = [loop for loop in _LOOPS.copy() if session in (None, loop.session) and not loop.left]
+    _stop([loop for loop in loops if loop.connections is loop.session.connections], timeout, error)
+
+
+def _stop(loops: list[WorkLoop], timeout: float | None, error: object = None) -> None:
+    """Stop workers, and wait up to `timeout` seconds for their jobs. `error` has ended the caller's block, if any."""
+    deadline = Deadline(timeout)
+    for loop in loops:
+        loop.stop(_STOPPED)
+        loop.claimant.interrupt()
+    try:
+        if isinstance(error, Executor.CANCELLATIONS):
+            raise error
+        # A job would wait for itself, or for another job that waits for it.
+        for loop in [loop for loop in loops if not is_job_of(loop.session)]:
+            loop.wait(deadline)
+    except BaseException as interrupt:
+        for loop in _LOOPS.copy() if isinstance(interrupt, KeyboardInterrupt) else loops:
+            loop.leave(f"the stop was interrupted by {type(interrupt).__name__}", cancel=True)
+        for loop in loops:
+            loop.join(Executor.GRACE_SECONDS)
+        raise
+
+
+class Worker:
+    """Runs a queue or a schedule until `close`, or the end of a `with` block, of its client or of the program.
+
+    It goes on if the program drops it. After a fork, it stays with the parent. It logs each failure to the logger
+    `raftkv.client`.
     """
 
-    def __init__(self, session: Session, queue: QueueSpec[Any], claim: Claimer, work: Work) -> None:
-        """Start a worker. Programs use `Queue.start` or `Schedule.start`.
-
-        Args:
-            session: the client's session.
-            queue: the queue or schedule.
-            claim: waits for its next job, and claims it.
-            work: what to do with each job.
-        """
-        self._loop = _Loop(session, queue, claim, work)
-        self._loop.start(None)
+    def __init__(self, loop: WorkLoop) -> None:
+        """Start a worker. Programs use `Queue.start` or `Schedule.start`."""
+        loop.claimant.check()
+        self._loop = loop
+        _LOOPS.add(loop)
+        at_exit(stop_workers)
+        loop.start(None)
 
     def __enter__(self) -> Self:
         self._loop.check()
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, _: object, error: object, *__: object) -> None:
+        _stop([] if self._loop.left else [self._loop], None, error)
 
     def close(self, *, timeout: float | None = None) -> None:
-        """Claim no more jobs, and wait for the end of the current one, which this does not interrupt.
+        """Claim no more jobs, and wait until the current one has ended and its result is recorded.
 
-        This returns after at most `timeout` seconds; None: three times the timeout of the client. Called by the job
-        itself, it does not wait.
+        The wait ends with a warning after `timeout` seconds; None: at the job's time limit, if it has one. In an
+        outage, the worker tries to record the result for three times the timeout of the client. A job of the same
+        client does not wait.
 
         Example:
             def send(job):
@@ -282,7 +320,4 @@ class Worker:
             worker = client.queue("mail").start(send)
             worker.close()
         """
-        self._loop.stop(_STOPPED)
-        self._loop.waiter.interrupt()
-        if self._loop.caller is not current_owner():
-            self._loop.join(self._loop.session.deadline(timeout).remaining)
+        _stop([self._loop], timeout)

@@ -92,7 +92,7 @@ function confirmRemove(name, done) {
   );
 }
 
-function queueRow({ name, counts: { waiting, reserved, dead, idle }, workers, error }) {
-  const counts = [waiting, reserved, dead, idle].map((count) => number(count));
+function queueRow({ name, counts: { waiting, delayed, reserved, dead, idle }, workers, error }) {
+  const counts = [waiting, reserved + delayed, dead, idle].map((count) => number(count));
   return [html("b.mono", showKey(name)), ...counts, lines(workers), error];
 }

@@ -98,7 +98,7 @@ class Application:
         if fault == "raise":
             raise ZeroDivisionError(task)
         if fault == "exit":
-            sys.exit(0)
+            sys.exit(1)
         return task, fault
 
     @contextlib.contextmanager
@@ -108,6 +108,8 @@ class Application:
         if fault in ("crash", "freeze"):
             signal.raise_signal(signal.SIGKILL if fault == "crash" else signal.SIGSTOP)
         try:
+            if fault == "overrun":
+                job.check()
             yield
         except JobLost:
             logging.warning("%s is fenced off", task)

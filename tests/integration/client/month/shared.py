@@ -5,26 +5,27 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from raftkv.client._core import jobs
+
 NAME = "billing"
 """The name of both the schedule and the queue."""
 ZONE = "Europe/Berlin"
 MAX_ATTEMPTS = 3
-BACKOFF_SECONDS = 1000
-"""The first delay of a retry. It outlasts the test, which ends each delay by revoking its lease."""
+BACKOFF_SECONDS = 100
+"""The first delay of a retry. The test ends each delay by setting the clock."""
 
 
 class Clock:
-    """The wall clock of schedules, in a file. One process can have a wrong clock of its own."""
+    """The wall clock of queues and schedules, in a file. One process can have a wrong clock of its own."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def install(self, patch: Callable[[object, str, object], None]) -> None:
-        """Let the schedules of this process read this clock, and often."""
+        """Let the queues and schedules of this process read this clock, and often."""
+        patch(jobs, "time", self)
         for side in ("_sync", "_async"):
-            module = importlib.import_module(f"raftkv.client.{side}.recipes.schedule")
-            patch(module, "time", self)
-            patch(module, "CLOCK_CHECK_SECONDS", 0.05)
+            patch(importlib.import_module(f"raftkv.client.{side}.recipes.worker"), "CLOCK_CHECK_SECONDS", 0.05)
 
     def time(self) -> float:
         try:

@@ -17,8 +17,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from raftkv.client._core.jobs import due_time
 from raftkv.testing import until
-from tests.integration.client.month.shared import BACKOFF_SECONDS, MAX_ATTEMPTS, NAME, ZONE, Clock
+from tests.integration.client.month.shared import MAX_ATTEMPTS, NAME, ZONE, Clock
 from tests.support.paths import PYTHONPATH
 from tests.support.programs.postgres import postgres
 from tests.support.programs.processes import CALL_SECONDS, cluster
@@ -43,7 +44,7 @@ class Month:
         self.day, self.time_of_day = 0, None
         self.workers = {}
         """The TTL of each process, which tells its leases from those of the others."""
-        self.ttls = itertools.count(BACKOFF_SECONDS // 2)
+        self.ttls = itertools.count(500)
         self.expected = {}
         """For each task, words of its last error; None: it is completed; empty: either may happen."""
         self.job_ids = {}
@@ -150,7 +151,9 @@ class Month:
 
         def is_settled():
             self.supervise()
-            self.expire(lambda ttl: ttl >= BACKOFF_SECONDS)
+            for kind in ("queue", "schedule"):
+                for delayed in self.client.namespace(f"{NAME}.raftkv-{kind}/").range(prefix="postponed/", limit=1):
+                    self.clock.set(max(self.clock.time(), due_time(delayed.key)))
             return self.expected.keys() <= {*self.completed(), *self.failed()}
 
         until(is_settled, f"day {self.day} is over")
