@@ -3,7 +3,6 @@
 import os
 import re
 import signal
-import sys
 import sysconfig
 
 import pytest
@@ -12,6 +11,7 @@ from raftkv.testing import until
 from tests.integration.embed.observing import (
     application,
     is_alive,
+    member,
     member_pids,
     process_group,
     request,
@@ -63,14 +63,48 @@ def check_reports_through_a_restart(database, read_log):
     order(20, revenue=120)
 
 
-@pytest.mark.parametrize("server", ["gunicorn", pytest.param("uwsgi", marks=pytest.mark.soak)])
-def test_the_lines_for_django_outlast_a_restart_of_the_database(root, shop, database, capfd, server):
-    if server == "uwsgi":
-        command = [uwsgi(), *UWSGI, *f"--master --lazy-apps --http-socket {root}/http --module shop.wsgi".split()]
-    else:
-        command = [sys.executable, "-m", "gunicorn", "--bind", f"unix:{root}/http", "shop.wsgi"]
-    with process_group(shop, command):
+def test_the_lines_for_django_outlast_a_restart_of_the_database(shop, database, capfd):
+    with application(shop, "-m", "shop.worker"):
         check_reports_through_a_restart(database, lambda: capfd.readouterr().err)
+
+
+SLOW_MODELS = """
+import pathlib, time
+class Report:
+    def write(due):
+        with open("runs", "a") as runs:
+            print(due.isoformat(), file=runs)
+        while not pathlib.Path("go").exists():
+            time.sleep(0.05)
+"""
+WSGI = """
+import os, shop.store
+def application(_, start_response):
+    start_response("200 OK", [])
+    return [b"%d %d" % (os.getpid(), shop.store.client.schedule("report").status().current.attempts)]
+"""
+
+
+def test_the_worker_program_finishes_its_job_through_a_reload_of_gunicorn_and_sigterm(root, shop, capfd):
+    for name, code in (("settings", ""), ("models", SLOW_MODELS), ("wsgi", WSGI)):
+        (shop / f"shop/{name}.py").write_text(code)
+    runs, (port,) = shop / "runs", free_ports(1)
+    with (
+        application(shop, "-m", "gunicorn", "--preload", "--bind", f"127.0.0.1:{port}", "shop.wsgi") as server,
+        application(shop, "-m", "shop.worker") as worker,
+    ):
+        until(runs.exists, "the job has begun")
+        before = until(lambda: request(port), "gunicorn sees the job")
+        server.send_signal(signal.SIGHUP)
+        until(lambda: request(port) not in (None, before), "gunicorn has a new worker")
+        worker.terminate()
+        until(lambda: "waits for" in capfd.readouterr().err, "the worker waits for its job")
+        (shop / "go").touch()
+        assert worker.wait(CALL_SECONDS) == 0
+        with member(root / "data") as client:
+            success = client.schedule("report").status().last_success
+        assert (runs.read_text().split(), success.attempts) == ([success.due.isoformat()], 1)
+        assert len(member_pids(root / "data")) == 1
 
 
 def test_the_lines_for_celery_lose_no_report_in_a_restart_of_the_database(shop, database):
