@@ -1,1 +1,1 @@
-"""Which watches and leases of real clients survive a fault, on etcd and on raftkv."""
+"""Compares what real clients see during a fault, on etcd and on raftkv."""

@@ -1,82 +1,87 @@
-"""A watch or lease that survives a fault on etcd survives it on raftkv, and all clients can write afterwards.
+"""During a fault, no client sees anything on raftkv that is worse than what it sees on etcd.
 
-The full form measures both servers, and prints their rows of the table in the docs. The short form holds raftkv to that
-table.
+Results vary, so a test fails only if a result is worse in each of three runs on raftkv than in each of three on etcd.
+Both servers run at the same time, which gives them the same busy machine. With `-s`, all differences are printed.
 """
 
-from collections import Counter
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from raftkv.supervision.program import RAFTKV, Program
-from tests.interop.survival.faults import FAULTS, LOST_QUORUM, MEMORY, RESTART
-from tests.interop.survival.trial import CLIENTS, GO_CLIENTS, GO_SURVIVOR, WATCH, trial
+from raftkv.supervision.program import RAFTKV
+from raftkv.testing import Cluster, Program
+from tests.interop.survival.clients import GO_SURVIVOR
+from tests.interop.survival.faults import FAULTS, MEMORY_BYTES, Fault
+from tests.interop.survival.results import FLAWLESS, Results, Subject, worse
+from tests.interop.survival.trial import RECOVERY, Trial
+from tests.support.faults.cgroups import confined, memory_group
 from tests.support.load import go_client
 from tests.support.load.outage import DEFAULT_TIMEOUTS
-from tests.support.paths import ROOT
+from tests.support.programs import balancers
 from tests.support.programs.etcd_programs import ETCD, required
+from tests.support.programs.processes import Process
 
-PAGE = ROOT / "docs/reference/compatibility.md"
 RUNS = 3
-FAULT_SECONDS = 10.0
-LEASES = {"L": 30, "S": 8}
-"""The TTLs (seconds) of a lease that is longer than a fault, and of one that is shorter."""
+IN_CI = ("lost quorum", "cannot catch up", "one disk stalls")
 
-Row = dict[str, set[str]]
-"""What each client has kept."""
+pytestmark = [required, balancers.needs("nginx"), balancers.needs("haproxy")]
 
 
-@pytest.fixture(autouse=True)
-def _go_client() -> None:
+class ForkedCluster(Cluster):
+    """On a busy machine, the imports of a new interpreter would make raftkv's outages longer than etcd's."""
+
+    member_class = Process
+
+
+def measure(program: Program, directory: Path, fault: Fault) -> Results:
+    with contextlib.ExitStack() as stack:
+        if fault.limited:
+            group = stack.enter_context(memory_group(MEMORY_BYTES))
+            program = confined(program)
+        size = 1 if fault.limited else 3
+        cluster = ForkedCluster(size, flags=DEFAULT_TIMEOUTS, program=program, directory=directory, start=False)
+        stack.enter_context(cluster)
+        if fault.limited:
+            group.confine(cluster.members[0])
+        cluster.start()
+        trial = Trial(cluster)
+        trial.start_clients(fault.clients, stack)
+        fault.run(trial)
+        return trial.finish()
+
+
+def describe(subject: Subject, on_raftkv: Results, on_etcd: Results) -> str:
+    ours, theirs = (found.get(subject, FLAWLESS).text for found in (on_raftkv, on_etcd))
+    return f"{subject}\n    raftkv: {ours}\n    etcd:   {theirs}"
+
+
+@pytest.mark.timeout(3000)
+@pytest.mark.parametrize("name", [pytest.param(one, marks=() if one in IN_CI else pytest.mark.soak) for one in FAULTS])
+def test_clients_see_nothing_worse_than_on_etcd(name: str, tmp_path: Path) -> None:
     if reason := go_client.missing(GO_SURVIVOR):
         pytest.skip(reason)
-
-
-def documented(fault: str) -> Row:
-    """Return what survives according to the docs."""
-    line = next(line for line in PAGE.read_text().splitlines() if line.startswith(f"| {fault} |"))
-    cells = line.strip("| ").split(" | ")[1:]
-    return {name: set(cell) for name, cell in zip(CLIENTS, cells, strict=True)}
-
-
-def missing(expected: Row, found: Row) -> Row:
-    return {name: lost for name in CLIENTS if (lost := expected[name] - found[name])}
-
-
-def measure(program: Program, directory: Path, fault: str) -> tuple[Row, Counter[str]]:
-    """Return what each client has kept in all runs, and how many of its puts failed."""
-    rows, failed = [], Counter[str]()
+    fault = FAULTS[name]
+    runs: list[Results] = []
+    references: list[Results] = []
     for run in range(RUNS):
-        with trial(program, directory / str(run), LEASES, limited=fault == MEMORY, flags=DEFAULT_TIMEOUTS) as running:
-            rows.append(running.run(fault, FAULT_SECONDS))
-            failed.update(running.failed_puts())
-    kept = {name: set.intersection(*(row[name] for row in rows)) for name in CLIENTS}
-    cells = ["".join(one for one in (WATCH, *LEASES) if one in kept[name]) for name in CLIENTS]
-    print(f"{directory.name}: | {fault} | {' | '.join(cells)} |, failed puts: {[*failed.values()]}")
-    return kept, failed
-
-
-@required
-@pytest.mark.soak
-@pytest.mark.parametrize("fault", FAULTS)
-def test_what_survives_on_etcd_survives_on_raftkv(fault: str, tmp_path: Path) -> None:
-    kept_on_etcd, failed_on_etcd = measure(ETCD, tmp_path / "etcd", fault)
-    kept, failed = measure(RAFTKV, tmp_path / "raftkv", fault)
-    assert not missing(kept_on_etcd, kept)
-    # etcd may have been killed for its memory.
-    assert not missing(documented(fault), kept)
-    if fault == LOST_QUORUM:
-        assert sum(failed[name] for name in GO_CLIENTS) <= sum(failed_on_etcd[name] for name in GO_CLIENTS)
-
-
-@pytest.mark.parametrize("limited", [False, pytest.param(True, marks=pytest.mark.soak)])
-def test_watches_and_long_leases_survive_as_documented(limited: bool, tmp_path: Path) -> None:
-    """The faults share a cluster. The short lease is left out, because a busy machine alone can end it."""
-    with trial(RAFTKV, tmp_path, {"L": LEASES["L"]}, limited=limited) as running:
-        for fault in FAULTS:
-            if (fault == MEMORY) == limited:
-                # On a busy machine, a start may outlast the long lease too.
-                checked = {WATCH} if fault == RESTART else {WATCH, "L"}
-                expected = {name: kept & checked for name, kept in documented(fault).items()}
-                assert not missing(expected, running.run(fault, 1.0 if limited else 4.0)), fault
+        with ThreadPoolExecutor() as pool:
+            directories = tmp_path / f"raftkv-{run}", tmp_path / f"etcd-{run}"
+            on_raftkv, on_etcd = pool.map(measure, (RAFTKV, ETCD), directories, (fault, fault))
+        runs.append({one: result for one, result in on_raftkv.items() if not fault.excused(one, on_raftkv)})
+        references.append(
+            {one: result for one, result in on_etcd.items() if one.name != RECOVERY and not fault.promised(one)}
+        )
+        for verdict, subjects in (
+            ("worse", worse(runs[-1:], references[-1:])),
+            ("better", worse([on_etcd], [on_raftkv])),
+        ):
+            for subject in subjects:
+                print(f"{name}, run {run + 1}, {verdict}: {describe(subject, on_raftkv, on_etcd)}")
+        if not (suspects := worse(runs, references)):
+            return
+    lines = [describe(subject, on_raftkv, on_etcd) for subject in suspects]
+    pytest.fail(
+        "\n".join([f"worse than on etcd, or than promised, in {RUNS} runs. The last one:", *lines]), pytrace=False
+    )

@@ -1,109 +1,185 @@
-"""Runs all clients on one cluster, and finds out what each still has after a fault."""
+"""Runs all clients on one cluster, and records what each sees during a fault."""
 
 import contextlib
-import subprocess
-import sys
+import itertools
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
 
-from raftkv.testing import Cluster, MemberProcess, Program, until
-from tests.interop.survival.faults import FAULTS, MEMORY_BYTES, RESTART
-from tests.interop.survival.survivor import KEY, LIBRARIES
-from tests.support.faults.cgroups import confined, memory_group
-from tests.support.load.go_client import SOURCES
-from tests.support.programs.etcd_build import build_program
+from raftkv.testing import Cluster, MemberProcess, until
+from tests.interop.survival import results
+from tests.interop.survival.clients import SETUPS, Command, Survivor, survivor
+from tests.interop.survival.results import NO_LEADER, Results, Subject
+from tests.interop.survival.survivor import DEADLINE_SECONDS
 
-GO_SURVIVOR = SOURCES / "survivor"
-GO_CLIENTS = ("Go", "Go, one endpoint")
-CLIENTS = (*GO_CLIENTS, *LIBRARIES)
-WITH_ALL_ENDPOINTS = ("Go", "raftkv")
-WATCH = "W"
+QUIET, BUSY = "quiet", "busy"
+"""The watched keys. The first changes only after the fault, and the second in each phase that has a quorum."""
+LEADER_WATCH = "watch that requires a leader"
+LONG_LEASE, SHORT_LEASE = "long lease", "short lease"
+LEASES = {LONG_LEASE: 60, SHORT_LEASE: 10}
+"""The TTLs (seconds) of a lease that is longer than a fault, and of one that is shorter."""
+RECOVERY = "recovery"
+FIRST_CALLS, LATER_CALLS = "first calls", "later calls"
+NOTICE_SECONDS = 5.0
+"""Time in which a member notices a fault."""
+PHASE_SECONDS = NOTICE_SECONDS + 9.0
+"""Duration of a phase. A request times out after 7 s, so the speed of the recovery does not decide its result."""
+SETTLE_SECONDS = 30.0
+"""Time after a fault at which a missing response counts as lost."""
+
+
+@dataclass(frozen=True)
+class _Watch:
+    command: Command
+    key: str
+    before: int
+    """The value of the key when the watch was created."""
 
 
 class Trial:
     """A cluster whose clients begin on the same follower, or on its only member."""
 
-    def __init__(self, cluster: Cluster, leases: Mapping[str, int]) -> None:
-        """`leases` has the name and the TTL (seconds) of each lease that a client keeps."""
-        self._cluster = cluster
-        self._leases = leases
-        self._member: MemberProcess = (cluster.followers() or cluster.members)[0]
-        self._client = cluster.client()
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        leader = cluster.leader()
+        self.members = [*cluster.others(leader), leader]
+        """The member on which the clients begin, the other follower, and the leader."""
+        self._phase = 0
+        self._clients: dict[str, Survivor] = {}
+        self._watches: dict[tuple[str, str], _Watch] = {}
+        self._leases: dict[Subject, Command] = {}
+        self._calls: defaultdict[Subject, list[Command]] = defaultdict(list)
+        self._values = itertools.count(1)
+        self._changes: dict[str, dict[int, int]] = {QUIET: {}, BUSY: {}}
+        """The phase in which each value of a key was acknowledged."""
 
-    def start_clients(self, stack: contextlib.ExitStack) -> None:
-        """Start the clients, which end with `stack`, and wait until all have their watches and leases."""
-        endpoints = [one.direct_endpoint for one in (self._member, *self._cluster.others(self._member))]
-        python = [sys.executable, "-P", str(Path(__file__).with_name("survivor.py"))]
-        for name in CLIENTS:
-            program = python if name in LIBRARIES else [str(build_program(GO_SURVIVOR))]
-            known = ",".join(endpoints) if name in WITH_ALL_ENDPOINTS else endpoints[0]
-            command = [*program, name, known, *map(str, self._leases.values())]
-            with self._log(name).open("wb") as log:
-                process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log))
-            stack.callback(process.kill)
-        found = self._survivors("start", dict.fromkeys(CLIENTS, 0))
-        assert all(kept == {WATCH, *self._leases} for kept in found.values()), found
+    def start_clients(self, names: Iterable[str], stack: contextlib.ExitStack) -> None:
+        """Start the clients, which end with `stack`, and wait until all have their watches and leases.
 
-    def run(self, fault: str, seconds: float) -> dict[str, set[str]]:
-        """Apply a fault, and return what each client has kept: `WATCH`, and the names of leases."""
-        if fault != RESTART:
-            # A client cannot resume its watch from its last event after this, so ending a stream needlessly shows.
-            self._put("other", "")
-            self._client.admin.compact(self._put("other", ""))
-            # A real compaction lags behind. raftkv's client asks for progress each second.
-            self._cluster.wait_ready()
-            time.sleep(2.0)
-        FAULTS[fault](self._cluster, self._member, seconds)
-        self._cluster.start()
-        # Let the responses arrive that the fault has delayed.
-        time.sleep(1.0)
-        return self._survivors(fault, {name: len(self._lines(name)) for name in CLIENTS})
+        Nothing is written between the last watch and the fault. Go's client then resumes each of these watches wrongly
+        or too early, so a stream that ends needlessly shows.
+        """
+        endpoints, leader = [one.direct_endpoint for one in self.members], self.members[-1]
+        for name in names:
+            self._clients[name] = stack.enter_context(
+                survivor(name, self.cluster.directory, endpoints, lambda: self._phase)
+            )
+        self._watch("quiet watch", QUIET, self._change(QUIET, leader) + 1)
+        self._watch("quiet watch without a revision", QUIET, 0, "own")
+        self._change(BUSY, leader)
+        revision = self._change(BUSY, leader)
+        with leader.client(direct=True, timeout=DEADLINE_SECONDS) as client:
+            client.admin.compact(revision)
+        self.cluster.wait_ready()
+        self._watch("watch without a revision", BUSY, 0)
+        self._watch("watch from the next revision", BUSY, revision + 1)
+        self._watch(LEADER_WATCH, BUSY, revision + 1, "leader")
+        for name, ttl in LEASES.items():
+            self._leases |= {
+                Subject(client, name, "renewals"): one for client, one in self._all(f"lease {ttl}").items()
+            }
+        self._all("spread")
+        # Clients connect to the other members, and raftkv's advances its quiet watches past the compaction.
+        time.sleep(2.0)
 
-    def failed_puts(self) -> dict[str, int]:
-        """Return the number of failed puts of each client."""
-        return {name: self._lines(name).count("put failed") for name in CLIENTS}
+    def _watch(self, name: str, key: str, revision: int, stream: str = "shared") -> None:
+        names = [one for one in self._clients if stream != "leader" or SETUPS[one].requires_leader]
+        for client, command in self._all(f"watch {key} {revision} {stream}", names).items():
+            self._watches[client, name] = _Watch(command, key, max(self._changes[key]))
 
-    def _survivors(self, value: str, old_lines: Mapping[str, int]) -> dict[str, set[str]]:
-        self._put(KEY, value)
-        return {name: self._kept(name, value, old_lines[name]) for name in CLIENTS}
+    def _all(self, line: str, names: Sequence[str] | None = None) -> dict[str, Command]:
+        """Send a command to these clients, or to all, and wait for its first success."""
+        commands = {name: self._clients[name].send(line) for name in (self._clients if names is None else names)}
+        until(partial(self._have_succeeded, commands, line), f"all clients have run '{line}'")
+        return commands
 
-    def _kept(self, name: str, value: str, old_lines: int) -> set[str]:
-        def survives(sign: str, loss: str) -> bool:
-            def decided() -> bool:
-                return loss in self._lines(name) or sign in self._lines(name)[old_lines:]
+    def _have_succeeded(self, commands: dict[str, Command], line: str) -> bool:
+        """Return whether the command of each client has succeeded, and replace those that have failed."""
+        for name, command in commands.items():
+            if command.error:
+                commands[name] = self._clients[name].send(line)
+        return all(one.reports and not one.error for one in commands.values())
 
-            until(decided, f"{self._log(name)} has '{sign}' or '{loss}'", pause=0.2)
-            return loss not in self._lines(name)
+    def _change(self, key: str, member: MemberProcess) -> int:
+        """Give a key its next value, and return the revision."""
 
-        until(lambda: "put done" in self._lines(name)[old_lines:], f"{self._log(name)} has a new put", pause=0.2)
-        kept = {lease for lease, ttl in self._leases.items() if survives(f"renewed {ttl}", f"lost {ttl}")}
-        return kept | {WATCH} if survives(f"event {value}", "lost watch") else kept
+        def put() -> int:
+            value = next(self._values)
+            revision = client.put(key, str(value))
+            self._changes[key][value] = self._phase
+            return revision
 
-    def _put(self, key: str, value: str) -> int:
-        return until(lambda: self._client.put(key, value), f"{key} is written")
+        with member.client(direct=True, timeout=DEADLINE_SECONDS) as client:
+            return until(put, f"{key} is written")
 
-    def _log(self, name: str) -> Path:
-        return self._cluster.directory / f"{name}.log"
+    def observe(self, name: str, *, quorum: MemberProcess | None = None, seconds: float = PHASE_SECONDS) -> None:
+        """Keep the cluster as it is for `seconds`, and then end the phase.
 
-    def _lines(self, name: str) -> list[str]:
-        return self._log(name).read_text().splitlines()
+        All clients make calls at its beginning, and once the members have noticed the fault. If a member has a
+        `quorum`, the busy key changes there each time.
+        """
+        first = min(NOTICE_SECONDS, seconds / 3)
+        for moment, pause in (FIRST_CALLS, first), (LATER_CALLS, seconds - first):
+            self._call(f"{name}, {moment}")
+            if quorum is not None:
+                self._change(BUSY, quorum)
+            time.sleep(pause)
+        self._phase += 1
 
+    def _call(self, name: str) -> None:
+        """Make three calls of each kind, so that round robin sends one to each member."""
+        for method, timeout, _ in itertools.product(("get", "put"), (DEADLINE_SECONDS, 0), range(3)):
+            for client, running in self._clients.items():
+                self._calls[Subject(client, name, f"{method}s")].append(running.send(f"{method} {timeout}"))
+            time.sleep(0.02)
 
-@contextlib.contextmanager
-def trial(
-    program: Program, directory: Path, leases: Mapping[str, int], *, limited: bool, flags: Sequence[str] = ()
-) -> Iterator[Trial]:
-    """Run the clients on three members, or on one whose memory is `limited`."""
-    with contextlib.ExitStack() as stack:
-        if limited:
-            group = stack.enter_context(memory_group(MEMORY_BYTES))
-            program = confined(program)
-        cluster = Cluster(1 if limited else 3, flags=flags, program=program, directory=directory, start=False)
-        stack.enter_context(cluster)
-        if limited:
-            group.confine(cluster.members[0])
-        cluster.start()
-        running = Trial(cluster, leases)
-        running.start_clients(stack)
-        yield running
+    def finish(self) -> Results:
+        """End all faults, let each client recover, and return what all have seen."""
+        for fault in self.cluster.faults:
+            fault.undo()
+        self.cluster.start()
+        for key in self._changes:
+            self._change(key, self.members[0])
+        recoveries = {name: one.send("put 0") for name, one in self._clients.items()}
+
+        def settled() -> bool:
+            return (
+                self._have_succeeded(recoveries, "put 0")
+                and all(call.reports for calls in self._calls.values() for call in calls)
+                and all(lease.error or self._is_renewed(subject) for subject, lease in self._leases.items())
+                and all(map(self._is_complete, self._watches.values()))
+            )
+
+        with contextlib.suppress(TimeoutError):
+            until(settled, seconds=SETTLE_SECONDS, pause=0.2)
+        recovered = {Subject(name, RECOVERY, "puts"): results.of_calls([put]) for name, put in recoveries.items()}
+        return recovered | self._results()
+
+    def _is_renewed(self, lease: Subject) -> bool:
+        # The long lease is renewed rarely, so any renewal after the first phase counts.
+        return self._leases[lease].reports[-1].phase >= (1 if lease.name == LONG_LEASE else self._phase)
+
+    def _is_complete(self, watch: _Watch) -> bool:
+        return bool(watch.command.error) or watch.command.reports[-1].text == str(max(self._changes[watch.key]))
+
+    def _results(self) -> Results:
+        found = {
+            # The first calls race with the fault, so the number of their errors varies.
+            subject: results.of_calls(calls, count_errors=subject.name.endswith(LATER_CALLS))
+            for subject, calls in self._calls.items()
+        }
+        found |= {
+            subject: results.of_lease(lease, self._is_renewed(subject)) for subject, lease in self._leases.items()
+        }
+        for (client, name), watch in self._watches.items():
+            changes = {value: phase for value, phase in self._changes[watch.key].items() if value > watch.before}
+            aspects = results.of_watch(watch.command, watch.before, changes)
+            had_quorum = len(self.members) == 1 or set(changes.values()) >= set(range(self._phase))
+            never_waited = had_quorum and aspects["events"] == results.FLAWLESS
+            if name == LEADER_WATCH and not never_waited and NO_LEADER not in watch.command.error:
+                # Otherwise silence would count as better than the error that the program has asked for.
+                aspects[f"lacks {NO_LEADER}"] = results.graded([(results.FAILED, watch.command.error or "no error")])
+            found |= {Subject(client, name, aspect): result for aspect, result in aspects.items()}
+        return found

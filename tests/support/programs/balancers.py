@@ -63,15 +63,15 @@ def _forwards(endpoint: str) -> bool:
 
 
 @contextlib.contextmanager
-def balancer(name: str, directory: Path, members: Sequence[str], without: str = "") -> Iterator[str]:
+def balancer(name: str, directory: Path, members: Sequence[str], without: str = "", instead: str = "") -> Iterator[str]:
     """Run one of `PROGRAMS` in front of running members (HOST:PORT), and yield its endpoint.
 
-    The text `without` is removed from its settings. Its files, such as `output.log`, are in `directory / name`.
+    The text `without` in its settings becomes `instead`. Its files, such as `output.log`, are in `directory / name`.
     """
     (port,) = free_ports(1)
     endpoint, home = f"127.0.0.1:{port}", directory / name
     home.mkdir(exist_ok=True)
-    arguments = _command(name, home, lambda language: _settings(language, port, members).replace(without, ""))
+    arguments = _command(name, home, lambda language: _settings(language, port, members).replace(without, instead))
     command = [str(PROGRAMS[name]), *arguments]
     with (
         (home / "output.log").open("wb") as log,

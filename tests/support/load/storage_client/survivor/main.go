@@ -1,12 +1,13 @@
-// Command survivor keeps a watch and leases, and writes, until its standard input is closed.
+// Command survivor runs the commands on its standard input with etcd's Go client, and prints what it sees.
 //
-// It has the arguments and the output of tests/interop/survival/survivor.py.
+// It has the arguments, the commands and the output of tests/interop/survival/survivor.py.
 package main
 
 import (
+	"bufio"
 	"context"
+	"errors"
 	"fmt"
-	"io"
 	"log"
 	"os"
 	"strconv"
@@ -15,12 +16,12 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 )
 
-const (
-	timeout  = 30 * time.Second
-	interval = 500 * time.Millisecond
-)
+// fewAttempts replaces the default of 100, so that wasted attempts show after seconds instead of ten minutes.
+const fewAttempts = 8
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -29,57 +30,102 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+type survivor struct {
+	client    *clientv3.Client
+	endpoints []string
+}
+
 func main() {
-	name, endpoints := os.Args[1], strings.Split(os.Args[2], ",")
-	// The other endpoints are added later, so that the streams begin on the first one.
-	client := must(clientv3.New(clientv3.Config{Endpoints: endpoints[:1], Logger: zap.NewNop()}))
-	watch(client)
-	for _, ttl := range os.Args[3:] {
-		keepLease(client, must(strconv.ParseInt(ttl, 10, 64)))
+	library, endpoints := os.Args[1], strings.Split(os.Args[2], ",")
+	reconnect := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 20 * time.Second}
+	reconnect.Backoff.BaseDelay, reconnect.Backoff.MaxDelay = 500*time.Millisecond, 500*time.Millisecond
+	// `spread` adds the other endpoints, so that the streams begin on the first one.
+	config := clientv3.Config{
+		Endpoints:   endpoints[:1],
+		DialTimeout: time.Minute, // It also limits the first renewal of a lease.
+		Logger:      zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithConnectParams(reconnect)},
 	}
-	client.SetEndpoints(endpoints...)
-	go func() {
-		for now := range time.Tick(interval) {
-			go put(client, name, now.String())
-		}
-	}()
-	must(io.Copy(io.Discard, os.Stdin))
+	if library == "Go with few attempts" {
+		config.MaxUnaryRetries = fewAttempts
+	}
+	one := survivor{must(clientv3.New(config)), endpoints}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		words := strings.Fields(lines.Text())
+		report := func(kind, text string) { fmt.Println(words[0], kind, strings.Join(strings.Fields(text), " ")) }
+		go func() {
+			if err := one.run(words[1], words[2:], report); err != nil {
+				report("error", err.Error())
+			} else {
+				report("ok", "")
+			}
+		}()
+	}
 }
 
-func watch(client *clientv3.Client) {
-	responses := client.Watch(context.Background(), "watched", clientv3.WithRev(1))
-	go func() {
-		for response := range responses {
-			if err := response.Err(); err != nil {
-				log.Print(err)
-			}
-			for _, event := range response.Events {
-				fmt.Println("event", string(event.Kv.Value))
-			}
-		}
-		fmt.Println("lost watch")
-	}()
+func (s survivor) run(command string, arguments []string, report func(kind, text string)) error {
+	number := func(index int) int64 { return must(strconv.ParseInt(arguments[index], 10, 64)) }
+	switch command {
+	case "spread":
+		s.client.SetEndpoints(s.endpoints...)
+		return nil
+	case "watch":
+		return s.watch(arguments[0], number(1), arguments[2], report)
+	case "lease":
+		return s.keepLease(number(0), report)
+	default:
+		return s.call(command, time.Duration(number(0))*time.Second)
+	}
 }
 
-func keepLease(client *clientv3.Client, ttl int64) {
+func (s survivor) watch(key string, revision int64, stream string, report func(kind, text string)) error {
+	ctx, watcher := context.Background(), s.client.Watcher
+	switch stream {
+	case "leader":
+		ctx = clientv3.WithRequireLeader(ctx)
+	case "own":
+		watcher = clientv3.NewWatcher(s.client)
+	}
+	responses := watcher.Watch(ctx, key, clientv3.WithRev(revision))
+	report("ok", "")
+	for response := range responses {
+		if err := response.Err(); err != nil {
+			return err
+		}
+		if len(response.Events) == 0 {
+			report("event", "")
+		}
+		for _, event := range response.Events {
+			report("event", string(event.Kv.Value))
+		}
+	}
+	return errors.New("the watch has ended")
+}
+
+func (s survivor) keepLease(ttl int64, report func(kind, text string)) error {
 	ctx := context.Background()
-	renewals := must(client.KeepAlive(ctx, must(client.Grant(ctx, ttl)).ID))
-	<-renewals
-	go func() {
-		for alive := true; alive; _, alive = <-renewals {
-			fmt.Println("renewed", ttl)
-		}
-		fmt.Println("lost", ttl)
-	}()
+	lease, err := s.client.Grant(ctx, ttl)
+	if err != nil {
+		return err
+	}
+	for range must(s.client.KeepAlive(ctx, lease.ID)) {
+		report("ok", "")
+	}
+	return errors.New("the lease is lost")
 }
 
-func put(client *clientv3.Client, key, value string) {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	if _, err := client.Put(ctx, key, value); err != nil {
-		log.Print(err)
-		fmt.Println("put failed")
-	} else {
-		fmt.Println("put done")
+func (s survivor) call(method string, timeout time.Duration) (err error) {
+	ctx := context.Background()
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
 	}
+	if method == "put" {
+		// The puts differ, and the gets are identical. A member cannot tell the attempts of identical calls apart.
+		_, err = s.client.Put(ctx, "called", time.Now().String())
+	} else {
+		_, err = s.client.Get(ctx, "called")
+	}
+	return err
 }
