@@ -142,6 +142,10 @@ class _BatchQueue:
         error = errors.Stopped() if task.cancelled() else task.exception()
         if error is not None:
             _fail(batch, error)
+        if isinstance(error, errors.NoLeader):
+            # Otherwise these would wait twice as long before their clients try another member.
+            _fail(self._waiting, error)
+            self._waiting = {}
         self._start_batches()
 
 

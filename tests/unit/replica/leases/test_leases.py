@@ -18,7 +18,7 @@ from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.leases.leases import EXPIRY_BATCH_KEYS, LeaseManager
-from raftkv.replica.leases.renewals import COLLECT_SECONDS, MAX_BATCHES
+from raftkv.replica.leases.renewals import COLLECT_SECONDS, MAX_BATCHES, RenewalBatcher
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -666,3 +666,22 @@ def test_a_renewal_costs_the_same_however_many_wait_for_the_log() -> None:
             return runner.run(cost(waiting, renewals))
 
     assert_grows_with_sum(cost_on_a_new_loop, 500, 30)
+
+
+async def test_without_a_leader_no_renewal_waits_for_two_timeouts() -> None:
+    timed_out = asyncio.Event()
+
+    async def ask_leader(lease_ids: object, *, wait_for_log: bool) -> list[int]:
+        await timed_out.wait()
+        raise errors.NoLeader
+
+    batcher, renewals = RenewalBatcher(ask_leader, lambda: 1), []
+    for lease_id in range(MAX_BATCHES + 1):
+        renewals.append(batcher.add(lease_id, None, collect=False))
+        for _ in range(3):
+            await asyncio.sleep(0)
+    timed_out.set()
+    timed_out.clear()
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert all(isinstance(renewal.exception(), errors.NoLeader) for renewal in renewals)
