@@ -281,6 +281,7 @@ class AsyncConnections:
                 return causes.explain_exception(target, error)
         self.check()
         reconnects = self.rotation.reconnects[target]
+        handshake_seconds = self.rotation.handshake_seconds(target, handshake_seconds, time.monotonic())
         channel = ChannelSettings(address, tls, handshake_seconds, self.settings.max_response_bytes, reconnects)
         self._transport.configure(target, channel)
         self._working.add(target)

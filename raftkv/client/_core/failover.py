@@ -33,6 +33,8 @@ MAX_RESERVE_SECONDS = 1.0
 """Maximum time at the end of a call in which no attempt begins. A write that is cut off has an unknown outcome."""
 RECONNECT_SECONDS = 0.5
 """Minimum average time between a client's new connections (rule 6). Without a quorum, all clients leave all members."""
+FIRST_HANDSHAKE_SECONDS = 2.0
+"""Time limit of the first attempt to replace a connection."""
 
 _UNANSWERED = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
@@ -48,7 +50,7 @@ class Rotation:
         self._answered: set[str] = set()
         """Targets whose current connection has answered. The others may be in a slow handshake, which must continue."""
         self._left: set[str] = set()
-        self._reconnect_at: dict[str, float] = {}
+        self._replaced_at: dict[str, float] = {}
         self.reconnects = Counter[str]()
         """Number of connections that were given up, for each target."""
 
@@ -63,13 +65,25 @@ class Rotation:
 
     def begin_reconnect(self, target: str, now: float) -> bool:
         """Return whether `target` must get a new connection before it is probed, and count that if so."""
-        if target not in self._left or now < self._reconnect_at.get(target, now):
+        pause = RECONNECT_SECONDS * len(self.targets)
+        if target not in self._left or now < self._replaced_at.get(target, -math.inf) + pause:
             return False
         for targets in (self._left, self._answered, self._ready):
             targets.discard(target)
-        self._reconnect_at[target] = now + RECONNECT_SECONDS * len(self.targets)
+        self._replaced_at[target] = now
         self.reconnects[target] += 1
         return True
+
+    def handshake_seconds(self, target: str, longest: float, now: float) -> float:
+        """Return the time limit of the next attempts to connect to `target`, up to `longest`.
+
+        A balancer may pass a replacement to a frozen member, so the limit begins low. It doubles as time passes,
+        because the link may only be slow.
+        """
+        seconds = FIRST_HANDSHAKE_SECONDS
+        while seconds < min(longest, now - self._replaced_at.get(target, -math.inf)):
+            seconds *= 2
+        return min(seconds, longest)
 
     def doubt(self, target: str) -> None:
         """Require a new probe of `target`."""

@@ -246,3 +246,18 @@ def test_a_connection_is_replaced_only_if_it_has_answered_and_not_too_often() ->
     rotation.leave("a:1")
     assert not rotation.begin_reconnect("a:1", 1.9 * RECONNECT_SECONDS)
     assert rotation.begin_reconnect("a:1", 2 * RECONNECT_SECONDS)
+
+
+def test_the_handshake_of_a_replacement_gets_little_time_at_first() -> None:
+    rotation = Rotation(["a:1"])
+    assert rotation.handshake_seconds("a:1", 20, 0) == 20
+    rotation.responded("a:1")
+    rotation.leave("a:1")
+    assert rotation.begin_reconnect("a:1", 100)
+    assert [rotation.handshake_seconds("a:1", 20, 100 + passed) for passed in (0, 2.1, 6.1, 14.1, 30)] == [
+        2,
+        4,
+        8,
+        16,
+        20,
+    ]
