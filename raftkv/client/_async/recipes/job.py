@@ -77,14 +77,13 @@ class AsyncAttempt(AsyncHolder[V]):
 
     @property
     def lost(self) -> bool:
-        """Whether the lease or the time limit has ended. Once the program has seen that, only `complete` completes."""
+        """Whether the lease or the time limit has ended. Once this was true, the job needs an explicit `complete`."""
         # Read the clock here. A job that blocks the event loop keeps its worker from ending the claim in time.
         self._warned = self._warned or super().lost or not self._limit.remaining
         return self._warned
 
-    async def __aexit__(self, kind: type[BaseException] | None, *details: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: object = None, *_: object) -> None:
         """Complete the job as `complete` does, unless the block has failed, ended the claim or seen its loss."""
-        error = details[0] if details else None
         try:
             if kind is None and not self._decided:
                 if self._warned:
@@ -171,7 +170,7 @@ class AsyncAttempt(AsyncHolder[V]):
         return self._fail(self._spec.failed(self._record, str(error), final=True), timeout)
 
     async def _complete(self, then: Iterable[Operation[Value[V]]], timeout: float | None) -> None:
-        if self._connections.ended or (self._released and self._limit.remaining):
+        if self._connections.ended or self._released:
             raise self._lost_error()
         try:
             await self._persist(partial(self._remove, then=Txn(then=then).request(self._scope).success), timeout)
@@ -179,7 +178,6 @@ class AsyncAttempt(AsyncHolder[V]):
             if error.code is Code.ABORTED or (self._unanswered and not isinstance(error, JobLost)):
                 raise OutcomeUnknown(error.code, f"job {self.id} may have been completed: {error}") from error
             raise
-        self._stop_clock()
         with contextlib.suppress(ClientError):
             await super().release()
 
@@ -285,11 +283,6 @@ class AsyncAttempt(AsyncHolder[V]):
             with contextlib.suppress(ClientError):
                 renewal = rpc_pb2.LeaseKeepAliveRequest(ID=self.lease.id)
                 await self._connections.call(rpcs.LEASE_KEEP_ALIVE, renewal, MIN_REQUEST_SECONDS)
-
-    def _supervise(self, stopping: Callable[[], object]) -> Deadline:
-        """Register the function that tells whether this job's worker has been stopped. Return the time limit."""
-        self._stopping = stopping
-        return self._limit
 
     def _stop_clock(self) -> bool:
         """Lift the time limit unless it has passed, and return whether it was lifted."""

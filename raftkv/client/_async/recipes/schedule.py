@@ -49,11 +49,6 @@ class AsyncRun(AsyncAttempt[V]):
         """The due time, with the offset of the schedule's time zone. It is the same for each attempt."""
         return datetime.fromisoformat(due_times(self.id)[0])
 
-    def _precedes(self, due: float, text: str) -> "AsyncRun[V]":
-        """Return this run, after noting the next due time."""
-        self._next = due, text
-        return self
-
     async def _tend(self) -> None:
         await super()._tend()
         if self._next[0] <= self._spec.now():
@@ -305,7 +300,8 @@ class AsyncSchedule(Generic[V]):
         elif not state.running and retry <= now:
             with contextlib.suppress(TimeoutError):
                 run: AsyncRun[V] = await AsyncClaim(claimant).run(AsyncRun, Deadline(0))
-                return run._precedes(upcoming, progress.text(upcoming))
+                run._next = upcoming, progress.text(upcoming)
+                return run
             return None
         await self._wait(state, now, min(upcoming, retry) if retry > now else upcoming, deadline, claimant)
         return None

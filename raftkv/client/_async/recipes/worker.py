@@ -17,7 +17,7 @@ from typing import Any, Self, TypeVar
 from raftkv.client._async.connections import CLOSED
 from raftkv.client._async.lease import valid_ttl
 from raftkv.client._async.recipes.job import AsyncAttempt, error_text
-from raftkv.client._async.recipes.keeper import AsyncKeeper
+from raftkv.client._async.recipes.keeper import CHECK_SECONDS, AsyncKeeper
 from raftkv.client._async.runtime import Background, Executor, Signal, at_exit
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._async.watch import AsyncWatch
@@ -34,8 +34,6 @@ OUTAGE_SECONDS = 30.0
 """Duration of an outage after which it is logged. A failover is shorter."""
 CLOCK_CHECK_SECONDS = 0.5
 """Maximum wait without a look at the clock. No timer notices that the clock was set, or the machine suspended."""
-QUIET_STOP_SECONDS = 0.5
-"""Time after which a stop logs the job that it waits for."""
 _STOPPED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
@@ -154,7 +152,7 @@ class AsyncWorkLoop(AsyncKeeper):
     async def wait(self, deadline: Deadline) -> None:
         """Wait for the end of this stopped worker, and log the job that delays it."""
         logged = False
-        while not await self.join(min(QUIET_STOP_SECONDS, deadline.remaining)):
+        while not await self.join(min(CHECK_SECONDS, deadline.remaining)):
             if not deadline.remaining:
                 self.leave("the timeout has passed")
                 return
@@ -184,7 +182,8 @@ class AsyncWorkLoop(AsyncKeeper):
             _CALLER.set(self.session)
             return self._function(job)
 
-        call, limit = _Call(job), job._supervise(lambda: self.ended)
+        job._stopping = lambda: self.ended
+        call, limit = _Call(job), job._limit
         try:
             self._executor.submit(run, call.end)
             while limit.remaining and not await call.wait(min(limit.remaining, CLOCK_CHECK_SECONDS)):
@@ -207,7 +206,7 @@ class AsyncWorkLoop(AsyncKeeper):
         if call.succeeded:
             await self._record(job, job._remove)
             return
-        final = not (done and job._stop_clock())
+        final = not (done and job._limit.remaining)
         error = error_text(call.error) if call.error else "it was not completed"
         error = f"it exceeded its time limit of {self.claimant.time_limit:g} s" if final else error
         record = self.claimant.queue.failed(job._record, error, final=final)
@@ -260,15 +259,11 @@ def is_job_of(session: AsyncSession) -> bool:
     return _CALLER.get() is session
 
 
-async def stop_workers(session: AsyncSession | None = None, timeout: float | None = None, error: object = None) -> None:
-    """Stop the workers of a client, or with None those of the process. `_stop` describes the other arguments."""
-    loops = [loop for loop in _LOOPS.copy() if session in (None, loop.session) and not loop.left]
-    await _stop([loop for loop in loops if loop.connections is loop.session.connections], timeout, error)
-
-
-async def _stop(loops: list[AsyncWorkLoop], timeout: float | None, error: object = None) -> None:
-    """Stop workers, and wait up to `timeout` seconds for their jobs. `error` has ended the caller's block, if any."""
+async def stop_workers(which: object = None, timeout: float | None = None, error: object = None) -> None:
+    """Stop one loop, those of a session, or with None all. Wait up to `timeout` seconds, unless `error` cancels."""
     deadline = Deadline(timeout)
+    loops = [loop for loop in _LOOPS.copy() if which in (None, loop, loop.session) and not loop.left]
+    loops = [loop for loop in loops if loop.connections is loop.session.connections]
     for loop in loops:
         loop.stop(_STOPPED)
         await loop.claimant.interrupt()
@@ -306,7 +301,7 @@ class AsyncWorker:
         return self
 
     async def __aexit__(self, _: object, error: object, *__: object) -> None:
-        await _stop([] if self._loop.left else [self._loop], None, error)
+        await stop_workers(self._loop, None, error)
 
     async def close(self, *, timeout: float | None = None) -> None:
         """Claim no more jobs, and wait until the current one has ended and its result is recorded.
@@ -321,4 +316,5 @@ class AsyncWorker:
             worker = await client.queue("mail").start(send)
             await worker.close()
         """
-        await _stop([self._loop], timeout)
+        self._loop.left = False
+        await stop_workers(self._loop, timeout)

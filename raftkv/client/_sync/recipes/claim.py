@@ -8,7 +8,7 @@ import contextlib
 import heapq
 import itertools
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 from raftkv import errors
@@ -73,7 +73,6 @@ class Claim:
         self._session = claimant.session
         self._spec = claimant.queue
         self._keys = Keyspace(self._session, self._spec.keys)
-        self._mover = Mover(self._keys, self._spec)
         self._place = Place(self._keys, claimant.ttl)
 
     def run(self, kind: type[A], deadline: Deadline) -> A:
@@ -112,7 +111,8 @@ class Claim:
             seconds = deadline.request_seconds(self._session.timeout)
             state = send(reads, seconds)
             waiting, delayed, reserved, owners = (state[read] for read in reads)
-            ready = _in_order(waiting, [item for item in delayed if due_time(item.key) <= self._spec.now()])
+            due = [item for item in delayed if due_time(item.key) <= self._spec.now()]
+            ready = list(heapq.merge(waiting, due, key=_ready_since))[:CANDIDATES]
             if reserved.count > owners.count and self._recover(seconds):
                 send = self._place.read
             elif ready or self._place.joined or not deadline.remaining:
@@ -196,14 +196,13 @@ class Claim:
         owned = {owner.key.split("/")[1] for owner in state[owners]}
         unowned = [item for item in state[reserved] if job_id(item.key) not in owned]
         for item in unowned:
-            self._mover.move(item, self._spec.abandoned(Record.decode(item.value)), timeout)
+            Mover(self._keys, self._spec).move(item, self._spec.abandoned(Record.decode(item.value)), timeout)
         return bool(unowned)
 
 
-def _in_order(waiting: Iterable[Item[bytes]], due: Iterable[Item[bytes]]) -> list[Item[bytes]]:
-    """Return the first jobs of both kinds. A delayed job follows those that were waiting at its due time."""
-    merged = heapq.merge(waiting, due, key=lambda item: due_time(item.key) or Record.decode(item.value).time)
-    return list(merged)[:CANDIDATES]
+def _ready_since(item: Item[bytes]) -> float:
+    """Return when a job could first be claimed. A delayed job follows those that were waiting at its due time."""
+    return due_time(item.key) or Record.decode(item.value).time
 
 
 def _offers_work(events: list[Event[bytes]]) -> bool:

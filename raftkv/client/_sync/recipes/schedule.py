@@ -49,11 +49,6 @@ class Run(Attempt[V]):
         """The due time, with the offset of the schedule's time zone. It is the same for each attempt."""
         return datetime.fromisoformat(due_times(self.id)[0])
 
-    def _precedes(self, due: float, text: str) -> "Run[V]":
-        """Return this run, after noting the next due time."""
-        self._next = due, text
-        return self
-
     def _tend(self) -> None:
         super()._tend()
         if self._next[0] <= self._spec.now():
@@ -301,7 +296,8 @@ class Schedule(Generic[V]):
         elif not state.running and retry <= now:
             with contextlib.suppress(TimeoutError):
                 run: Run[V] = Claim(claimant).run(Run, Deadline(0))
-                return run._precedes(upcoming, progress.text(upcoming))
+                run._next = upcoming, progress.text(upcoming)
+                return run
             return None
         self._wait(state, now, min(upcoming, retry) if retry > now else upcoming, deadline, claimant)
         return None

@@ -20,7 +20,7 @@ from raftkv.client._core.jobs import QueueSpec
 from raftkv.client._sync.connections import CLOSED
 from raftkv.client._sync.lease import valid_ttl
 from raftkv.client._sync.recipes.job import Attempt, error_text
-from raftkv.client._sync.recipes.keeper import Keeper
+from raftkv.client._sync.recipes.keeper import CHECK_SECONDS, Keeper
 from raftkv.client._sync.runtime import Background, Executor, Signal, at_exit
 from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
@@ -35,8 +35,6 @@ OUTAGE_SECONDS = 30.0
 """Duration of an outage after which it is logged. A failover is shorter."""
 CLOCK_CHECK_SECONDS = 0.5
 """Maximum wait without a look at the clock. No timer notices that the clock was set, or the machine suspended."""
-QUIET_STOP_SECONDS = 0.5
-"""Time after which a stop logs the job that it waits for."""
 _STOPPED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
@@ -153,7 +151,7 @@ class WorkLoop(Keeper):
     def wait(self, deadline: Deadline) -> None:
         """Wait for the end of this stopped worker, and log the job that delays it."""
         logged = False
-        while not self.join(min(QUIET_STOP_SECONDS, deadline.remaining)):
+        while not self.join(min(CHECK_SECONDS, deadline.remaining)):
             if not deadline.remaining:
                 self.leave("the timeout has passed")
                 return
@@ -183,7 +181,8 @@ class WorkLoop(Keeper):
             _CALLER.set(self.session)
             return self._function(job)
 
-        call, limit = _Call(job), job._supervise(lambda: self.ended)
+        job._stopping = lambda: self.ended
+        call, limit = _Call(job), job._limit
         try:
             self._executor.submit(run, call.end)
             while limit.remaining and not call.wait(min(limit.remaining, CLOCK_CHECK_SECONDS)):
@@ -206,7 +205,7 @@ class WorkLoop(Keeper):
         if call.succeeded:
             self._record(job, job._remove)
             return
-        final = not (done and job._stop_clock())
+        final = not (done and job._limit.remaining)
         error = error_text(call.error) if call.error else "it was not completed"
         error = f"it exceeded its time limit of {self.claimant.time_limit:g} s" if final else error
         record = self.claimant.queue.failed(job._record, error, final=final)
@@ -259,15 +258,11 @@ def is_job_of(session: Session) -> bool:
     return _CALLER.get() is session
 
 
-def stop_workers(session: Session | None = None, timeout: float | None = None, error: object = None) -> None:
-    """Stop the workers of a client, or with None those of the process. `_stop` describes the other arguments."""
-    loops = [loop for loop in _LOOPS.copy() if session in (None, loop.session) and not loop.left]
-    _stop([loop for loop in loops if loop.connections is loop.session.connections], timeout, error)
-
-
-def _stop(loops: list[WorkLoop], timeout: float | None, error: object = None) -> None:
-    """Stop workers, and wait up to `timeout` seconds for their jobs. `error` has ended the caller's block, if any."""
+def stop_workers(which: object = None, timeout: float | None = None, error: object = None) -> None:
+    """Stop one loop, those of a session, or with None all. Wait up to `timeout` seconds, unless `error` cancels."""
     deadline = Deadline(timeout)
+    loops = [loop for loop in _LOOPS.copy() if which in (None, loop, loop.session) and not loop.left]
+    loops = [loop for loop in loops if loop.connections is loop.session.connections]
     for loop in loops:
         loop.stop(_STOPPED)
         loop.claimant.interrupt()
@@ -305,7 +300,7 @@ class Worker:
         return self
 
     def __exit__(self, _: object, error: object, *__: object) -> None:
-        _stop([] if self._loop.left else [self._loop], None, error)
+        stop_workers(self._loop, None, error)
 
     def close(self, *, timeout: float | None = None) -> None:
         """Claim no more jobs, and wait until the current one has ended and its result is recorded.
@@ -320,4 +315,5 @@ class Worker:
             worker = client.queue("mail").start(send)
             worker.close()
         """
-        _stop([self._loop], timeout)
+        self._loop.left = False
+        stop_workers(self._loop, timeout)
