@@ -116,6 +116,9 @@ def at_exit(function: Callable[[], object]) -> None:
     """Call a function once when the interpreter exits, before the exit functions that were registered so far."""
     atexit.unregister(function)
     atexit.register(function)
+    # A child of `multiprocessing` may end with `os._exit`. It calls that library's finalizers, highest priority first.
+    if (library := sys.modules.get("multiprocessing")) and library.parent_process():
+        library.util.Finalize(None, function, exitpriority=100)
 
 
 class Executor:

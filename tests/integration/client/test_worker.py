@@ -523,7 +523,7 @@ def test_a_job_can_close_its_worker_or_its_client(connect, live, prefix, queue, 
 
 
 PROGRAM = """
-import logging, os, sys, threading, time
+import logging, multiprocessing, os, sys, threading, time
 from raftkv.client import Client
 logging.basicConfig(stream=sys.stdout, format="%(message)s")
 endpoint, name, how = sys.argv[1:]
@@ -532,8 +532,15 @@ def work(job):
     began.set()
     while not client.get(name + "go"):
         time.sleep(0.05)
-worker = client.queue(name).start(work, ttl=600)
-began.wait()
+def start():
+    worker = client.queue(name).start(work, ttl=600)
+    began.wait()
+    return worker
+if how == "multiprocessing":
+    (child := multiprocessing.get_context("fork").Process(target=start)).start()
+    child.join()
+    sys.exit(child.exitcode)
+worker = start()
 if how == "fork":
     if not os.fork():
         worker.close(), client.close(), sys.exit(0)
@@ -548,7 +555,7 @@ if how.startswith("Ctrl-C"):
 """
 
 
-@pytest.mark.parametrize("how", ["exit", "fork", "Ctrl-C", "Ctrl-C twice"])
+@pytest.mark.parametrize("how", ["exit", "fork", "multiprocessing", "Ctrl-C", "Ctrl-C twice"])
 def test_the_end_of_the_program_waits_for_the_job_until_a_second_interrupt(live, prefix, how):
     with Client(live, timeout=CALL_SECONDS) as client:
         client.queue(prefix).put("a")
