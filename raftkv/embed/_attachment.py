@@ -195,7 +195,8 @@ class Attachment:
     def _record(self, launch: Launch, warnings: list[str]) -> bool:
         """Ask for a launch behind the gate, and add to `warnings`. Return False if another member must stop first."""
         directory = self._directory
-        key = directory.path.resolve(), repr((launch.settings, launch.grace, launch.is_plain))
+        path, settings = directory.path.resolve(), repr((launch.settings, launch.grace))
+        key = path, launch.is_plain
         recorded, is_used = Launch.read(directory.launch), directory.is_used()
         is_running = is_used or directory.is_supervised()
         # A plain process states no cluster token.
@@ -215,15 +216,20 @@ class Attachment:
             # There is nothing to keep running, so settings that fail are an error. They may ask for a restore.
             with contextlib.suppress(FileNotFoundError):
                 directory.working.replace(directory.previous)
-        if recorded is not None and is_running and key in _asked_for and recorded != _written.get(key[0]):
+        is_own = recorded == _written.get(path)
+        if recorded is not None and is_running and _asked_for.get(key) == settings and not is_own:
             launch = recorded
         else:
-            launch = self._choose(launch, recorded, warnings, is_running=is_running)
+            # A process may go back to its own plain launch, once nobody uses the settings that it gave in between.
+            goes_back = is_own and not is_used and path in _written_plain
+            launch = self._choose(launch, recorded, warnings, is_running=is_running and not goes_back)
         if launch != recorded or not is_running:
             launch.write(directory.launch)
-            _written[key[0]] = launch
+            _written[path] = launch
+            if launch.is_plain:
+                _written_plain.add(path)
         self._recorded = launch
-        _asked_for.add(key)
+        _asked_for[key] = settings
         return True
 
     def _choose(self, launch: Launch, recorded: Launch | None, warnings: list[str], *, is_running: bool) -> Launch:
@@ -392,10 +398,13 @@ def _running_future() -> Future[None]:
 
 
 _attachments: set[Attachment] = set()
-_asked_for: set[tuple[Path, str]] = set()
-"""The launches that this process and its parents have asked for. Asking again could revert a later deployment."""
+_asked_for: dict[tuple[Path, bool], str] = {}
+"""The last settings that this process or a parent has asked for, by run directory and by whether they were plain.
+Asking for them again could revert a later deployment."""
 _written: dict[Path, Launch] = {}
 """The last launch that this process has written to each run directory. While it stands, there is no later one."""
+_written_plain: set[Path] = set()
+"""The run directories to which this process has written a plain launch."""
 
 
 @functools.cache

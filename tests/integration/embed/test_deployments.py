@@ -49,12 +49,23 @@ def deploy(data, flag):
         assert process.wait(START_SECONDS) == 0
 
 
-def test_a_process_can_go_back_to_its_own_earlier_settings(root):
+@pytest.mark.parametrize("deployed", [False, True])
+def test_a_process_can_go_back_to_its_own_earlier_settings(root, deployed):
     data, first = root / "data", "--max-txn-ops=8"
     with member(data, flags=[first]):
-        for flag in (NEW, first):
-            with member(data, flags=[flag]):
-                until(lambda flag=flag: runs_with(data, flag), f"the member has {flag}")
+        with member(data, flags=[NEW]):
+            until(lambda: runs_with(data, NEW))
+        if deployed:
+            deploy(data, "--max-txn-ops=9")
+        with member(data, flags=[first]):
+            until(lambda: runs_with(data, first))
+
+
+def test_a_process_can_go_back_to_no_settings_in_the_grace_period(root):
+    data = root / "data"
+    for options in ({"grace": START_SECONDS}, {"grace": START_SECONDS, "flags": [NEW]}, {}):
+        with member(data, **options):
+            assert (NEW in Launch.read(RunDirectory.of(data).launch).arguments) == ("flags" in options)
 
 
 def test_new_settings_apply_while_calls_wait_and_an_old_worker_does_not_revert_them(root):
