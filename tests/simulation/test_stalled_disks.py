@@ -117,6 +117,7 @@ def test_a_stalled_leader_transfers_leadership_and_stays_a_follower(
     assert [message.partition(";")[0] for message in caplog.messages if "disk" in message] == [
         "the disk is stalled: a sync of the log has taken 1.0 s",
         f"transferring leadership to member {stage.leader().replica.node.id:x}, because the disk is stalled",
+        "draining clients to the other members, because this member's disk is stalled",
         "the disk is no longer stalled",
     ]
 
