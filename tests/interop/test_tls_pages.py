@@ -18,8 +18,8 @@ pytestmark = required
 Pair = tuple[Path, Path]
 Answer = tuple[int, dict[str, str], bytes]
 
-INCIDENTAL = {"date", "content-length", "transfer-encoding"}
-"""Headers that depend on the time or on the transfer of the body."""
+INCIDENTAL = {"date", "content-length", "transfer-encoding", "x-raftkv-version"}
+"""Headers that depend on the time or on the transfer of the body, and the one with raftkv's version."""
 PATHS = ("/health", "/metrics", "/version", "/nosuch")
 
 
