@@ -3,6 +3,7 @@
 import time
 from pathlib import Path
 
+from raftkv.testing import until
 from tests.integration.cluster.http_pages import get
 from tests.support.programs.processes import START_SECONDS, Process, cluster
 
@@ -27,10 +28,10 @@ def test_a_member_without_a_majority_is_alive_but_not_ready(tmp_path: Path) -> N
         assert get(last, "/health?serializable=true") == healthy
         assert get(last, "/livez") == (200, "ok\n")
         assert get(last, "/readyz?exclude=linearizable_read") == (200, "ok\n")
-        # This check takes as long as a request may take.
+        until(lambda: 'raftkv_member_state{state="draining"} 1' in get(last, "/metrics")[1], "the member drains")
         status, body = get(last, "/readyz/linearizable_read")
         assert status == 503
-        assert body.startswith("[-]linearizable_read failed: etcdserver: request timed out")
+        assert body.startswith("[-]linearizable_read failed: raftkv: this member is cut off from the leader")
         assert body.endswith("\n\n")
         others[0].start()
         three.wait_ready(others[0])
