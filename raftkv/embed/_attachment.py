@@ -221,7 +221,7 @@ class Attachment:
             launch = recorded
         else:
             # A process may go back to its own plain launch, once nobody uses the settings that it gave in between.
-            goes_back = is_own and not is_used and path in _written_plain
+            goes_back = is_own and not is_used and path in _written_plain and not (recorded and recorded.is_plain)
             launch = self._choose(launch, recorded, warnings, is_running=is_running and not goes_back)
         if launch != recorded or not is_running:
             launch.write(directory.launch)
