@@ -13,8 +13,9 @@ import pytest
 from raftkv.client import Client, ClientError, Event, Put, codecs
 from raftkv.client._core.scope import Scope
 from raftkv.pb import kv_pb2, v3election_pb2
+from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.store_files import flush
-from tests.support.programs.processes import Cluster, Process, cluster, wait_log
+from tests.support.programs.processes import Cluster, Process, cluster
 from tests.support.watching import SECONDS, Stream
 
 WATCHERS = 24
@@ -215,8 +216,8 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
     first.start()
     first.wait_listening()
     with watching(first) as stream:
-        # By then, a member that serves would have ended the stream.
-        wait_log(first, "because this member is cut off")
+        # Each check waits 3 s for the start. By then, a member that serves would have ended the stream.
+        assert [get(first, "/readyz")[0] for _ in range(2)] == [503, 503]
         for member in others:
             member.start()
         assert stream.next().created
