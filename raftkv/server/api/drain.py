@@ -39,7 +39,7 @@ PAUSES_PER_DEADLINE = 20
 STREAM_PAUSE_SECONDS = 0.25
 """Delay of the refusal of a watch or keep-alive stream, which the Go client would open again at once, without limit."""
 HOLD_AFTER_SECONDS = 300.0
-"""Time of attempts after which a Go call waits for a member that starts, as at etcd. They would soon run out."""
+"""Time of attempts after which a Go call waits for a member that starts, as at etcd, before they run out."""
 QUORUM_SECONDS = 2.0
 """Time for which a Go call waits for a quorum at a member that does not drain."""
 REMEMBERED_CALLS = 1 << 14
@@ -57,13 +57,16 @@ class ClientDrain:
         """Why the member drains its clients although it has its data."""
         self.calls = 0
         """Number of refusals, for metrics."""
-        self._logged = False
+        self._logged = self._has_data = False
         self._changed = asyncio.Event()
-        self._returns = lru_cache(REMEMBERED_CALLS)(lambda call: (itertools.count(), _now()))
+        self._returns = lru_cache(REMEMBERED_CALLS)(lambda _: (itertools.count(), asyncio.get_running_loop().time()))
 
     def follow(self, outage: Outage | None, *, has_data: bool = True) -> None:
         """Adapt to a change of the member's state. Without its data, a member only calls `redirect`."""
-        self.outage = outage if has_data else None
+        outage = outage if has_data else None
+        if (outage, has_data) == (self.outage, self._has_data):
+            return
+        self.outage, self._has_data = outage, has_data
         if has_data and bool(outage) != self._logged:
             self._logged = not self._logged
             if outage:
@@ -119,13 +122,14 @@ class ClientDrain:
             return partial(self._refuse, advice, STREAM_PAUSE_SECONDS)
         # The attempts of a call share its deadline, but not its address: a proxy may open a connection for each.
         attempts, began = self._returns(hash((path, message, int(context.deadline or 0))))
-        returns = next(attempts)
+        returns, now = next(attempts), asyncio.get_running_loop().time()
         if returns >= MAX_RETURNS and is_cut_off and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
-        if may_wait and _now() - began > HOLD_AFTER_SECONDS:
+        if may_wait and returns > 4 * MAX_RETURNS and now - began > HOLD_AFTER_SECONDS:
             return None
         # The client repeats a read after any UNAVAILABLE, so its error can give the reason.
-        return partial(self._refuse, advice if path == RANGE else GO_RETRY_MESSAGE, _pause_seconds(returns, context))
+        text = advice if path == RANGE else GO_RETRY_MESSAGE
+        return partial(self._refuse, text, _pause_seconds(returns, (context.deadline or math.inf) - now))
 
     async def _refuse(self, text: str, seconds: float) -> NoReturn:
         self.calls += 1
@@ -136,13 +140,9 @@ class ClientDrain:
         raise StatusError(Code.UNAVAILABLE, text)
 
 
-def _now() -> float:
-    return asyncio.get_running_loop().time()
-
-
-def _pause_seconds(returns: int, context: Context) -> float:
+def _pause_seconds(returns: int, left_seconds: float) -> float:
     """Return the delay of the refusal of a call that has been refused `returns` times before."""
-    longest = min(MAX_PAUSE_SECONDS, ((context.deadline or math.inf) - _now()) / PAUSES_PER_DEADLINE)
+    longest = min(MAX_PAUSE_SECONDS, left_seconds / PAUSES_PER_DEADLINE)
     return min(FIRST_PAUSE_SECONDS * (1 << min(returns - 1, 16)), longest) if returns else 0.0
 
 

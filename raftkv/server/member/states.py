@@ -123,7 +123,7 @@ class CurrentState:
         return problem.value if problem else ""
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` after each change but that of `waiting`."""
+        """Call `listener` after each change, except to `waiting`."""
         self._listeners.append(listener)
 
     def enter(self, state: State, cause: BaseException | None = None) -> None:

@@ -107,6 +107,15 @@ async def test_the_attempts_of_a_call_last_until_about_its_deadline(
     assert deadline - clock() < seconds / 8
 
 
+async def test_attempts_are_counted_until_the_cause_changes() -> None:
+    drain = draining()
+    await refused_put(drain, GO)
+    drain.follow(Outage.CUT_OFF)
+    assert (await refused_put(drain, GO))[1] > 0
+    drain.follow(Outage.STALLED)
+    assert (await refused_put(drain, GO))[1] == 0
+
+
 async def test_a_call_that_requires_a_leader_and_keeps_returning_gets_no_leader() -> None:
     drain = draining()
     texts = [(await refused_put(drain, GO | LEADER))[0] for _ in range(MAX_RETURNS + 1)]
