@@ -163,13 +163,14 @@ class Call:
 
 
 @contextlib.asynccontextmanager
-async def connect(endpoint: str) -> AsyncIterator[Connection]:
-    """Open a connection, without waiting until the member accepts it."""
+async def connect(endpoint: str, *, read: bool = True) -> AsyncIterator[Connection]:
+    """Open a connection, without waiting until the member accepts it. Unless it `read`s, it accepts only 64 KiB."""
     host, _, port = endpoint.rpartition(":")
     connection = Connection(*await asyncio.open_connection(host, int(port), limit=1 << 20))
     # Like raftkv's client, it gets the SETTINGS of a member that does not serve yet, so that its calls wait there.
     await connection.start({SettingCodes.MAX_HEADER_LIST_SIZE: OWN_HEADER_LIST_BYTES})
-    connection.h2.increment_flow_control_window(OPEN_WINDOW_BYTES)
+    if read:
+        connection.h2.increment_flow_control_window(OPEN_WINDOW_BYTES)
     receiver = asyncio.create_task(connection.receive())
     try:
         yield connection

@@ -87,6 +87,19 @@ def lists(method: str = "KV/Range", *, connections: int, calls: int, read: bool)
     return _flood(method, lambda n: pb.RangeRequest(**ALL, limit=10**6 + n), connections, calls, read=read)
 
 
+@step
+async def lists_of_stalled_connection(scene: Scene, method: str, *, calls: int) -> None:
+    """Like `lists`, on one connection whose own window is used up. Only a shortage for others evicts such a load.
+
+    Streams whose windows are used up would be reset after a few seconds, for the sake of the connection's other calls.
+    """
+    connection = await scene.connect(read=False)
+    scene.load.append(connection)
+    for number in range(calls):
+        await connection.begin(method, pb.RangeRequest(**ALL, limit=10**6 + number))
+    await connection.ping()
+
+
 def unfinished(method: str, *, connections: int, calls: int, sent_bytes: int = 0) -> Step:
     """Start calls whose first request is missing, or lacks its last byte."""
     body = (sent_bytes + 1).to_bytes(5) + bytes(sent_bytes) if sent_bytes else b""

@@ -51,9 +51,9 @@ class Scene:
         """The stream of the client's watchers."""
         self._opened = opened
 
-    async def connect(self, endpoint: str = "") -> Connection:
+    async def connect(self, endpoint: str = "", *, read: bool = True) -> Connection:
         """Return a new connection that is not part of the load, by default to the member."""
-        return await self._opened.enter_async_context(connect(endpoint or self.member.endpoint))
+        return await self._opened.enter_async_context(connect(endpoint or self.member.endpoint, read=read))
 
     async def add_load(self, connections: int) -> list[Connection]:
         """Return new connections that are part of the load."""
