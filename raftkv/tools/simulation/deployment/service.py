@@ -42,7 +42,9 @@ class Service:
         rng, client = self._datacenter.rng, self._datacenter.client
         while self.machines:
             put, machine = self._new_put(), rng.choice(self.machines)
-            if await client.try_call(machine.number, PUT, put.SerializeToString(), CALL_SECONDS) is not None:
+            response = await client.try_call(machine.number, PUT, put.SerializeToString(), CALL_SECONDS)
+            # A machine that has left meanwhile may have been forced, and have answered for another history.
+            if response is not None and machine in self.machines:
                 self.acknowledged.add(put.key)
             await asyncio.sleep(rng.uniform(0, 2 * WRITE_SECONDS))
 
