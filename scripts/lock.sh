@@ -19,7 +19,7 @@ lower_bounds() {
 import sys, tomllib
 project = tomllib.load(sys.stdin.buffer)["project"]
 extras = project["optional-dependencies"]
-for requirement in project["dependencies"] + extras["age"] + extras["s3"]:
+for requirement in project["dependencies"] + extras["age"] + extras["s3"] + extras["secretbox"]:
     print(requirement.replace(">=", "==", 1))
 ' <pyproject.toml
 }
