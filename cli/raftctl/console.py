@@ -7,17 +7,22 @@ import json
 import click
 from yaml import YAMLError
 
+from raftctl.edit import check_edit, edited
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, switch
-from raftctl.kubernetes.encode import encode
-from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity
+from raftctl.kubernetes.check import Check
+from raftctl.kubernetes.encryption import label
+from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity, outline
+from raftctl.kubernetes.rules import stored_form
 from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import dump, load
+from raftctl.printers.view import View
 from raftctl.session import session
 from raftctl.signals import Interrupted
+from raftkv.client import Client
+from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.tools.console import connect, console_pages
 from raftkv.tools.console.site import bind, run_until_signal, serve
-from raftkv.tools.console.values import ObjectFormat
 from raftkv.tools.doctor.relays import list_members
 
 
@@ -39,7 +44,7 @@ def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
     """
     client = session().async_client()
     site = console_pages()
-    objects = ObjectFormat(_to_yaml, _from_yaml)
+    objects = _Objects(click.get_current_context().with_resource(session().client()), session().view)
     connect(site, client, session().endpoints, session().tls(), objects, user=_user(), read_only=read_only)
     try:
         listener = bind(listen)
@@ -66,20 +71,39 @@ def _user() -> str:
     return session().user
 
 
-def _to_yaml(value: bytes) -> str | None:
-    try:
-        found = decode(value)
-        note = f"# Fields that {RELEASE} does not know are left out.\n" if has_unknown_fields(value) else ""
-        return note + dump(found) if identity(found) else None
-    except (NotAnObject, RecursionError):
-        return None
+class _Objects:
+    """The `ObjectFormat` of Kubernetes. Its methods run in threads, so it has a blocking client."""
 
+    def __init__(self, client: Client, view: View) -> None:
+        self._client, self._view = client, view
 
-def _from_yaml(text: str, stored: bytes) -> bytes:
-    try:
-        edited = load(text.encode())
-    except (YAMLError, RecursionError) as error:
-        raise ValueError(f"the text is not YAML: {error}") from error
-    if identity(edited) != identity(decode(stored)):
-        raise ValueError("apiVersion, kind, name, namespace and uid must stay the same")
-    return encode(edited, stored)
+    def to_yaml(self, key: bytes, value: bytes) -> str | None:
+        try:
+            found = decode(plain := self._view.keyring.decrypt(key, value))
+            note = f"# Fields that {RELEASE} does not know are left out.\n" if has_unknown_fields(plain) else ""
+            return note + dump(found) if identity(found) else None
+        except (NotAnObject, RecursionError, Failure):
+            return None
+
+    def from_yaml(self, key: bytes, text: str, stored: bytes) -> bytes:
+        try:
+            shown = load(text.encode())
+        except (YAMLError, RecursionError) as error:
+            raise ValueError(f"the text is not YAML: {error}") from error
+        return edited(shown, self._view.keyring.decrypt(key, stored))
+
+    def checked(self, key: bytes, value: bytes, stored: bytes) -> bytes:
+        keyring = self._view.keyring
+        try:
+            check_edit(check := Check(self._client, keyring), key, value, stored, keyring.decrypt(key, stored))
+            if found := check.problems():
+                raise ValueError(" ".join(f"{'. '.join(lines)}. {rule.value}" for rule, lines in found.items()))
+            return stored_form(keyring, key, value)
+        except Failure as error:
+            raise ValueError(str(error)) from error
+
+    def diff(self, key: bytes, old: bytes | None, new: bytes | None) -> list[str] | None:
+        if not any(value and (label(value) or outline(value)) for value in (old, new)):
+            return None
+        before, after = (None if value is None else KeyValue(key=key, value=value) for value in (old, new))
+        return list(self._view.diff(before, after))

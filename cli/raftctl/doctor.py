@@ -11,6 +11,7 @@ import click
 
 from raftctl.failure import BAD_ARGUMENTS, FOUND_CRITICAL, FOUND_WARNING, Failure
 from raftctl.flags import DURATION, Command, switch
+from raftctl.golang import raw
 from raftctl.printers.columns import columns
 from raftctl.progress import waiting
 from raftctl.session import session
@@ -35,11 +36,12 @@ _MAX_COLUMNS = 110
     help="Time for which the members are observed.",
 )
 @switch("--hash", "hash_all", help="Compare the hashes of large stores too. Each member then reads all its data.")
-def doctor(*, observe: float, hash_all: bool) -> None:
+@click.option("--objects", metavar="PREFIX", help="Examine the Kubernetes objects with this prefix instead.")
+def doctor(*, observe: float, hash_all: bool, objects: str | None) -> None:
     """Find out what is wrong with the cluster, and how to fix it.
 
     It examines every member of raftkv or etcd: quorum, lag, differing data, disks, links, elections, quota, compaction
-    and certificates. It only reads.
+    and certificates. It only reads. With --objects, it finds stored values that the API server cannot use.
 
     The exit status is 0 if there is no problem, 6 if there are warnings, and 7 if a problem is critical. Any other
     status means that the cluster could not be examined.
@@ -49,11 +51,24 @@ def doctor(*, observe: float, hash_all: bool) -> None:
       raftctl doctor
       raftctl doctor --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root
       raftctl doctor --observe 1m --hash
+      raftctl doctor --objects /registry/ --encryption-config encryption.yaml
       raftctl doctor -w json | jq -r '.findings[].summary'
     """
     session().printer("simple", "json")
     if observe < 1:
         raise Failure(f"--observe {observe:g}s is too short to tell anything: give at least 1s", BAD_ARGUMENTS)
+    if objects is None:
+        report = _examine_members(observe, hash_all=hash_all)
+    else:
+        # Imported here because the types of Kubernetes are slow.
+        from raftctl.doctor_objects import examine_objects
+
+        report = examine_objects(raw(objects))
+    click.echo(json.dumps(dataclasses.asdict(report)) if session().form == "json" else _text(report))
+    raise click.exceptions.Exit(_STATUSES[report.health])
+
+
+def _examine_members(observe: float, *, hash_all: bool) -> Report:
     client = session().async_client()
 
     async def gather() -> Facts:
@@ -61,9 +76,7 @@ def doctor(*, observe: float, hash_all: bool) -> None:
             return await Observer(client, session().tls()).gather(observe, hash_all=hash_all)
 
     with waiting("observing the members"):
-        report = judge(asyncio.run(gather()))
-    click.echo(json.dumps(dataclasses.asdict(report)) if session().form == "json" else _text(report))
-    raise click.exceptions.Exit(_STATUSES[report.health])
+        return judge(asyncio.run(gather()))
 
 
 def _text(report: Report) -> str:
@@ -81,7 +94,7 @@ def _text(report: Report) -> str:
     ]
     table = columns([("MEMBER", "ENDPOINT", "ROLE", "STATE", "READ", "SYNC", "SIZE"), *rows], "<<<<>>>")
     summary = click.style(report.summary, fg=_COLORS[report.health], bold=True)
-    return "\n\n".join(["\n".join(table), *map(_finding, report.findings), summary])
+    return "\n\n".join([*(["\n".join(table)] if rows else []), *map(_finding, report.findings), summary])
 
 
 def _finding(finding: Finding) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import click
 
 from raftctl.failure import Failure
-from raftctl.flags import Command, switch
+from raftctl.flags import Command, from_file
 from raftctl.printers import Row, write_line
 from raftctl.printers.columns import columns
 from raftctl.session import session
@@ -25,9 +25,8 @@ _POSITIVE = click.IntRange(min=1)
 @click.command("du", cls=Command, arguments="[PREFIX]")
 @click.option("--depth", type=_POSITIVE, default=DEPTH, metavar="N", help=f"Levels to list.  [default: {DEPTH}]")
 @click.option("--top", type=_POSITIVE, default=TOP, metavar="N", help=f"Entries under each prefix.  [default: {TOP}]")
-@click.option("--snapshot", type=click.Path(), metavar="FILE", help="Read a snapshot instead of a cluster.")
-@switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory of etcd.")
-def du(prefix: str = "", *, depth: int, top: int, snapshot: str | None, skip_hash_check: bool) -> None:
+@from_file
+def du(prefix: str = "", *, depth: int, top: int, source: str | None, skip_hash_check: bool) -> None:
     """Print the number and size of the keys by prefix, the largest first.
 
     Keys are split at slashes. A size is that of the current keys and values. All values below PREFIX are read, in pages
@@ -38,16 +37,16 @@ def du(prefix: str = "", *, depth: int, top: int, snapshot: str | None, skip_has
     Examples:
       raftctl du
       raftctl du /registry/ --depth 1 --top 5
-      raftctl du --snapshot backup.db -w json
+      raftctl du --from backup.db -w json
     """
     printer = session().printer("simple", "table", "json")
     tally = Tally(os.fsencode(prefix), depth, top)
-    if snapshot is None:
+    if source is None:
         store = _read_cluster(tally)
     else:
         store = None
-        _read_snapshot(tally, snapshot, skip_hash_check=skip_hash_check)
-    total, history = tally.result(), snapshot is not None
+        _read_snapshot(tally, source, skip_hash_check=skip_hash_check)
+    total, history = tally.result(), source is not None
     rest = max(0, (store or 0) - total.size)
     if session().form == "json":
         sizes = {"store_bytes": store, "history_and_overhead_bytes": rest} if store else {}
@@ -80,15 +79,16 @@ def _read_cluster(tally: Tally) -> int | None:
         with progress_bars(transient=True) as bars:
             return asyncio.run(read())
     except errors.Compacted as error:
-        remedy = "try again with a longer prefix, or save a snapshot and use --snapshot"
+        remedy = "try again with a longer prefix, or save a snapshot and use --from"
         raise Failure(f"revision {tally.revision} was compacted while it was read: {remedy}") from error
 
 
 def _read_snapshot(tally: Tally, path: str, *, skip_hash_check: bool) -> None:
     # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.snapshot import changes_of_file
+    from raftctl.files import opened
 
-    add_history(tally, changes_of_file(path, skip_hash_check=skip_hash_check))
+    with opened(path, skip_hash_check=skip_hash_check) as file:
+        add_history(tally, file.sizes())
 
 
 def _name(prefix: bytes) -> str:

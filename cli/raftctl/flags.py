@@ -57,6 +57,17 @@ lock_timeout = click.option("--timeout", type=DURATION, hidden=True, expose_valu
 """etcdutl's --timeout for a file lock. It is accepted but ignored: a directory in use is refused immediately."""
 
 
+skip_hash_check = switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
+force = switch("--force", help="Write Kubernetes objects even if they break the rules of Kubernetes.")
+
+
+def from_file(command: F) -> F:
+    """Add the flags `source` and `skip_hash_check`, for `raftctl.files.opened`."""
+    text = "Read a snapshot, or a copy of etcd's member/snap/db, instead of the cluster. It may be in zip or gzip."
+    option = click.option("--from", "source", type=click.Path(readable=False), metavar="FILE", help=text)
+    return option(skip_hash_check(command))
+
+
 def program_name() -> str:
     """Return `etcdctl` or `etcdutl` if raftctl was started through a link with that name, otherwise `raftctl`."""
     name = os.path.basename(sys.argv[0])
@@ -204,9 +215,9 @@ def _rewrite(arguments: Sequence[str], options: Sequence[click.Option], *, inter
 class Line(Command):
     """Parses a line of the input of `txn` or `watch -i`. It has the flags of a command, but not the global ones."""
 
-    def __init__(self, command: click.Command, *, without: str = "") -> None:
-        """Take the arguments and flags of `command`, except for the parameter named `without`."""
-        params = [one for one in command.params if one.name != without]
+    def __init__(self, command: click.Command, *, without: Sequence[str] = ()) -> None:
+        """Take the arguments and flags of `command`, except for the parameters named in `without`."""
+        params = [one for one in command.params if one.name not in without]
         super().__init__(command.name, arguments=None, params=params, add_help_option=False)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:

@@ -1,77 +1,95 @@
-"""history: the retained changes of a key."""
+"""history: the retained changes of a key, or a summary of those of a prefix."""
 
+import contextlib
+import json
 import sys
-from collections.abc import AsyncGenerator
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
 import click
 
-from raftctl.blocking import iterating
+from raftctl.changes import Changes, ClusterChanges
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.flags import UINT, Command
+from raftctl.flags import UINT, Command, from_file, switch
 from raftctl.golang import raw
-from raftctl.messages import event_message
-from raftctl.printers import write_line
-from raftctl.printers.values import change, name
+from raftctl.printers import Printer, Row, write_line
+from raftctl.printers.columns import columns
+from raftctl.printers.values import name
 from raftctl.session import OBJECT_FORMATS, session
-from raftkv.client import Event
+from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import ResponseHeader, WatchResponse
-from raftkv.tools.browse.history import History
-from raftkv.tools.doctor.wording import plural
+from raftkv.tools.doctor.wording import plural, size
 
 _UNCONFIRMED = (
-    "Warning: the server did not confirm that it has sent all deletions, so earlier changes may be missing; "
+    "Warning: the server did not confirm that it has sent all events, so changes may be missing; "
     "that needs etcd 3.4.31, 3.5.13 or later"
 )
 
 
 @click.command("history", cls=Command, arguments="KEY")
-@click.option("--limit", type=UINT, default=0, metavar="N", help="Maximum number of changes; 0: no limit.")
-def history(key: str, *, limit: int) -> None:
+@switch("--summary", help="Print one line for each changed key, the busiest first.")
+@switch("--prefix", help="Summarize all keys with the prefix KEY.")
+@click.option("--limit", type=UINT, default=0, metavar="N", help="Maximum number of changes or keys; 0: no limit.")
+@from_file
+def history(key: str, *, summary: bool, prefix: bool, limit: int, source: str | None, skip_hash_check: bool) -> None:
     """Print the retained changes of a key as diffs, the newest first.
 
     Deletions are included, and so are the versions before them. The last line says where the history ends: a compaction
     removes all versions that were replaced up to its revision. With -w json or -w decoded, each change is a line of
     JSON as from `watch --prev-kv`, and that last line goes to stderr.
 
+    --summary counts the changes of each key since the last compaction, and the bytes that they wrote. It also prints
+    the revision of the last deletion, and the managers that have changed a Kubernetes object.
+
     \b
     Examples:
       raftctl history /registry/pods/default/nginx
-      raftctl history /app/config --limit 3
+      raftctl history /app/config --limit 3 --from backup.db
       raftctl history /registry/deployments/default/web -w decoded | jq .value.spec.replicas
+      raftctl history /registry/ --prefix --summary --limit 20
     """
-    if not key:
+    if prefix and not summary:
+        raise Failure("--prefix needs --summary: diffs are printed for one key at a time", BAD_ARGUMENTS)
+    if not key and not prefix:
         raise Failure("KEY is empty", BAD_ARGUMENTS)
-    printer = session().printer("simple", "json", *OBJECT_FORMATS)
-    is_json = session().form in ("json", "decoded")
-    tell = partial(print, file=sys.stderr) if is_json else write_line
-    client = session().async_client()
-    found = History(client, raw(key), session()["command-timeout"])
-
-    async def read() -> AsyncGenerator[Event[bytes], None]:
-        async with client:
-            async for event in found.changes():
-                yield event
-
-    count, oldest = 0, None
-    with iterating(read()) as events:
-        for oldest in islice(events, min(limit, sys.maxsize) or None):
-            if is_json:
-                header = ResponseHeader(revision=oldest.revision)
-                printer.keys(WatchResponse(header=header, events=[event_message(oldest)]))
-            else:
-                write_line("\n".join(change(event_message(oldest))))
-            count += 1
-    if limit and count == limit:
-        tell(f"{plural(count, 'change')}. Any earlier ones are omitted because of --limit.")
-    elif found.confirmed or found.compacted_revision:
-        tell(_ending(name(raw(key)), count, oldest, found.compacted_revision))
-    if not found.confirmed:
+    printer = session().printer("simple", "json", *(() if summary else OBJECT_FORMATS))
+    tell = partial(print, file=sys.stderr) if session().form in ("json", "decoded") else write_line
+    with _opened(source, skip_hash_check=skip_hash_check) as changes:
+        if summary:
+            _summarize(changes, raw(key), min(limit, sys.maxsize), tell, prefix=prefix)
+        else:
+            _print_changes(changes, raw(key), min(limit, sys.maxsize), tell, printer)
+    if not changes.confirmed:
         print(_UNCONFIRMED, file=sys.stderr)
 
 
-def _ending(key: str, count: int, oldest: Event[bytes] | None, compacted_revision: int) -> str:
+def _opened(path: str | None, *, skip_hash_check: bool) -> contextlib.AbstractContextManager[Changes]:
+    if path is None:
+        return ClusterChanges()
+    # Imported here because it is slow, and a cluster does not need it.
+    from raftctl.files import opened
+
+    return opened(path, skip_hash_check=skip_hash_check)
+
+
+def _print_changes(changes: Changes, key: bytes, limit: int, tell: Callable[[str], None], printer: Printer) -> None:
+    count, oldest = 0, None
+    for oldest in islice(changes.history(key), limit or None):
+        if session().form in ("json", "decoded"):
+            printer.keys(WatchResponse(header=ResponseHeader(revision=oldest.kv.mod_revision), events=[oldest]))
+        else:
+            write_line("\n".join(session().view.change(oldest)))
+        count += 1
+    if limit and count == limit:
+        tell(f"{plural(count, 'change')}. Any earlier ones are omitted because of --limit.")
+    elif changes.confirmed or changes.compacted_revision:
+        tell(_ending(name(key), count, oldest, changes.compacted_revision))
+
+
+def _ending(key: str, count: int, oldest: Event | None, compacted_revision: int) -> str:
     """Return the last line, which says whether earlier changes are lost."""
     compaction = f"the compaction at revision {compacted_revision}"
     if oldest is None:
@@ -79,9 +97,54 @@ def _ending(key: str, count: int, oldest: Event[bytes] | None, compacted_revisio
     changes = plural(count, "change")
     if not compacted_revision:
         return f"{changes}. The history is complete."
-    if oldest.item is None:
+    if oldest.type == Event.DELETE:
         return f"{changes}. The earlier versions were removed by {compaction}."
-    if lost := oldest.item.version - 1:
+    if lost := oldest.kv.version - 1:
         were = "was" if lost == 1 else "were"
         return f"{changes}. At least {plural(lost, 'earlier version')} {were} removed by {compaction}."
     return f"{changes}, back to the key's creation. If it existed before, that was removed by {compaction}."
+
+
+@dataclass(slots=True)
+class _Activity:
+    """The changes of one key."""
+
+    key: bytes
+    changes: int = 0
+    written_bytes: int = 0
+    deleted_at: int = 0
+    """Revision of the last deletion; 0: there is none."""
+    exists: bool = True
+    managers: Counter[str] = field(default_factory=Counter)
+
+    def row(self) -> Row:
+        deletion = f"{self.deleted_at}{', recreated' * self.exists}" if self.deleted_at else "-"
+        managers = ", ".join(f"{manager} ({count})" for manager, count in self.managers.most_common())
+        return f"{self.changes:,}", size(self.written_bytes), deletion, name(self.key), managers
+
+    def record(self) -> dict[str, object]:
+        counts = {"key": name(self.key), "changes": self.changes, "bytes": self.written_bytes}
+        return counts | {"deleted_at": self.deleted_at or None, "exists": self.exists, "managers": self.managers}
+
+
+def _summarize(changes: Changes, key: bytes, limit: int, tell: Callable[[str], None], *, prefix: bool) -> None:
+    found: dict[bytes, _Activity] = {}
+    for event in changes.replay(key, prefix=prefix):
+        activity = found.setdefault(event.kv.key, _Activity(event.kv.key))
+        activity.changes += 1
+        activity.written_bytes += len(event.kv.value)
+        activity.exists = event.type == Event.PUT
+        if not activity.exists:
+            activity.deleted_at = event.kv.mod_revision
+        elif author := session().view.author(event):
+            activity.managers[author[0]] += 1
+    busiest = sorted(found.values(), key=lambda one: (-one.changes, -one.written_bytes, one.key))[: limit or None]
+    if session().form == "json":
+        for activity in busiest:
+            write_line(json.dumps(activity.record(), separators=(",", ":")))
+    elif busiest:
+        headings = ("CHANGES", "BYTES", "DELETED AT", "KEY", "MANAGERS")
+        write_line("\n".join(columns([headings, *(activity.row() for activity in busiest)], ">><<<")))
+    total = plural(sum(activity.changes for activity in found.values()), "change")
+    start = f"the compaction at revision {changes.compacted_revision}" if changes.compacted_revision else "the start"
+    tell(f"{total} of {plural(len(found), 'key')} since {start}.")

@@ -9,7 +9,7 @@ import click
 
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, Failure
-from raftctl.flags import INT, Command, switch
+from raftctl.flags import INT, Command, force, from_file, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer
 from raftctl.progress import waiting
@@ -93,7 +93,9 @@ def put_request(
     "-f", "--filename", "file", type=click.File("rb"), metavar="FILE",
     help="Write back a Kubernetes object printed by get -w yaml, unless it has changed since.",
 )  # fmt: skip
-def put(*words: str, file: BinaryIO | None, lease: str, **switches: Any) -> None:
+@switch("--dry-run", help="With --filename, print the diff, and change nothing.")
+@force
+def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: str, **switches: Any) -> None:
     """Write a key.
 
     Without VALUE, the value is read from standard input. Put -- before a VALUE that begins with a dash.
@@ -103,18 +105,18 @@ def put(*words: str, file: BinaryIO | None, lease: str, **switches: Any) -> None
       raftctl put /registry/hello world
       raftctl put /registry/config < config.json
       raftctl put level -- -3
-      raftctl put -f pod.yaml
+      raftctl put -f pod.yaml --dry-run
     """
     if file is not None:
         if len(words) > 1 or lease != "0" or any(switches.values()):
             raise Failure("--filename cannot be used with VALUE or other flags of put", BAD_ARGUMENTS)
         # Imported here because YAML and the types of Kubernetes would slow down every put and get.
-        from raftctl.kubernetes.edit import write_back
+        from raftctl.edit import write_back
 
-        printer = session().printer()
-        with session().client() as client:
-            printer.keys(write_back(client, file, *words))
+        write_back(file, *words, dry_run=dry_run, force=force)
         return
+    if dry_run or force:
+        raise Failure(f"{'--dry-run' if dry_run else '--force'} needs --filename", BAD_ARGUMENTS)
     request = put_request(sys.stdin.buffer.read, *words, lease=lease, **switches)
     printer = session().printer()
     with session().connections() as connections:
@@ -211,7 +213,10 @@ def is_serializable(consistency: str) -> bool:
 @switch("--count-only", help="Print only the number of keys (simple, fields).")
 @switch("--print-value-only", help="Print only the values (simple).")
 @switch("--stream", help="Use the RangeStream RPC, which requires etcd 3.7 or later.")
-def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None:
+@from_file
+def get(
+    *words: str, print_value_only: bool, stream: bool, source: str | None, skip_hash_check: bool, **flags: Any
+) -> None:
     """Print a key or a range of keys.
 
     A range includes KEY and excludes RANGE_END. It is read at one revision. A large range is kept in a temporary file
@@ -219,6 +224,7 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
 
     In a terminal and without -w, Kubernetes objects are shown as YAML, and control bytes are escaped. Pipes, files and
     -w simple get the stored bytes. -w yaml prints objects as kubectl does, and -w decoded as lines of JSON, for jq.
+    -w manifest prints what `kubectl apply` accepts. With --encryption-config, these and a terminal decrypt values.
 
     \b
     Examples:
@@ -227,20 +233,31 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
       raftctl get a c --sort-by MODIFY --order DESCEND --limit 10 -w json
       raftctl get /registry --prefix --count-only
       raftctl get /registry/pods/ --prefix -w decoded
+      raftctl get /registry/deployments/shop/web --from backup.db -w manifest | kubectl apply -n stage -f -
     """
     request = range_request(*words, **flags)
-    printer = range_printer(request, value_only=print_value_only)
-    with read(request, stream=stream, format_page=printer.format_page) as found:
-        print_range(printer, request, found)
+    printer = _range_printer(request, value_only=print_value_only)
+    if source is None:
+        with read(request, stream=stream, format_page=printer.format_page) as found:
+            _print_range(printer, request, found)
+        return
+    # Imported here because it is slow, and a cluster does not need it.
+    from raftctl.files import opened
+
+    with opened(source, skip_hash_check=skip_hash_check) as file:
+        _print_range(printer, request, file.read(request))
 
 
-def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:
+def _range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:
     """Return the printer for the response to a get.
 
     Raises:
         Failure: the format cannot print only the values or the number of keys.
     """
-    printer, form = session().printer(*MESSAGE_FORMATS, *OBJECT_FORMATS, value_only=value_only), session().form
+    printer = session().printer(*MESSAGE_FORMATS, *OBJECT_FORMATS, "manifest", value_only=value_only)
+    form = session().form
+    if request.keys_only and form == "manifest":
+        raise Failure("--keys-only cannot be used with --write-out manifest", BAD_ARGUMENTS)
     if request.count_only and form not in ("simple", "fields"):
         raise Failure("--count-only requires --write-out simple or fields", BAD_ARGUMENTS)
     if value_only and form != "simple":
@@ -248,7 +265,7 @@ def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer
     return printer
 
 
-def print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -> None:
+def _print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -> None:
     """Print the response to a get."""
     if request.count_only:
         printer.answer(found.summary, str(found.summary.count))

@@ -1,22 +1,24 @@
 """ls: one level of the keys, as a tree that is split at slashes."""
 
+import contextlib
 import json
 import sys
 from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager
 
 import click
 
 from raftctl.blocking import iterating
-from raftctl.flags import INT, Command
+from raftctl.flags import INT, Command, from_file
 from raftctl.golang import raw
 from raftctl.printers import write_line
 from raftctl.printers.values import name
 from raftctl.session import session
-from raftkv.client import AsyncClient, rpcs
+from raftkv.client import rpcs
 from raftkv.errors import PermissionDenied
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.prefix import prefix_end
-from raftkv.tools.browse.tree import all_children
+from raftkv.tools.browse.tree import Caller, all_children
 
 _COUNT_COLUMNS = 7
 """Width of the counts. It is fixed, because lines are printed before the largest count is known."""
@@ -24,7 +26,8 @@ _COUNT_COLUMNS = 7
 
 @click.command("ls", cls=Command, arguments="[PREFIX]")
 @click.option("--rev", type=INT, default=0, metavar="REVISION", help="List at this revision; 0: the current one.")
-def ls(prefix: str = "", *, rev: int) -> None:
+@from_file
+def ls(prefix: str = "", *, rev: int, source: str | None, skip_hash_check: bool) -> None:
     """List the folders and keys directly below a prefix, with counts.
 
     A folder is a prefix that ends with a slash, and its count includes the keys of its subfolders. The slash may be
@@ -34,12 +37,14 @@ def ls(prefix: str = "", *, rev: int) -> None:
     Examples:
       raftctl ls /registry
       raftctl ls /registry/pods/default/ --rev 1200
+      raftctl ls /registry --from backup.db
       raftctl ls /registry -w json | jq -r 'select(.keys > 1000).name'
     """
     session().printer("simple", "json")
     line = _json_line if session().form == "json" else _line
     is_empty = True
-    with iterating(_entries(session().async_client(), raw(prefix), max(rev, 0))) as pages:
+    reader = session().async_client() if source is None else _file(source, raw(prefix), max(rev, 0), skip_hash_check)
+    with iterating(_entries(reader, raw(prefix), max(rev, 0))) as pages:
         for page in filter(None, pages):
             write_line("\n".join(line(key, count) for key, count in page))
             is_empty = False
@@ -47,9 +52,20 @@ def ls(prefix: str = "", *, rev: int) -> None:
         print(f"No key begins with {name(raw(prefix))}." if prefix else "There are no keys.", file=sys.stderr)
 
 
-async def _entries(client: AsyncClient, prefix: bytes, revision: int) -> AsyncGenerator[list[tuple[bytes, int]], None]:
+def _file(path: str, prefix: bytes, revision: int, skip_hash_check: bool) -> AbstractAsyncContextManager[Caller]:
+    # Imported here because it is slow, and a cluster does not need it.
+    from raftctl.files import opened
+
+    with opened(path, skip_hash_check=skip_hash_check) as file:
+        keys = RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix), revision=revision)
+        return contextlib.nullcontext(file.listing(keys))
+
+
+async def _entries(
+    reader: AbstractAsyncContextManager[Caller], prefix: bytes, revision: int
+) -> AsyncGenerator[list[tuple[bytes, int]], None]:
     """Yield pages of whole names with their numbers of keys."""
-    async with client:
+    async with reader as client:
         folder, is_key = await _resolve(client, prefix, revision)
         if is_key:
             yield [(prefix, 1)]
@@ -57,7 +73,7 @@ async def _entries(client: AsyncClient, prefix: bytes, revision: int) -> AsyncGe
             yield [(folder + child, count) for child, count in page.children.items()]
 
 
-async def _resolve(client: AsyncClient, prefix: bytes, revision: int) -> tuple[bytes, bool]:
+async def _resolve(client: Caller, prefix: bytes, revision: int) -> tuple[bytes, bool]:
     """Return the prefix to list, and whether a key that it omits has the name of the folder."""
 
     async def exists(key: bytes, end: bytes = b"") -> bool:

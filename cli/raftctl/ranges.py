@@ -118,7 +118,7 @@ def fetch(
     """
     attempts = PAGED_ATTEMPTS if stream or _suits_paging(request) else 0
     while attempts:
-        with contextlib.closing(_Spool()) as spool:
+        with contextlib.closing(Spool()) as spool:
             try:
                 pages = _encoded(stream(request)) if stream else _pages(call, page or call, request)
                 summary = _collect(_formatted(pages, format_page) if format_page else pages, spool, progress)
@@ -130,7 +130,9 @@ def fetch(
             except ClientError as error:
                 if not stream or error.code is not Code.RESOURCE_EXHAUSTED:
                     raise
-                stream, attempts = None, attempts if _suits_paging(request) else 0
+                if not _suits_paging(request):
+                    break
+                stream = None  # A chunk was too large, so read pages.
                 continue
             yield Range(summary, (), spool.stored()) if format_page else Range(summary, spool)
             return
@@ -194,7 +196,7 @@ def _formatted(pages: Iterable[_Encoded], format_page: Format) -> Iterator[_Enco
         sys.setswitchinterval(interval)
 
 
-def _collect(pages: Iterable[_Encoded], spool: "_Spool", progress: Callable[[int, int], None] | None) -> RangeResponse:
+def _collect(pages: Iterable[_Encoded], spool: "Spool", progress: Callable[[int, int], None] | None) -> RangeResponse:
     """Add all pages to `spool`, and return their summary."""
     summary, done = RangeResponse(), 0
     for page, data in pages:
@@ -210,7 +212,7 @@ def _collect(pages: Iterable[_Encoded], spool: "_Spool", progress: Callable[[int
     return summary
 
 
-class _Spool:
+class Spool:
     """A sequence of pages: the first ones in memory, and the others in a temporary file if that can be written."""
 
     def __init__(self) -> None:
@@ -220,6 +222,7 @@ class _Spool:
         self._file: IO[bytes] | None = None
 
     def add(self, data: bytes) -> None:
+        """Append a page. No page may have been read before."""
         self._bytes += len(data)
         place = self._write(data) if self._bytes > MEMORY_BYTES else None
         self._pages.append(place or data)
@@ -242,8 +245,12 @@ class _Spool:
 
     def stored(self) -> Iterator[bytes]:
         """Yield the pages as they were added, without decoding them."""
-        for page in self._pages:
-            yield page if isinstance(page, bytes) else self._read(*page)
+        return map(self.page, range(len(self._pages)))
+
+    def page(self, number: int) -> bytes:
+        """Return a page as it was added, counting from 0."""
+        page = self._pages[number]
+        return page if isinstance(page, bytes) else self._read(*page)
 
     def _read(self, offset: int, size: int) -> bytes:
         assert self._file is not None
@@ -253,5 +260,6 @@ class _Spool:
         return data
 
     def close(self) -> None:
+        """Delete the temporary file."""
         if self._file is not None:
             self._file.close()

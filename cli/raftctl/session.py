@@ -23,12 +23,13 @@ from raftkv.protocol.duration import parse_duration
 
 if TYPE_CHECKING:
     from raftctl.printers import Printer
+    from raftctl.printers.view import View
     from raftkv.client import AsyncClient, Client, ClientTls
     from raftkv.client._sync.connections import Connections
 
 C = TypeVar("C")
 
-FORMATS = ("decoded", "fields", "json", "protobuf", "simple", "table", "yaml")
+FORMATS = ("decoded", "fields", "json", "manifest", "protobuf", "simple", "table", "yaml")
 MESSAGE_FORMATS = ("fields", "json", "protobuf", "simple")
 """The formats of most responses."""
 OBJECT_FORMATS = ("decoded", "yaml")
@@ -56,6 +57,8 @@ SETTINGS = {
     "dial-timeout": Setting("0", "DURATION", "With --user, a shorter limit for that wait; 0: none."),
     "write-out": Setting("simple", "FORMAT", f"Output format: {', '.join(FORMATS)}.", "w"),
     "hex": Setting("false", "", "Print keys and values as \\x escapes, and IDs as hexadecimal numbers."),
+    "show-managed-fields": Setting("false", "", "Show managedFields of Kubernetes objects in diffs and terminals."),
+    "encryption-config": Setting("", "FILE", "The API server's encryption configuration, to read and write Secrets."),
     "debug": Setting("false", "", "Print the settings, and the traceback of an error."),
     "user": Setting("", "NAME[:PASSWORD]", "User name; prompts for a password that is not given."),
     "password": Setting("", "TEXT", "Password. --user is then only the name."),
@@ -342,7 +345,22 @@ class Session:
         from raftctl.printers.formats import make_printer
 
         readable = not self.is_set("write-out") and not self["hex"] and sys.stdout.isatty()
-        return make_printer("terminal" if readable else self.form, hexadecimal=self["hex"], value_only=value_only)
+        form = "terminal" if readable else self.form
+        viewing = {"view": self.view} if form in (*OBJECT_FORMATS, "manifest", "terminal") else {}
+        return make_printer(form, hexadecimal=self["hex"], value_only=value_only, **viewing)
+
+    @cached_property
+    def view(self) -> "View":
+        """How values are shown to people, with the keys of --encryption-config.
+
+        Raises:
+            Failure: that file cannot be read, or is invalid.
+        """
+        from raftctl.kubernetes.encryption import Keyring, read_keyring
+        from raftctl.printers.view import View
+
+        path = self._file("encryption-config")
+        return View(Keyring() if path is None else read_keyring(path), self["show-managed-fields"])
 
 
 def session() -> Session:

@@ -1,22 +1,21 @@
-"""snapshot save, status, restore, salvage, read-etcd, and the other commands for files: hashkv, defrag --data-dir."""
+"""snapshot save, status, restore, salvage, and the other commands for files: hashkv, defrag --data-dir."""
 
-import contextlib
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from raftctl import golang, kv
+from raftctl import golang
 from raftctl.client_errors import failing, text
 from raftctl.current_member import current_endpoint
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INCOMPLETE, NOT_SAVED, Failure
-from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
-from raftctl.ranges import whole
+from raftctl.files import refusals
+from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, skip_hash_check, switch
 from raftctl.session import TABLE_FORMATS, session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
-from raftkv.backup.snapshot import EtcdFile, OfflineError, Summary, examine, range_of_file
+from raftkv.backup.snapshot import examine
 from raftkv.client import ClientError
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
@@ -109,24 +108,8 @@ def _receive(client: "Client", path: str, progress: Callable[[int, int], None]) 
         raise Failure(f"the output is not a complete snapshot: {text(error)}") from error
 
 
-@contextlib.contextmanager
-def _refusals() -> Iterator[None]:
-    """Turn errors of snapshot files into a Failure."""
-    try:
-        yield
-    except OfflineError as error:
-        raise Failure(str(error)) from error
-
-
-@contextlib.contextmanager
-def _checking() -> Iterator[Callable[[int, int], None]]:
-    """Show how many bytes of a file have been verified, until the block ends."""
-    with progress_bars() as bars:
-        yield bars.counter("checking", golang.humanize)
-
-
 @snapshot.command("status", arguments="FILE")
-@switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
+@skip_hash_check
 def status(path: str, *, skip_hash_check: bool) -> None:
     """Verify a snapshot, and print its hash, revision, number of keys, size and storage version.
 
@@ -134,12 +117,8 @@ def status(path: str, *, skip_hash_check: bool) -> None:
     Example:
       raftctl snapshot status backup.db -w table
     """
-    with _refusals(), _checking() as progress:
-        found = examine(path, progress, skip_hash_check=skip_hash_check)
-    _print_summary(found)
-
-
-def _print_summary(found: Summary) -> None:
+    with refusals(), progress_bars() as bars:
+        found = examine(path, bars.counter("checking", golang.humanize), skip_hash_check=skip_hash_check)
     row = (f"{found.hash:x}", str(found.revision), str(found.keys), golang.humanize(found.size_bytes), found.version)
     headings = ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION")
     names = ("hash", "revision", "totalKey", "totalSize", "version")
@@ -167,7 +146,7 @@ def _print_summary(found: Summary) -> None:
 @click.option("--wal-dir", default="", metavar="DIR", help="No effect: the WAL is in the data directory.")
 @click.option("--initial-memory-map-size", type=UINT, hidden=True, expose_value=False)
 @lock_timeout
-@switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
+@skip_hash_check
 @click.option("--bump-revision", type=UINT, default=0, metavar="N", help="Increase the revision by N.")
 @switch("--mark-compacted", help="Compact to the increased revision, which cancels old watches.")
 def restore(
@@ -209,7 +188,7 @@ def restore(
         skip_hash_check=skip_hash_check,
         bump_revision=bump_revision,
     )
-    with _refusals(), progress_bars() as bars:
+    with refusals(), progress_bars() as bars:
         checking, writing = bars.counter("checking", golang.humanize), bars.counter("writing", golang.humanize)
         done = restore(plan, checking=checking, writing=writing)
     repeated = (
@@ -246,7 +225,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
     from raftkv.tools.salvage import salvage
 
     printer = session().printer("json", "simple", "table")
-    with _refusals(), unwinding_on_signals(), progress_bars() as bars:
+    with refusals(), unwinding_on_signals(), progress_bars() as bars:
         report = salvage(
             source,
             path,
@@ -313,30 +292,10 @@ def hashkv(path: str, *, rev: int) -> None:
     from raftkv.server.datadir.offline import hash_offline
 
     printer = session().printer(*TABLE_FORMATS)
-    with _refusals():
+    with refusals():
         found = hash_offline(path, rev)
     record = dict(zip(("hash", "hashRevision", "compactRevision"), found, strict=True))
     printer.table(("HASH", "HASH REVISION", "COMPACT REVISION"), [tuple(map(str, found))], record)
-
-
-def changes_of_file(path: str, *, skip_hash_check: bool) -> Iterator[tuple[int, bytes, int | None]]:
-    """Yield the revision, the key and the size of the value (None: a deletion) of each change, showing progress.
-
-    Raises:
-        Failure: the file cannot be read, or is damaged.
-    """
-    with _refusals(), progress_bars(transient=True) as bars:
-        checking, reading = bars.counter("checking", golang.humanize), bars.counter("reading", golang.humanize)
-        with EtcdFile(path, skip_hash_check=skip_hash_check, progress=checking) as file:
-            # Report the compacted revision with an empty key. It is the snapshot's revision if the compaction has
-            # removed the last change.
-            yield max(file.compacted_revision, 1), b"", None
-            done = 0
-            for number, (revision, _, deleted, kv) in enumerate(file.records()):
-                done += len(kv.key) + len(kv.value)
-                if number % 1000 == 0:
-                    reading(done, file.size_bytes)
-                yield revision, kv.key, None if deleted else len(kv.value)
 
 
 def defragment_directory(path: str) -> None:
@@ -347,70 +306,6 @@ def defragment_directory(path: str) -> None:
     """
     from raftkv.server.datadir.offline import defragment
 
-    with _refusals():
+    with refusals():
         before, after = defragment(path)
     print(f"{path}: {golang.humanize(before)} before, {golang.humanize(after)} now", file=sys.stderr)
-
-
-_FILE = "raftctl.snapshot.file"
-
-
-@snapshot.group("read-etcd")
-@click.argument("file", metavar="FILE")
-@switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
-@click.pass_context
-def read_etcd(context: click.Context, *, file: str, skip_hash_check: bool) -> None:
-    """Read keys or the status from a snapshot of etcd 3.x, without a server.
-
-    Without a command, print the status.
-
-    \b
-    Examples:
-      raftctl snapshot read-etcd etcd.db status -w table
-      raftctl snapshot read-etcd etcd.db get /registry --prefix --keys-only
-      raftctl snapshot read-etcd --skip-hash-check member/snap/db get hello --rev 3
-    """
-    context.meta[_FILE] = file, skip_hash_check
-    if context.invoked_subcommand is None:
-        _print_status()
-
-
-@contextlib.contextmanager
-def _etcd_file() -> Iterator[EtcdFile]:
-    path, skip_hash_check = click.get_current_context().meta[_FILE]
-    with _refusals():
-        with _checking() as progress:
-            file = EtcdFile(path, skip_hash_check=skip_hash_check, progress=progress)
-        with file:
-            yield file
-
-
-def _print_status() -> None:
-    with _etcd_file() as file:
-        _print_summary(file.summary())
-
-
-@read_etcd.command("status")
-def etcd_status() -> None:
-    """Print the hash, revision, number of keys, size and storage version of the snapshot.
-
-    \b
-    Example:
-      raftctl snapshot read-etcd FILE status -w table
-    """
-    _print_status()
-
-
-@read_etcd.command("get", arguments=None, params=kv.get.params)
-def etcd_get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None:
-    """Print a key or a range of keys from the snapshot.
-
-    \b
-    Examples:
-      raftctl snapshot read-etcd FILE get /registry --prefix --keys-only --limit 10
-      raftctl snapshot read-etcd FILE get /registry/pods/default/web -w json
-    """
-    request = kv.range_request(*words, **flags)
-    printer = kv.range_printer(request, value_only=print_value_only)
-    with _etcd_file() as file:
-        kv.print_range(printer, request, whole(range_of_file(file, request)))

@@ -140,11 +140,11 @@ def split_words(line: str) -> list[str]:
 
 _REQUESTS: dict[str, tuple[Line, Callable[..., rpc_pb2.RequestOp]]] = {
     "put": (
-        Line(kv.put, without="file"),
+        Line(kv.put, without=("file", "dry_run", "force")),
         lambda *words, **flags: rpc_pb2.RequestOp(request_put=kv.put_request(bytes, *words, **flags)),
     ),
     "get": (
-        Line(kv.get),
+        Line(kv.get, without=("source", "skip_hash_check")),
         lambda *words, **flags: rpc_pb2.RequestOp(request_range=kv.range_request(*words, **flags)),
     ),
     "del": (

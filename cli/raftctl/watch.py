@@ -193,7 +193,7 @@ class _Interactive:
         self._printer = printer
         self._lock = threading.Lock()
         self._watches: list[Watch[bytes]] = []
-        self._line = Line(watch, without="interactive")
+        self._line = Line(watch, without=("interactive",))
 
     def run(self) -> None:
         """Execute commands until the end of standard input.

@@ -18,6 +18,7 @@ import yaml
 from raftctl.kubernetes.compression import decompress
 from raftctl.kubernetes.yaml import dump
 from raftkv.client._core.tls import ClientTls
+from tests.support.builders.registry import check_objects
 from tests.support.builders.restoring import raftctl, restore_flags
 from tests.support.certificates import Authority
 from tests.support.folders import manage, sole_member
@@ -89,6 +90,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory, request: pytest.Fixture
     made = Kubernetes(tmp_path_factory.mktemp("kubernetes"), request.param)
     with made.running():
         yield made
+        check_objects(*made.client_flags)
 
 
 @pytest.fixture(params=["cached", "direct"])

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
+from tests.support.builders.registry import check_objects
 from tests.support.builders.sample_registry import PASSWORD, SAMPLE, create_application
 from tests.support.programs import zygote
 from tests.support.programs.control_plane import ControlPlane
@@ -28,7 +29,7 @@ involvedObject: {kind: Service, name: web, namespace: shop}
 
 def raftctl(endpoint: str, *arguments: str, stdin: bytes = b"") -> bytes:
     result = zygote.raftctl("--endpoints", endpoint, *LONG_TIMEOUTS, *arguments, stdin=stdin)
-    assert (result.status, result.stderr) == (0, "")
+    assert result.status == 0, result.stderr
     return result.stdout
 
 
@@ -60,6 +61,7 @@ def test_the_registry_of_an_api_server_goes_there_and_back(
             create_application(plane)
             plane.kubectl("create", "--validate=false", "--filename=-", stdin=EVENT)
             before = plane.get(*objects)["items"] if serves_copy else []
+        check_objects("--endpoints", first, "--encryption-config", str(plane.encryption))
         written = stored(first)
         assert len(written) > 150
         assert {value[:4] for _, value, _ in written} == {b"k8s\0", b'{"ki', b"k8s:"}

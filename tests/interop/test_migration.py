@@ -143,14 +143,15 @@ def test_the_status_of_a_snapshot_matches_etcdutl(source: Source) -> None:
     status = ("snapshot", "status", str(source.file))
     for form in ("json", "fields", "table"):
         theirs = etcd_programs.run("etcdutl", *status, "-w", form)
-        assert raftctl("snapshot", "read-etcd", str(source.file), "status", "-w", form).stdout == theirs
-    assert raftctl("snapshot", "read-etcd", str(source.file)).stdout == etcd_programs.run("etcdutl", *status)
+        assert raftctl(*status, "-w", form).stdout == theirs
+    assert raftctl(*status).stdout == etcd_programs.run("etcdutl", *status)
 
 
 GETS = [
     ("/registry/k00", "--prefix"),
     ("/registry/k00", "--prefix", "--keys-only", "--limit", "7"),
     ("/registry/k01", "--prefix", "--sort-by", "MODIFY", "--order", "DESCEND", "--limit", "3"),
+    ("/large/", "--prefix", "--sort-by", "VALUE", "--order", "DESCEND", "--limit", "2", "--keys-only"),
     ("/registry/k00100", "/registry/k00200", "--count-only"),
     ("/large/2", "--print-value-only"),
     ("/large/2", "--hex"),
@@ -164,7 +165,7 @@ GETS = [
 def test_a_snapshot_can_be_read_like_a_server(source: Source, migrated: Cluster, arguments: tuple[str, ...]) -> None:
     revision = ("--rev", str(source.revision - 50))
     served = zygote.raftctl("get", *arguments, *revision, "--endpoints", migrated.endpoints)
-    read = zygote.raftctl("snapshot", "read-etcd", str(source.file), "get", *arguments, *revision)
+    read = zygote.raftctl("get", "--from", str(source.file), *arguments, *revision)
     assert read.status == served.status == 0, read.stderr
     assert without_header(read.stdout) == without_header(served.stdout)
 
@@ -179,20 +180,10 @@ def without_header(printed: bytes) -> object:
 
 
 def test_reading_a_compacted_or_future_revision_of_a_snapshot_fails(source: Source) -> None:
-    for revision, problem in ((source.compacted - 1, "has been compacted"), (source.revision + 1, "is a future")):
-        done = raftctl("snapshot", "read-etcd", str(source.file), "get", "a", "--rev", str(revision))
+    for revision in (source.compacted - 1, source.revision + 1):
+        done = raftctl("get", "a", "--from", str(source.file), "--rev", str(revision))
         assert done.returncode == 1
-        assert problem in done.stderr.decode()
-
-
-def test_a_copied_database_can_be_read_with_skip_hash_check(source: Source, tmp_path: Path) -> None:
-    copied = tmp_path / "db"
-    copied.write_bytes(source.file.read_bytes()[:-32])
-    refused = raftctl("snapshot", "read-etcd", str(copied))
-    assert refused.returncode == 1
-    assert b"expected sha256 at the end" in refused.stderr
-    taken = raftctl("snapshot", "read-etcd", "--skip-hash-check", str(copied))
-    assert taken.stdout == raftctl("snapshot", "read-etcd", str(source.file)).stdout
+        assert f"has revisions {source.compacted} to {source.revision}, but not {revision}" in done.stderr.decode()
 
 
 def test_users_keep_their_passwords_and_permissions(tmp_path: Path) -> None:

@@ -2,9 +2,15 @@
 
 schema       the protobuf types of the built-in kinds
 objects      decodes a stored value to an object
-documents    shows a stored value as a YAML document
 encode       encodes an object to a stored value
-edit         `put --filename`, which writes an edited object back
+encryption   the API server's encryption of stored values
+places       where the API server stores an object
+documents    shows a stored value as a YAML document
+managers     who has changed an object
+manifest     an object in a form that can be applied elsewhere
+rules        what the API server expects of a stored value
+check        applies those rules to the writes of a command, or to stored keys
+resources    what `check` reads from the cluster
 yaml         YAML as kubectl prints and reads it
 cbor         custom resources that are stored as CBOR
 compression  compressed values

@@ -22,6 +22,7 @@ from raftctl.kubernetes.compression import FRAME, compress, decompress
 from raftctl.kubernetes.objects import (
     CLAIM_KIND,
     EPOCH,
+    META,
     PROTOBUF,
     Json,
     claim_templates,
@@ -53,6 +54,15 @@ def encode(shown: Json, stored: bytes) -> bytes:
         _check_fields(shown, decode(plain))
         value = cbor.dump(shown) if plain.startswith(cbor.CBOR) else _json(shown) + b"\n"
     return compress(value) if stored.startswith(FRAME) else value
+
+
+def check_metadata(metadata: object) -> None:
+    """Check the types of an object's metadata. Unknown fields are accepted, because the API server ignores them.
+
+    Raises:
+        ValueError: a field has a wrong type.
+    """
+    _fill(message_class(META, "ObjectMeta")(), metadata, _Path("metadata", []))
 
 
 @dataclass(frozen=True, slots=True)

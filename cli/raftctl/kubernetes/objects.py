@@ -20,14 +20,15 @@ from google.protobuf.message_factory import GetMessageClass
 
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FrameError, decompress
+from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
 from raftkv.pb.descriptors import is_repeated
 
 PROTOBUF = b"k8s\0"
 """First bytes of an object stored as protobuf. A runtime.Unknown message follows, which wraps the object's own."""
-ENCRYPTED = b"k8s:enc:"
-"""First bytes of an encrypted value. The provider, its version, the name of the key and the data follow."""
+_RUNTIME, META = "k8s.io/apimachinery/pkg/runtime", "k8s.io/apimachinery/pkg/apis/meta/v1"
+"""Packages of the types that all kinds share."""
 CLAIM_KIND = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
 """Fields that the API server adds to the volumeClaimTemplates of a StatefulSet. protobuf does not hold them."""
 
@@ -41,6 +42,10 @@ class NotAnObject(Exception):
     """A stored value that cannot be shown as an object. The message is a noun phrase that describes the value."""
 
 
+class Damaged(NotAnObject):
+    """A value that begins as an object does, but that the API server could not read."""
+
+
 def decode(value: bytes, revision: int = 0) -> Any:
     """Return a stored object as the API server shows it, in its stored version; other JSON as it is.
 
@@ -52,10 +57,8 @@ def decode(value: bytes, revision: int = 0) -> Any:
     """
     if not value:
         raise NotAnObject("no value")
-    if value.startswith(ENCRYPTED):
-        # k8s:enc:PROVIDER:VERSION:KEY:DATA
-        provider = b" ".join(value.split(b":", 5)[2:5]).decode("ascii", "backslashreplace")
-        raise NotAnObject(f"encrypted by the API server ({provider})")
+    if label(value):
+        raise NotAnObject(f"encrypted by the API server ({label(value)})")
     try:
         value = decompress(value)
         if value.startswith(PROTOBUF):
@@ -63,15 +66,34 @@ def decode(value: bytes, revision: int = 0) -> Any:
         else:
             found = _from_cbor(value) if value.startswith(cbor.CBOR) else _from_json(value)
     except FrameError as error:
-        raise NotAnObject(str(error)) from error
+        raise Damaged(str(error)) from error
     except (ValueError, OverflowError, RecursionError, DecodeError) as error:
-        damaged = value.startswith((PROTOBUF, cbor.CBOR))
-        raise NotAnObject("a damaged Kubernetes object" if damaged else "not a Kubernetes object") from error
+        # Other programs store JSON and CBOR too.
+        names_kind = value.startswith((b'{"', cbor.CBOR)) and b"apiVersion" in value and b"kind" in value
+        kind = Damaged if value.startswith(PROTOBUF) or names_kind else NotAnObject
+        is_damaged = kind is Damaged or value.startswith(cbor.CBOR)
+        raise kind("a damaged Kubernetes object" if is_damaged else "not a Kubernetes object") from error
     if revision and isinstance(found, dict) and "apiVersion" in found:
         metadata = found.get("metadata")
         if isinstance(metadata, dict):
             metadata["resourceVersion"] = str(revision)
     return found
+
+
+def outline(value: bytes) -> Json | None:
+    """Return at least the apiVersion, kind and metadata of an object, even of an unknown kind, or else None."""
+    try:
+        value = decompress(value)
+        if not value.startswith(PROTOBUF):
+            return found if identity(found := decode(value)) else None
+        wrapper: Any = message_class(_RUNTIME, "Unknown").FromString(value[len(PROTOBUF) :])
+        # The metadata is the first field of every kind, and RawExtension has that field as bytes.
+        first: Any = message_class(_RUNTIME, "RawExtension").FromString(wrapper.raw)
+        metadata: Any = message_class(META, "ObjectMeta").FromString(first.raw)
+        kind = {"apiVersion": _text(wrapper.typeMeta.apiVersion), "kind": _text(wrapper.typeMeta.kind)}
+        return kind | {"metadata": _converter(metadata.DESCRIPTOR)(metadata)}
+    except (NotAnObject, ValueError, OverflowError, RecursionError, DecodeError):
+        return None
 
 
 def parse(value: bytes) -> tuple[Any, Any]:
@@ -81,7 +103,7 @@ def parse(value: bytes) -> tuple[Any, Any]:
         DecodeError, ValueError: the value is damaged.
         NotAnObject: the kind is not built in.
     """
-    wrapper: Any = message_class("k8s.io/apimachinery/pkg/runtime", "Unknown").FromString(value[len(PROTOBUF) :])
+    wrapper: Any = message_class(_RUNTIME, "Unknown").FromString(value[len(PROTOBUF) :])
     version, kind = _text(wrapper.typeMeta.apiVersion), _text(wrapper.typeMeta.kind)
     try:
         return wrapper, message_class(version, kind).FromString(wrapper.raw)

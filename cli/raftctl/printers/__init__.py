@@ -1,7 +1,8 @@
 """The output formats of --write-out.
 
-`formats` selects a subclass of `Printer` from `simple`, `json`, `fields`, `protobuf`, `table`, `yaml`, `decoded` or
-`terminal`. `columns` aligns text for the commands that etcdctl does not have, and `values` renders values and diffs.
+`formats` selects a subclass of `Printer` from `simple`, `json`, `fields`, `protobuf`, `table`, `yaml`, `decoded`,
+`manifest` or `terminal`. `columns` aligns text for the commands that etcdctl does not have. `values` renders single
+values, and `view` decrypts and compares them.
 """
 
 import sys

@@ -8,8 +8,10 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from raftctl.kubernetes.documents import UNKNOWN_FIELDS, text_or_bytes
-from raftctl.kubernetes.objects import ENCRYPTED, PROTOBUF, NotAnObject, decode, has_unknown_fields
-from raftctl.printers import Printer, write, write_all
+from raftctl.kubernetes.encryption import ENCRYPTED
+from raftctl.kubernetes.objects import PROTOBUF, NotAnObject, decode, has_unknown_fields
+from raftctl.printers import write, write_all
+from raftctl.printers.view import ViewPrinter
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 
@@ -17,14 +19,18 @@ T = TypeVar("T")
 Record = dict[str, Any]
 
 
-class DecodedPrinter(Printer):
+class DecodedPrinter(ViewPrinter):
     """Prints Kubernetes objects and other JSON as JSON, text as a string, and only the remaining bytes as base64."""
 
     def keys(self, response: Message) -> None:
         if isinstance(response, rpc_pb2.RangeResponse):
-            write_all(_safe_line(_record, kv) for kv in response.kvs)
+            write_all(_safe_line(_record, self.view.plain(kv)) for kv in response.kvs)
         elif isinstance(response, rpc_pb2.WatchResponse):
-            write_all(_safe_line(_event, event) for event in response.events)
+            write_all(_safe_line(_event, self._plain(event)) for event in response.events)
+
+    def _plain(self, event: kv_pb2.Event) -> kv_pb2.Event:
+        previous = self.view.plain(event.prev_kv) if event.HasField("prev_kv") else None
+        return kv_pb2.Event(type=event.type, kv=self.view.plain(event.kv), prev_kv=previous)
 
     def key_pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse]) -> None:
         write_all(_line(_key(kv)) for page in pages for kv in page.kvs)

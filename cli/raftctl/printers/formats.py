@@ -1,12 +1,13 @@
 """The printer of each value of --write-out."""
 
 import importlib
+from collections.abc import Callable
 
 from raftctl.printers import Printer
 
 
-def make_printer(form: str, *, hexadecimal: bool, value_only: bool = False) -> Printer:
-    """Return the printer of an output format. Only its own module is imported."""
+def make_printer(form: str, *, hexadecimal: bool, value_only: bool = False, **options: object) -> Printer:
+    """Return the printer of an output format. Only its own module is imported. `options`: those of its class."""
     module = importlib.import_module(f"raftctl.printers.{form}")
-    kind: type[Printer] = getattr(module, f"{form.title()}Printer")
-    return kind(hexadecimal=hexadecimal, value_only=value_only and form != "yaml")
+    kind: Callable[..., Printer] = getattr(module, f"{form.title()}Printer")
+    return kind(hexadecimal=hexadecimal, value_only=value_only and form != "yaml", **options)

@@ -9,14 +9,15 @@ from google.protobuf.message import Message
 from raftctl.golang import raw
 from raftctl.printers import Row, shown, write_line
 from raftctl.printers.simple import SimplePrinter
-from raftctl.printers.values import name, object_yaml
+from raftctl.printers.values import name
+from raftctl.printers.view import ViewPrinter
 from raftkv.pb import kv_pb2
 
 _CONTROLS = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\udc80-\udcff]+")
 """Control characters except tab and newline, those that reorder text, and bytes that are not UTF-8."""
 
 
-class TerminalPrinter(SimplePrinter):
+class TerminalPrinter(SimplePrinter, ViewPrinter):
     """Prints Kubernetes objects as YAML, and escapes whatever else a terminal would interpret."""
 
     _has_noted = False
@@ -29,7 +30,7 @@ class TerminalPrinter(SimplePrinter):
 
     def _kvs(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
         for kv in kvs:
-            document = object_yaml(kv)
+            document = self.view.document(kv)
             value = self._escaped(shown(kv.value) if document is None else document.removesuffix("\n"))
             key = "" if self.value_only else self._escaped(shown(kv.key)).replace("\n", "\\n") + "\n"
             write_line(key + value)

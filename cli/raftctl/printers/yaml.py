@@ -6,12 +6,12 @@ from google.protobuf.message import Message
 
 from raftctl.kubernetes.documents import document, text_or_bytes
 from raftctl.kubernetes.yaml import dump
-from raftctl.printers import Printer, write, write_all
-from raftctl.printers.values import change
+from raftctl.printers import write, write_all
+from raftctl.printers.view import ViewPrinter
 from raftkv.pb import kv_pb2, rpc_pb2
 
 
-class YamlPrinter(Printer):
+class YamlPrinter(ViewPrinter):
     """Prints values as YAML, and changes as diffs.
 
     Keys are omitted, because a Kubernetes object contains its name. Other values follow a comment with their key.
@@ -21,15 +21,15 @@ class YamlPrinter(Printer):
 
     def keys(self, response: Message) -> None:
         if isinstance(response, rpc_pb2.RangeResponse):
-            write_all(document(kv).encode() for kv in response.kvs)
+            write_all(document(self.view.plain(kv)).encode() for kv in response.kvs)
         elif isinstance(response, rpc_pb2.WatchResponse):
-            write_all(f"{line}\n".encode() for event in response.events for line in change(event, _lines))
+            write_all(f"{line}\n".encode() for event in response.events for line in self.view.change(event, _lines))
 
     def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
         if one_key:
             super().pages(summary, pages, one_key=True)
             return
-        items = (document(kv, item=True).encode() for page in pages for kv in page.kvs)
+        items = (document(self.view.plain(kv), item=True).encode() for page in pages for kv in page.kvs)
         first = next(items, None)
         write(b"apiVersion: v1\nitems: []\n" if first is None else b"apiVersion: v1\nitems:\n" + first)
         write_all(items)

@@ -1,17 +1,19 @@
-"""Reads the selected keys from an archive, in the history of the cluster that they will be written to.
+"""Exports a restore point of an archive, in the history of the cluster that its keys will be written to.
 
 Several clusters may have written to an archive, even with the same cluster ID. So the cluster is asked for its
 timeline.
 """
 
+import contextlib
 import os
+import sys
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
 from raftctl.backup import byte_progress, make_decoder, opened_archive
 from raftctl.failure import Failure
-from raftctl.revert.plan import Selection
-from raftctl.revert.sources import from_file
+from raftctl.files import Snapshot, opened
 from raftctl.signals import unwinding_on_signals
 from raftkv.backup.archive import Bucket, Catalog, Exported, Target, export
 from raftkv.backup.archive.exporting import scratch_directory
@@ -21,34 +23,30 @@ from raftkv.client import Client
 from raftkv.client.errors import Refused
 from raftkv.client.rpcs import Rpc
 from raftkv.pb.backup_pb2 import TimelineRequest, TimelineResponse
-from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.protocol.status import Code
-from raftkv.system.progress_bars import ProgressBars
+from raftkv.system.progress_bars import progress_bars
 
 TIMELINE = Rpc("/raftkvpb.Backup/Timeline", TimelineRequest, TimelineResponse, repeatable=True)
 
 
 class Archived(NamedTuple):
-    """Keys of an archive, and the restore point at which they were read."""
+    """A restore point of an archive."""
 
-    keys: list[KeyValue]
+    file: Snapshot
     revision: int
     timeline: str
     warning: str | None
     """Why the cluster may never have had these values."""
 
 
-def from_archive(
-    client: Client, url: str, target: Target, selection: Selection, bars: ProgressBars, *, identity: str | None
-) -> Archived:
-    """Export a restore point of an archive to a temporary snapshot, and return the selected keys in it.
+@contextlib.contextmanager
+def from_archive(client: Client, url: str, target: Target, *, identity: str | None) -> Iterator[Archived]:
+    """Export a restore point of an archive to a temporary snapshot, and keep that open until the block ends.
 
     Args:
         client: client of the cluster.
         url: the location of the archive.
         target: the restore point. Without a timeline, it must be in the cluster's history.
-        selection: the keys to read.
-        bars: shows the progress and notes.
         identity: file with the private keys, if the archive is encrypted.
 
     Raises:
@@ -61,18 +59,19 @@ def from_archive(
         catalog, path = Catalog.read(bucket), os.path.join(directory, "snapshot.db")
         if not named:
             target = replace(target, timeline=_own_timeline(bucket, catalog, _ask(client)), ancestors=True)
-        done = export(bucket, make_decoder(identity), target, path, progress=byte_progress(bars))
+        with progress_bars(transient=True) as bars:
+            done = export(bucket, make_decoder(identity), target, path, progress=byte_progress(bars))
         # Ask again, because an export can take minutes.
         cluster = _ask(client)
         if (warning := _doubt(bucket, catalog, cluster, done)) is not None and not named:
             raise Failure(f"{warning}: to read it anyway, use --timeline {done.timeline}")
-        keys, _ = from_file(path, selection, done.point.revision, bars)
-    if warning is None and done.timeline == cluster.timeline and cluster.url != bucket.url:
-        warning = f"the cluster archives to {cluster.url}: check that {bucket.url} is that archive, or a copy of it"
-    for note in done.notes:
-        bars.print(f"Note: {note}")
-    bars.print(f"Read {done.point} of timeline {done.timeline}")
-    return Archived(keys, done.point.revision, done.timeline, warning)
+        if warning is None and done.timeline == cluster.timeline and cluster.url != bucket.url:
+            warning = f"the cluster archives to {cluster.url}: check that {bucket.url} is that archive, or a copy of it"
+        for note in done.notes:
+            print(f"Note: {note}", file=sys.stderr)
+        print(f"Read {done.point} of timeline {done.timeline}", file=sys.stderr)
+        with opened(path) as file:
+            yield Archived(file, done.point.revision, done.timeline, warning)
 
 
 def _ask(client: Client) -> TimelineResponse:

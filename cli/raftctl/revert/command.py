@@ -1,24 +1,30 @@
-"""The flags of `raftctl revert`, and its steps: read, show, ask and write."""
+"""The flags of `raftctl revert`, and its steps: read, show, check, ask and write."""
 
 import contextlib
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterator
+from itertools import islice
 
 import click
 
 from raftctl.backup import identity_option
+from raftctl.changes import Changes, ClusterChanges
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.flags import INT, Command, GoType, switch
+from raftctl.files import Snapshot, opened
+from raftctl.flags import INT, Command, GoType, force, skip_hash_check, switch
 from raftctl.golang import raw
+from raftctl.kubernetes.check import Check
 from raftctl.printers import write_line
+from raftctl.printers.values import name
+from raftctl.ranges import Spool
 from raftctl.revert import sources
+from raftctl.revert.deleted import Deletion, find_key, find_namespace
 from raftctl.revert.diff import describe
-from raftctl.revert.plan import Change, Selection, make_plan, split
-from raftctl.revert.writing import Writer, max_txn_bytes_option, max_txn_ops_option
+from raftctl.revert.plan import Change, Plan, Selection, make_plan, pairs, split
+from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_txn_ops_option
 from raftctl.session import session
 from raftkv.client import Client
-from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.protocol.times import parse_time
 from raftkv.system import files
 from raftkv.system.progress_bars import progress_bars
@@ -37,18 +43,21 @@ from raftkv.tools.doctor.wording import plural
     metavar="TIME",
     help='Time to go back to, in an archive: RFC 3339, local time without a zone, or "10m ago".',
 )
+@switch("--deleted", help="Go back to just before the deletion of KEY began, or that of the Namespace in --match.")
 @click.option(
     "--from",
     "source",
     type=click.Path(readable=False),
     metavar="URL_OR_FILE",
-    help="Read the old values from an archive or a snapshot file.",
+    help="Read the old values from an archive, a snapshot, or a copy of etcd's member/snap/db.",
 )
+@skip_hash_check
 @click.option("--timeline", metavar="ID", help="Timeline of the archive to read.  [default: the cluster's own history]")
 @identity_option
 @switch("--delete-new", help="Also delete keys that were created since.")
 @switch("--dry-run", help="Print the diff, and change nothing.")
 @switch("--yes", "-y", help="Do not ask.")
+@force
 @max_txn_ops_option
 @max_txn_bytes_option
 def revert(
@@ -58,12 +67,15 @@ def revert(
     globs: tuple[str, ...],
     rev: int | None,
     time: int | None,
+    deleted: bool,
     source: str | None,
+    skip_hash_check: bool,
     timeline: str | None,
     identity: str | None,
     delete_new: bool,
     dry_run: bool,
     yes: bool,
+    force: bool,
     max_txn_ops: int,
     max_txn_bytes: int,
 ) -> None:
@@ -74,83 +86,122 @@ def revert(
     is made after the diff, and can be repeated after an interruption. Keys that have a lease, or had one then, are
     skipped.
 
+    Nothing is written if a Kubernetes object would harm the API server, or would be deleted again.
+
     In an archive, only the cluster's own timeline and its ancestors are read. Any other needs --timeline, as does etcd.
 
     \b
     Examples:
       raftctl revert /app/config --rev 1200
+      raftctl revert /registry/secrets/shop/login --deleted
+      raftctl revert /registry/ --prefix --match /registry/namespaces/shop --deleted
       raftctl revert /app/ --prefix --match '*.json' --rev 1200 --dry-run
       raftctl revert /app/ --prefix --from backup.db --delete-new --yes
       raftctl revert /app/ --prefix --time "10m ago" --from s3://backups/production --identity backup.key
       raftctl revert /app/config --rev 1200 --from file:///mnt/backup --timeline 69a446e0e4d17386
     """
-    _check_restore_point(rev, time, has_default=source is not None and "://" not in source)
+    if deleted:
+        _check_deleted(rev=rev is not None, delete_new=delete_new, needs_match=prefix and not globs)
+    else:
+        _check_restore_point(rev, time, has_default=source is not None and "://" not in source)
     url = _archive_url(source, time=time, timeline=timeline, identity=identity)
     if not (dry_run or yes or sys.stdin.isatty()):
         raise Failure("cannot ask, because standard input is not a terminal: use --dry-run or --yes", BAD_ARGUMENTS)
     selection = Selection(raw(key), prefix, [raw(glob) for glob in globs])
     repeat, warning = "run the command again", None
-    with session().client() as client:
+    with session().client() as client, contextlib.ExitStack() as stack:
+        view = session().view
         # Reading a backup can take minutes, so a wrong endpoint or password should fail first.
         sources.current_revision(client, selection)
-        with progress_bars(transient=True) as bars, contextlib.ExitStack() as stack:
-            past: Iterable[KeyValue]
-            if url is not None:
-                # Imported here because they are slow, and the other sources do not need them.
-                from raftctl.revert.archive import from_archive
-                from raftkv.backup.archive import Target
+        file = None
+        if url is not None:
+            # Imported here because they are slow, and the other sources do not need them.
+            from raftctl.revert.archive import from_archive
+            from raftkv.backup.archive import Target
 
-                target = Target(rev, time, timeline)
-                past, rev, timeline, warning = from_archive(client, url, target, selection, bars, identity=identity)
-                if time is not None:
-                    # Suggest the exact revision, because "10m ago" would select a different restore point in the next
-                    # run.
-                    repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
-            elif source is not None:
-                past, rev = sources.from_file(source, selection, rev, bars)
-            else:
-                assert rev is not None
-                past = stack.enter_context(sources.from_cluster(client, selection, rev, bars))
-            present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
-            plan = make_plan(past, present, delete_new=delete_new)
-        batches = list(split(plan.writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes))
-        for line in describe(plan, rev, len(batches)):
+            archived = from_archive(client, url, Target(rev, time, timeline), identity=identity)
+            file, rev, timeline, warning = stack.enter_context(archived)
+            if time is not None and not deleted:
+                # Suggest the exact revision, because "10m ago" would select a different restore point in the next run.
+                repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
+        elif source is not None:
+            file = stack.enter_context(opened(source, skip_hash_check=skip_hash_check))
+        target: Deletion | None = Deletion(selection, rev or 0)
+        if deleted:
+            changes: Changes = file or stack.enter_context(ClusterChanges())
+            target = (find_namespace if prefix else find_key)(client, changes, selection, view)
+        if target is None:
+            write_line(f"{name(selection.key)} exists, and is not being deleted.\nNothing to revert.")
+            return
+        plan, rev = _plan(client, file, target, stack.enter_context(contextlib.closing(Spool())), delete_new=delete_new)
+
+        def batches() -> Iterator[list[Change]]:
+            return split(encrypted(plan.writes, view.keyring), max_ops=max_txn_ops, max_bytes=max_txn_bytes)
+
+        for line in describe(plan, rev, sum(1 for _ in batches()), view):
             write_line(line)
         if warning is not None:
             # It follows the diff, which would otherwise push it off the screen.
             sys.stdout.flush()
             print(f"Warning: {warning}", file=sys.stderr)
+        check = Check(client, view.keyring, is_revert=True)
+        for written, past, present in plan.writes:
+            check.add(written, None if past is None else past.value, b"" if present is None else present.value)
+        check.enforce(force=force)
         keys = plural(len(plan.writes), "key")
-        if not batches:
+        if not plan.writes:
             write_line("Nothing to revert.")
         elif not dry_run:
             if not yes:
                 _confirm(f"Revert {keys}?")
-            write_line(f"Reverted {keys} at revision {_write(client, batches, repeat)}.")
+            write_line(f"Reverted {keys} at revision {_write(client, batches, len(plan.writes), repeat)}.")
 
 
-def _write(client: Client, batches: list[list[Change]], repeat: str) -> int:
-    """Write the batches, and return the last revision."""
-    total = sum(map(len, batches))
+def _plan(
+    client: Client, file: Snapshot | None, target: Deletion, spool: Spool, *, delete_new: bool
+) -> tuple[Plan, int]:
+    """Compare the keys of the file, or of the cluster's history, with the current ones. Also return their revision."""
+    view, selection = session().view, target.selection
+    with contextlib.ExitStack() as stack:
+        past = None if file is None else sources.from_file(file.read, selection, target.revision)
+        with progress_bars(transient=True) as bars:
+            past = past or stack.enter_context(sources.from_cluster(client, selection, target.revision, bars))
+            present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
+        changes = target.missing(pairs(past, present), view)
+        return make_plan(changes, spool, view.keyring, delete_new=delete_new), past.revision
+
+
+def _write(client: Client, batches: Callable[[], Iterator[list[Change]]], total: int, repeat: str) -> int:
+    """Write the batches, which have `total` keys, and return the last revision."""
     writer = Writer(client, total, verb="reverted", plan="diff", repeat=repeat)
     with writer.reporting(), progress_bars(transient=True) as bars:
         # Check the later batches before writing the first. The confirmation prompt may have been open for minutes,
         # and a key that changed meanwhile should not leave the revert half done.
-        for number, batch in enumerate(batches[1:], 1):
-            bars.show("comparing", number, len(batches))
+        compared = 0
+        for batch in islice(batches(), 1, None):
+            bars.show("comparing", compared, total)
             writer.compare(batch)
+            compared += len(batch)
         show = bars.counter("writing")
-        for batch in batches:
+        for batch in batches():
             show(writer.written, total)
             writer.write(batch)
     return writer.revision
+
+
+def _check_deleted(*, rev: bool, delete_new: bool, needs_match: bool) -> None:
+    if rev or delete_new:
+        raise Failure(f"--deleted and {'--rev' if rev else '--delete-new'} cannot be used together", BAD_ARGUMENTS)
+    if needs_match:
+        remedy = "select its Namespace, as in --match /registry/namespaces/shop"
+        raise Failure(f"--deleted with --prefix brings back one namespace: {remedy}", BAD_ARGUMENTS)
 
 
 def _check_restore_point(revision: int | None, time_us: int | None, *, has_default: bool) -> None:
     if revision is not None and time_us is not None:
         raise Failure("--rev and --time cannot be used together", BAD_ARGUMENTS)
     if time_us is None and (not has_default if revision is None else revision < 1):
-        raise Failure("give the restore point: --rev with a revision of 1 or more, or --time", BAD_ARGUMENTS)
+        raise Failure("give the restore point: --rev with a revision of 1 or more, --time or --deleted", BAD_ARGUMENTS)
 
 
 def _archive_url(source: str | None, **archive_flags: object) -> str | None:
@@ -160,9 +211,9 @@ def _archive_url(source: str | None, **archive_flags: object) -> str | None:
     if source is not None and os.path.isdir(source):
         url = files.url_of_path(os.path.abspath(source))
         raise Failure(f"--from {source} is a directory: if it is an archive, use --from {url}", BAD_ARGUMENTS)
-    for name, value in archive_flags.items():
+    for flag, value in archive_flags.items():
         if value is not None:
-            raise Failure(f"--{name} needs an archive: give --from with the cluster's --backup-url", BAD_ARGUMENTS)
+            raise Failure(f"--{flag} needs an archive: give --from with the cluster's --backup-url", BAD_ARGUMENTS)
     return None
 
 

@@ -1,4 +1,4 @@
-"""Decides which keys a revert writes, in which order, and in which transactions. Without I/O."""
+"""Decides which keys a revert writes, in which order, and in which transactions."""
 
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
@@ -7,7 +7,9 @@ from fnmatch import fnmatchcase
 from itertools import groupby
 from typing import NamedTuple
 
-from raftkv.pb.kv_pb2 import KeyValue
+from raftctl.kubernetes.encryption import Keyring
+from raftctl.ranges import Spool
+from raftkv.pb.kv_pb2 import Event, KeyValue
 from raftkv.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest
 
 
@@ -41,40 +43,67 @@ class Change(NamedTuple):
         return 0 if self.present is None else self.present.mod_revision
 
 
+class Writes:
+    """Puts in the order in which their keys were first created, and then deletions in the same order.
+
+    A key is usually created after the keys that it refers to, so this order spares watchers dangling references.
+    The values are kept in a spool.
+    """
+
+    def __init__(self, spool: Spool) -> None:
+        self._spool = spool
+        self._order: list[tuple[bool, int]] = []
+
+    def append(self, change: Change) -> None:
+        """Add a write, before any iteration."""
+        self._spool.add(Event(kv=change.past, prev_kv=change.present).SerializeToString())
+        self._order.append(_creation(change))
+
+    def __len__(self) -> int:
+        return len(self._order)
+
+    def __iter__(self) -> Iterator[Change]:
+        for number in sorted(range(len(self)), key=self._order.__getitem__):
+            sides = Event.FromString(self._spool.page(number))
+            past, present = (kv if kv.key else None for kv in (sides.kv, sides.prev_kv))
+            yield Change(sides.kv.key or sides.prev_kv.key, past, present)
+
+
 @dataclass
 class Plan:
     """The selected keys, by what a revert does with them."""
 
-    writes: list[Change] = field(default_factory=list)
-    """Puts in the order in which their keys were first created, and then deletions in the same order."""
-    leased: list[Change] = field(default_factory=list)
-    """Keys that are skipped because they have a lease, or had one at the restore point.
+    writes: Writes
+    leased: dict[bytes, bool] = field(default_factory=dict)
+    """Keys that are skipped because they have a lease, or had one at the restore point (False).
 
     Restored without its lease, a key would never expire. A key with a live lease belongs to the lease's holder.
     """
-    kept: list[Change] = field(default_factory=list)
+    kept: list[bytes] = field(default_factory=list)
     """Keys that were created after the restore point, and stay because --delete-new was not given."""
     unchanged: int = 0
 
 
-def make_plan(past: Iterable[KeyValue], present: Iterable[KeyValue], *, delete_new: bool) -> Plan:
-    """Compare two sets of keys, each sorted by key. Only those that differ are kept in memory."""
-    plan = Plan()
-    for change in pairs(past, present):
-        _, old, new = change
+def make_plan(changes: Iterable[Change], spool: Spool, keyring: Keyring, *, delete_new: bool) -> Plan:
+    """Decide what to do with each of the `pairs`. The plan is valid while `spool` is open."""
+    plan = Plan(Writes(spool))
+    for change in changes:
+        key, old, new = change
         # Ignore revisions in the comparison, so that a repeated revert skips the keys that it has already written.
-        if old is not None and new is not None and (old.value, old.lease) == (new.value, new.lease):
+        if old is not None and new is not None and old.lease == new.lease and is_same(old, new, keyring):
             plan.unchanged += 1
         elif any(kv is not None and kv.lease for kv in (old, new)):
-            plan.leased.append(change)
+            plan.leased[key] = bool(new and new.lease)
         elif old is None and not delete_new:
-            plan.kept.append(change)
+            plan.kept.append(key)
         else:
             plan.writes.append(change)
-    # Write keys in their order of creation. A key is usually created after the keys that it refers to, so this order
-    # spares watchers dangling references.
-    plan.writes.sort(key=_creation)
     return plan
+
+
+def is_same(one: KeyValue, other: KeyValue, keyring: Keyring) -> bool:
+    """Return whether two versions of a key have the same plain text."""
+    return one.value == other.value or keyring.decrypt(one.key, one.value) == keyring.decrypt(other.key, other.value)
 
 
 def pairs(past: Iterable[KeyValue], present: Iterable[KeyValue]) -> Iterator[Change]:

@@ -2,12 +2,14 @@
 
 import contextlib
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import click
 
 from raftctl.client_errors import failure
 from raftctl.failure import Failure
+from raftctl.kubernetes.encryption import Keyring
+from raftctl.kubernetes.rules import stored_form
 from raftctl.printers.values import name
 from raftctl.revert.plan import Change, check, transaction
 from raftkv import errors
@@ -34,6 +36,14 @@ max_txn_bytes_option = click.option(
     metavar="N",
     help=f"Maximum size of a transaction with several keys.  [default: {MAX_TXN_BYTES}]",
 )
+
+
+def encrypted(changes: Iterable[Change], keyring: Keyring) -> Iterator[Change]:
+    """Yield changes whose values have the form in which the API server would store them."""
+    for change in changes:
+        if change.past is not None and keyring.path:
+            change.past.value = stored_form(keyring, change.key, change.past.value)
+        yield change
 
 
 class _Conflict(Exception):

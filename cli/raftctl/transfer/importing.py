@@ -18,13 +18,15 @@ import click
 
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.flags import Command, switch
+from raftctl.flags import Command, force, switch
 from raftctl.golang import raw
+from raftctl.kubernetes.check import Check
+from raftctl.kubernetes.encryption import Keyring
 from raftctl.printers import write_line
-from raftctl.printers.values import diff, name
-from raftctl.revert.plan import Change, Selection, pairs, split
+from raftctl.printers.values import name
+from raftctl.revert.plan import Change, Selection, is_same, pairs, split
 from raftctl.revert.sources import from_cluster
-from raftctl.revert.writing import Writer, max_txn_bytes_option, max_txn_ops_option
+from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_txn_ops_option
 from raftctl.session import session
 from raftctl.transfer.leases import NewLeases
 from raftctl.transfer.lines import Reader
@@ -58,6 +60,7 @@ _WRITES = (Action.CREATE, Action.OVERWRITE)
 @switch("--overwrite", help="Replace keys that exist with another value.")
 @switch("--skip-existing", help="Keep keys that exist with another value, and write the others.")
 @switch("--skip-leased", help="Leave out keys that had a lease.")
+@force
 @max_txn_ops_option
 @max_txn_bytes_option
 def import_keys(
@@ -68,6 +71,7 @@ def import_keys(
     overwrite: bool,
     skip_existing: bool,
     skip_leased: bool,
+    force: bool,
     max_txn_ops: int,
     max_txn_bytes: int,
 ) -> None:
@@ -78,6 +82,9 @@ def import_keys(
     deleted. Keys that are already equal are left alone, so the command can be repeated after an interruption.
 
     Keys that had a lease get a new one, with the time that was left at the export. Nobody renews it.
+
+    Nothing is written if a Kubernetes object would harm the API server. To copy objects to another namespace, use
+    `get -w manifest` and kubectl.
 
     \b
     Examples:
@@ -92,7 +99,8 @@ def import_keys(
         raise Failure("missing argument FILE: name an export, or pipe one in", BAD_ARGUMENTS)
     if_different = Action.OVERWRITE if overwrite else Action.KEEP if skip_existing else Action.CONFLICT
     with session().client() as client, contextlib.ExitStack() as stack:
-        export = _Export(stack.enter_context(_seekable(file)), file.name, dest_prefix)
+        keyring = session().view.keyring
+        export = _Export(stack.enter_context(_seekable(file)), file.name, dest_prefix, keyring)
         with progress_bars(transient=True) as bars:
             export.check(bars)
             present = stack.enter_context(from_cluster(client, Selection(export.prefix, prefix=True), 0, bars))
@@ -100,14 +108,22 @@ def import_keys(
         def plan() -> Iterator[tuple[Action, Change]]:
             for change in pairs(export, present):
                 if change.past is not None:
-                    yield _action(change.past, change.present, export.ttls, if_different, skip_leased), change
+                    yield _action(change.past, change.present, export, if_different, skip_leased), change
 
-        leases = NewLeases(client, export.ttls)
-        counts = _preview(plan()) if dry_run else _compare(plan(), export.keys, leases)
+        def checked() -> Iterator[tuple[Action, Change]]:
+            for action, change in plan():
+                if action in _WRITES and change.past is not None:
+                    replaced = change.present.value if change.present else b""
+                    check.add(change.key, change.past.value, replaced, origin=export.origin(change.key))
+                yield action, change
+
+        leases, check = NewLeases(client, export.ttls), Check(client, keyring)
+        counts = _preview(checked()) if dry_run else _compare(checked(), export.keys, leases)
         if dry_run:
             write_line(f"Dry run: {_listed(counts) or 'the export has no keys'}.")
         if counts[Action.CONFLICT]:
             raise _conflict(plan(), counts[Action.CONFLICT])
+        check.enforce(force=force)
         if dry_run:
             return
         total = sum(counts.pop(action, 0) for action in _WRITES)
@@ -115,7 +131,7 @@ def import_keys(
         with writer.reporting(), progress_bars(transient=True) as bars:
             show = bars.counter("writing")
             writes = (change for action, change in plan() if action in _WRITES)
-            for batch in split(writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes):
+            for batch in split(encrypted(writes, keyring), max_ops=max_txn_ops, max_bytes=max_txn_bytes):
                 leases.write(writer, batch)
                 show(writer.written, total)
     counts[Action.EXPIRED] += total - writer.written
@@ -143,8 +159,9 @@ def _seekable(file: BinaryIO) -> Iterator[IO[bytes]]:
 class _Export:
     """The keys of a file, with the names that they get at the destination. Call `check` first."""
 
-    def __init__(self, file: IO[bytes], label: str, dest_prefix: str | None) -> None:
+    def __init__(self, file: IO[bytes], label: str, dest_prefix: str | None, keyring: Keyring) -> None:
         self._file = file
+        self.keyring = keyring
         self._reader = Reader(file, "standard input" if label == "<stdin>" else label)
         self._dest_prefix = dest_prefix
         self.prefix = b""
@@ -171,24 +188,34 @@ class _Export:
             old, new = name(prefix), name(self.prefix)
             raise Failure(f"the key {old}a would become {new}a: use --dest-prefix {new}/", BAD_ARGUMENTS)
 
+    def origin(self, key: bytes) -> bytes:
+        """Return the name that a key has in the file."""
+        return self._reader.summary.prefix + key[len(self.prefix) :]
+
     def __iter__(self) -> Iterator[KeyValue]:
         old_prefix = self._reader.summary.prefix
         for kv, _ in self._reader:
-            kv.key = self.prefix + kv.key[len(old_prefix) :]
+            origin, kv.key = kv.key, self.prefix + kv.key[len(old_prefix) :]
+            if origin != kv.key and self.keyring.path:
+                kv.value = self.keyring.move(origin, kv.key, kv.value)
             if not kv.key:
                 raise Failure(f"the key {name(old_prefix)} would become empty: give a --dest-prefix that is not")
             yield kv
 
 
 def _action(
-    exported: KeyValue, present: KeyValue | None, ttls: dict[int, int], if_different: Action, skip_leased: bool
+    exported: KeyValue, present: KeyValue | None, export: _Export, if_different: Action, skip_leased: bool
 ) -> Action:
     if exported.lease and skip_leased:
         return Action.SKIP
     # An imported key has another lease than the exported one, so it matters only whether there is one.
-    if present is not None and (present.value, bool(present.lease)) == (exported.value, bool(exported.lease)):
+    if (
+        present is not None
+        and bool(present.lease) == bool(exported.lease)
+        and is_same(present, exported, export.keyring)
+    ):
         return Action.UNCHANGED
-    if exported.lease and not ttls[exported.lease]:
+    if exported.lease and not export.ttls[exported.lease]:
         return Action.EXPIRED
     return Action.CREATE if present is None else if_different
 
@@ -214,7 +241,9 @@ def _preview(plan: Iterable[tuple[Action, Change]]) -> Counter[Action]:
         if action is not Action.UNCHANGED:
             write_line(f"{action.name.lower()} {name(key)}")
         if action in (Action.OVERWRITE, Action.CONFLICT):
-            write_line("\n".join(diff(present, exported)) or " (the same value, but only one side has a lease)")
+            write_line(
+                "\n".join(session().view.diff(present, exported)) or " (the same value, but only one side has a lease)"
+            )
     return counts
 
 

@@ -19,7 +19,15 @@ from typing import NamedTuple, TypeVar
 from google.protobuf.message import DecodeError
 
 from raftkv.backup.snapshot.bbolt import DamagedFile, Database
-from raftkv.backup.snapshot.snapshot_file import OfflineError, Progress, Summary, content_bytes, no_progress, unreadable
+from raftkv.backup.snapshot.snapshot_file import (
+    OfflineError,
+    Progress,
+    Summary,
+    content_bytes,
+    no_progress,
+    unpacked,
+    unreadable,
+)
 from raftkv.pb import auth_pb2, kv_pb2
 from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import VARINT, decode_varint, split_tag
@@ -37,6 +45,7 @@ _COMPACTIONS = (b"scheduledCompactRev", b"finishedCompactRev")
 _ID = struct.Struct(">q")
 _INT64_MAX = (1 << 63) - 1
 _SUB_MAX = (1 << 32) - 1
+_PROGRESS_RECORDS = 1000
 
 
 class EtcdRecord(NamedTuple):
@@ -62,13 +71,16 @@ class EtcdFile:
     Every method raises OfflineError if the file is damaged or not an etcd snapshot.
     """
 
-    def __init__(self, path: str, *, skip_hash_check: bool = False, progress: Progress = no_progress) -> None:
-        """Open a file and verify the hash at its end, which takes as long as reading it."""
+    def __init__(self, path: str, *, skip_hash_check: bool | None = False, progress: Progress = no_progress) -> None:
+        """Open a file, which may be in gzip or zip, and verify the hash at its end. That takes as long as reading it.
+
+        If `skip_hash_check` is None, only a file without a hash is not verified.
+        """
         self.path = path
-        size = content_bytes(path, skip_hash_check=skip_hash_check, progress=progress)
         with contextlib.ExitStack() as failing:
-            with self._reading("is not an etcd snapshot"):
-                self._database = Database(path, size)
+            with unpacked(path, progress) as file, self._reading("is not an etcd snapshot"):
+                verify = None if skip_hash_check is None else not skip_hash_check
+                self._database = Database(file.fileno(), content_bytes(file, path, verify=verify, progress=progress))
             failing.callback(self._database.close)
             with self._reading():
                 self._buckets = dict(self._database.root.buckets())
@@ -120,16 +132,26 @@ class EtcdFile:
         except OSError as error:
             raise unreadable(self.path, error) from error
 
-    def records(self) -> Iterator[EtcdRecord]:
+    def records(self, progress: Progress = no_progress) -> Iterator[EtcdRecord]:
         """Iterate over all changes in the file, by revision."""
-        last = (0, -1)
+        last, done = (0, -1), 0
         with self._reading():
-            for key, value in self._buckets[_KEY].items():
+            for number, (key, value) in enumerate(self._buckets[_KEY].items()):
                 record = _record(key, value)
                 if (record.main, record.sub) <= last:
                     raise DamagedFile(f"revision {record.main}.{record.sub} appears twice")
-                last = record.main, record.sub
+                last, done = (record.main, record.sub), done + len(value)
+                if number % _PROGRESS_RECORDS == 0:
+                    progress(done, self.size_bytes)
                 yield record
+
+    def version(self, main: int, sub: int) -> kv_pb2.KeyValue:
+        """Read a version of a key again, which `records` has returned with this revision."""
+        packed = _REVISION.pack(main, b"_", sub)
+        with self._reading():
+            if (encoded := self._buckets[_KEY].get(packed)) is None:
+                raise DamagedFile(f"revision {main}.{sub} is not where the branch pages say")
+            return _record(packed, encoded).kv
 
     def summary(self) -> Summary:
         """Return what `etcdutl snapshot status` prints. The hash is a CRC-32C over all buckets.

@@ -1,17 +1,22 @@
-"""Snapshot files: a database, followed by its SHA-256.
+"""Snapshot files: a database, followed by its SHA-256. Backup tools often store them with gzip or zip.
 
 The database has etcd's format, which `etcd_file` describes.
 """
 
+import contextlib
 import hashlib
 import os
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from typing import IO, NamedTuple
+
+from raftkv.backup.snapshot.bbolt import pages
 
 DIGEST_BYTES = 32
 READ_BYTES = 1 << 20
 _PAGE_BYTES = 512
 """Size of which every database is a multiple. A remainder of `DIGEST_BYTES` shows that a file ends with a digest."""
+_GZIP, _ZIP = b"\x1f\x8b", b"PK"
+"""First bytes of a packed file. A database begins with zeros."""
 
 
 Progress = Callable[[int, int], None]
@@ -20,6 +25,10 @@ Progress = Callable[[int, int], None]
 
 class OfflineError(Exception):
     """A file or directory cannot be used. The message is one line that says what is wrong and what to do."""
+
+
+class MissingDigest(OfflineError):
+    """A database does not end with a digest, like one that was copied from a data directory of etcd."""
 
 
 def no_progress(done: int, whole: int) -> None:
@@ -44,49 +53,82 @@ class Summary(NamedTuple):
     """Version of etcd's storage format; empty before etcd 3.6."""
 
 
-def check_digest(path: str, progress: Progress = no_progress) -> int:
-    """Verify the digest at the end of a file. Return the size of the file without it.
+@contextlib.contextmanager
+def unpacked(path: str, progress: Progress = no_progress) -> Iterator[IO[bytes]]:
+    """Open a file for reading. Unpack gzip or zip into a private temporary file, which has no name.
 
     Raises:
-        OfflineError: the file cannot be read, or its digest is missing or wrong.
+        OfflineError: the file cannot be read or unpacked.
     """
     try:
         with open(path, "rb") as file:
-            size = os.fstat(file.fileno()).st_size - DIGEST_BYTES
-            digest, left = hashlib.sha256(), size
-            while left > 0 and (data := file.read(min(left, READ_BYTES))):
-                digest.update(data)
-                left -= len(data)
-                progress(size - left, size)
-            if size <= 0 or digest.digest() != file.read():
-                raise OfflineError(f"expected sha256 at the end of {path}: it is damaged, incomplete or not a snapshot")
+            if not file.peek(2).startswith((_GZIP, _ZIP)):
+                yield file
+                return
+            # Imported here because a member needs it only to restore such a file.
+            import tempfile
+
+            with tempfile.TemporaryFile() as copy:
+                _unpack(path, file, copy, progress)
+                yield copy
     except OSError as error:
         raise unreadable(path, error) from error
-    return size
 
 
-def content_bytes(path: str, *, skip_hash_check: bool, progress: Progress = no_progress) -> int:
-    """Return the size of a file without its digest, after verifying it unless `skip_hash_check` is set.
-
-    Raises:
-        OfflineError: the file cannot be read, or fails the verification.
-    """
-    if not skip_hash_check:
-        return check_digest(path, progress)
-    return _size(path) - DIGEST_BYTES * has_digest(path)
-
-
-def has_digest(path: str) -> bool:
-    """Whether a file has the size of whole pages and a digest.
-
-    Raises:
-        OfflineError: the file cannot be read.
-    """
-    return _size(path) % _PAGE_BYTES == DIGEST_BYTES
+def _unpack(path: str, file: IO[bytes], copy: IO[bytes], progress: Progress) -> None:
+    size = os.fstat(file.fileno()).st_size
+    for data in _contents(path, file):
+        try:
+            copy.write(data)
+            copy.flush()
+        except OSError as error:
+            remedy = "set TMPDIR to a directory with more free space"
+            raise OfflineError(f"cannot unpack {path} ({error.strerror}): {remedy}") from error
+        progress(file.tell(), size)
 
 
-def _size(path: str) -> int:
+def _contents(path: str, file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the contents of a gzip file, or of the only database in a zip file."""
+    import gzip
+    import zipfile
+
+    is_gzip = file.read(2) == _GZIP
+    file.seek(0)
     try:
-        return os.stat(path).st_size
-    except OSError as error:
-        raise unreadable(path, error) from error
+        with gzip.open(file) if is_gzip else zipfile.ZipFile(file) as packed:
+            if isinstance(packed, zipfile.ZipFile):
+                # RKE stores the state of its cluster beside the snapshot.
+                found = [one for one in packed.infolist() if pages.decode_meta(packed.open(one).read(_PAGE_BYTES))]
+                if len(found) != 1:
+                    raise ValueError(f"it holds {len(found)} snapshots instead of one")
+            contents = packed.open(found[0]) if isinstance(packed, zipfile.ZipFile) else packed
+            while data := contents.read(READ_BYTES):
+                yield data
+    # The two libraries pass on whatever their decompressors raise.
+    except Exception as error:
+        raise OfflineError(f"cannot unpack {path}: {error}") from error
+
+
+def content_bytes(file: IO[bytes], path: str, *, verify: bool | None, progress: Progress = no_progress) -> int:
+    """Return the size of a file without its digest. `verify`: whether to verify that; None: if the file has one.
+
+    Raises:
+        OfflineError: the file fails the verification. The message calls it `path`.
+        OSError: it cannot be read.
+    """
+    size = os.fstat(file.fileno()).st_size
+    has_digest = size % _PAGE_BYTES == DIGEST_BYTES
+    if not (has_digest if verify is None else verify):
+        return size - DIGEST_BYTES * has_digest
+    file.seek(0)
+    size -= DIGEST_BYTES
+    digest, left = hashlib.sha256(), size
+    while left > 0 and (data := file.read(min(left, READ_BYTES))):
+        digest.update(data)
+        left -= len(data)
+        progress(size - left, size)
+    if size <= 0 or digest.digest() != file.read():
+        file.seek(0)
+        kind = MissingDigest if not has_digest and pages.decode_meta(file.read(_PAGE_BYTES)) else OfflineError
+        raise kind(f"expected sha256 at the end of {path}: it is damaged, incomplete or not a snapshot")
+    return size

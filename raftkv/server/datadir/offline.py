@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from raftkv.backup.snapshot.conversion import convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
-from raftkv.backup.snapshot.snapshot_file import OfflineError, has_digest
+from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.protocol.status import StatusError
 from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
@@ -89,7 +89,7 @@ def hash_offline(path: str, revision: int = 0) -> EtcdHash:
     if os.path.isdir(path):
         with _stopped_member(path) as (_, backend):
             return _hash(backend, revision)
-    with EtcdFile(path, skip_hash_check=not has_digest(path)) as file, _temporary_store() as backend:
+    with EtcdFile(path, skip_hash_check=None) as file, _temporary_store() as backend:
         convert(file, backend)
         return _hash(backend, revision)
 

@@ -2,7 +2,8 @@
 
 A read just below the revision of a version returns the version before it. That chain ends where the key was created,
 and no read shows whether it existed earlier. A watch that reports only deletions finds the ends of the earlier chains.
-A watch of the puts would be simpler, but etcd sends up to 1,000 values in one response.
+A watch of the puts would be simpler, but etcd sends up to 1,000 values in one response. The changes of
+a whole prefix can only be found that way.
 """
 
 import time
@@ -10,7 +11,7 @@ from collections.abc import AsyncGenerator
 from typing import NamedTuple
 
 from raftkv import errors
-from raftkv.client import AsyncClient, Event, Item, Unavailable, WatchCompacted
+from raftkv.client import AsyncClient, AsyncWatch, Event, Item, Unavailable, WatchCompacted
 from raftkv.protocol.status import Code
 
 PROGRESS_SECONDS = 0.05
@@ -43,7 +44,7 @@ async def versions(client: AsyncClient, key: bytes, revision: int = 0) -> AsyncG
 
 
 class History:
-    """The changes of a key, across its deletions. The attributes are final once `changes` has ended.
+    """The changes of a key, across its deletions. The attributes are final once `changes` or `replay` has ended.
 
     Args:
         client: client of the cluster.
@@ -95,33 +96,44 @@ class History:
 
     async def _deletions(self, last: int) -> list[int]:
         """Return the retained revisions up to `last` that deleted the key, ascending. Set the attributes."""
-        found: list[int] = []
-        first = 1
-        while first <= last:
-            try:
-                found += await self._watch_deletions(first, last)
-                break
-            except WatchCompacted as error:
-                first = self.compacted_revision = error.compact_revision
-        return found
+        found = [event.revision async for batch in self.replay(last, puts=False) for event in batch]
+        return [revision for revision in found if revision >= self.compacted_revision]
 
-    async def _watch_deletions(self, first: int, last: int) -> list[int]:
-        found: list[int] = []
-        async with self._client.watch(self._key, start_revision=first, puts=False) as watch:
-            has_responded, deadline = False, time.monotonic() + self._timeout
-            while time.monotonic() < deadline:
-                if not await watch.wait(PROGRESS_SECONDS):
-                    watch.request_progress()
-                    continue
-                batch = await watch.next_batch()
-                found += [event.revision for event in batch.events if event.revision <= last]
-                if batch.revision >= last:
-                    return found
-                if batch.events:
-                    deadline = time.monotonic() + self._timeout
-                else:
-                    has_responded = True
-            if watch.problem or not has_responded:
-                raise watch.problem or Unavailable(Code.DEADLINE_EXCEEDED, "the watch did not catch up in time")
+    async def replay(self, last: int, *, prefix: bool = False, puts: bool) -> AsyncGenerator[list[Event[bytes]], None]:
+        """Yield the retained events up to revision `last` in batches, oldest first.
+
+        With `prefix`, they include all keys that begin with the key. With `puts`, they have the previous versions, and
+        without it they are only the deletions.
+
+        Raises:
+            ClientError: a request fails.
+        """
+        key, keys = (None, self._key) if prefix else (self._key, None)
+        while (first := self.compacted_revision or 1) <= last:
+            try:
+                async with self._client.watch(
+                    key, prefix=keys, start_revision=first, puts=puts, previous=puts
+                ) as watch:
+                    async for batch in self._batches(watch, last):
+                        yield batch
+                return
+            except WatchCompacted as error:
+                self.compacted_revision = error.compact_revision
+
+    async def _batches(self, watch: AsyncWatch[bytes], last: int) -> AsyncGenerator[list[Event[bytes]], None]:
+        has_responded, deadline = False, time.monotonic() + self._timeout
+        while time.monotonic() < deadline:
+            if not await watch.wait(PROGRESS_SECONDS):
+                watch.request_progress()
+                continue
+            batch = await watch.next_batch()
+            yield [event for event in batch.events if event.revision <= last]
+            if batch.revision >= last:
+                return
+            if batch.events:
+                deadline = time.monotonic() + self._timeout
+            else:
+                has_responded = True
+        if watch.problem or not has_responded:
+            raise watch.problem or Unavailable(Code.DEADLINE_EXCEEDED, "the watch did not catch up in time")
         self.confirmed = False
-        return found

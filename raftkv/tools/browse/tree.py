@@ -9,10 +9,10 @@ import time
 from collections import Counter
 from collections.abc import AsyncGenerator
 from os.path import commonprefix
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from raftkv import errors
-from raftkv.client import AsyncClient, rpcs
+from raftkv.client import rpcs
 from raftkv.client._core.scope import key_range
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.prefix import prefix_end
@@ -27,6 +27,13 @@ MAX_DESCENT = 8
 """Depth of a prefix, in slashes, from which `TreePage.inner` is no longer filled in."""
 
 
+class Caller(Protocol):
+    """An `AsyncClient`, or a stand-in that answers from a file."""
+
+    async def call(self, rpc: rpcs.Rpc[RangeRequest, RangeResponse], request: RangeRequest, /) -> RangeResponse:
+        """Return the response to a Range request."""
+
+
 class TreePage(NamedTuple):
     """Some children of a prefix, at one revision."""
 
@@ -39,7 +46,7 @@ class TreePage(NamedTuple):
     """First page of the only child, if that is a large folder."""
 
 
-async def all_children(client: AsyncClient, prefix: bytes, revision: int = 0) -> AsyncGenerator[TreePage, None]:
+async def all_children(client: Caller, prefix: bytes, revision: int = 0) -> AsyncGenerator[TreePage, None]:
     """Yield all pages of the folders and keys directly below a prefix, in key order.
 
     Without a `revision`, each page is read at the current one, so a compaction cannot end a slow listing.
@@ -64,7 +71,7 @@ async def all_children(client: AsyncClient, prefix: bytes, revision: int = 0) ->
 
 
 async def list_children(
-    client: AsyncClient,
+    client: Caller,
     prefix: bytes,
     start: bytes = b"",
     known: RangeResponse | None = None,

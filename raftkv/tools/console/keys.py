@@ -38,7 +38,7 @@ class KeyBrowser:
         item = await self._client.get(key_bytes(key), revision=revision)
         if item is None:
             return None
-        form, text = await asyncio.to_thread(show, item.value, self._objects)
+        form, text = await asyncio.to_thread(show, key_bytes(key), item.value, self._objects)
         lease = f"{item.lease:x}" if item.lease else ""
         return _version(item) | {"created": item.create_revision, "lease": lease, "form": form, "text": text}
 
@@ -59,7 +59,7 @@ class KeyBrowser:
         """Return the lines of a unified diff between the values at two revisions."""
         items = [await self._client.get(key_bytes(key), revision=revision) for revision in (before, after)]
         old, new = (item.value if item else None for item in items)
-        return await asyncio.to_thread(diff, old, new, self._objects)
+        return await asyncio.to_thread(diff, key_bytes(key), old, new, self._objects)
 
     async def save(self, key: str, text: str, revision: int) -> None:
         """Write a key if its mod revision is still `revision`; 0: if it does not exist. It keeps its lease.
@@ -70,7 +70,7 @@ class KeyBrowser:
         stored = await self._client.get(key_bytes(key))
         if (stored.revision if stored else 0) != revision:
             raise _conflict(revision)
-        value = parse(text, stored.value if stored else b"", self._objects)
+        value = await asyncio.to_thread(parse, key_bytes(key), text, stored.value if stored else b"", self._objects)
         try:
             await self._client.put(key_bytes(key), value, lease=stored.lease if stored else None, if_revision=revision)
         except Conflict:

@@ -2,8 +2,7 @@
 
 import difflib
 import re
-from collections.abc import Callable
-from typing import NamedTuple
+from typing import Protocol
 
 from raftkv.client._core import scope
 from raftkv.tools.browse.json_text import formatted_json
@@ -14,17 +13,28 @@ _NOT_EDITABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")
 _HEX_LINE_BYTES = 16
 
 
-class ObjectFormat(NamedTuple):
-    """Converts stored objects to YAML and back."""
+class ObjectFormat(Protocol):
+    """Converts stored objects to YAML and back, and guards their writes. The methods may block."""
 
-    to_yaml: Callable[[bytes], str | None]
-    """Returns None for a value that is not an object."""
-    from_yaml: Callable[[str, bytes], bytes]
-    """Takes the edited text and the stored value.
+    def to_yaml(self, key: bytes, value: bytes) -> str | None:
+        """Return an object as YAML, or None for another value."""
 
-    Raises:
-        ValueError: the text is invalid.
-    """
+    def from_yaml(self, key: bytes, text: str, stored: bytes) -> bytes:
+        """Return the value for the edited YAML of the value `stored`.
+
+        Raises:
+            ValueError: the text is invalid.
+        """
+
+    def checked(self, key: bytes, value: bytes, stored: bytes) -> bytes:
+        """Return what to write for any value that replaces `stored`, which is empty for a new key.
+
+        Raises:
+            ValueError: the value must not be written.
+        """
+
+    def diff(self, key: bytes, old: bytes | None, new: bytes | None) -> list[str] | None:
+        """Return the lines of a unified diff, or None if neither value is an object."""
 
 
 def key_text(key: str | bytes) -> str:
@@ -44,9 +54,9 @@ def key_bytes(text: str) -> bytes:
         raise SiteError(f"The key {text!r} must have one character per byte.") from None
 
 
-def show(value: bytes, objects: ObjectFormat | None) -> tuple[str, str]:
+def show(key: bytes, value: bytes, objects: ObjectFormat | None) -> tuple[str, str]:
     """Return the form in which a value is shown (yaml, text or hex), and its text."""
-    if objects and (text := objects.to_yaml(value)):
+    if objects and (text := objects.to_yaml(key, value)):
         return "yaml", text
     text = value.decode(errors="replace")
     if text.encode() == value and not _NOT_EDITABLE.search(text):
@@ -54,12 +64,12 @@ def show(value: bytes, objects: ObjectFormat | None) -> tuple[str, str]:
     return "hex", "\n".join(value[at : at + _HEX_LINE_BYTES].hex(" ") for at in range(0, len(value), _HEX_LINE_BYTES))
 
 
-def diff(old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> list[str]:
+def diff(key: bytes, old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> list[str]:
     """Return the lines of a unified diff between two values. None stands for a key that does not exist."""
-    values = [value for value in (old, new) if value is not None]
-    shown = {value: show(value, objects) for value in values}
-    texts = {value: text for value, (_, text) in shown.items()}
-    formatted = {value: text for value in values if shown[value][0] != "yaml" and (text := formatted_json(value))}
+    if objects and (lines := objects.diff(key, old, new)) is not None:
+        return lines
+    texts = {value: show(key, value, None)[1] for value in (old, new) if value is not None}
+    formatted = {value: text for value in texts if (text := formatted_json(value))}
     # Compare formatted JSON only if all values are JSON, and formatting does not hide a difference in whitespace.
     if len(set(formatted.values())) == len(texts):
         texts = formatted
@@ -67,16 +77,18 @@ def diff(old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> 
     return list(difflib.unified_diff(before, after, lineterm=""))[2:]
 
 
-def parse(text: str, stored: bytes, objects: ObjectFormat | None) -> bytes:
+def parse(key: bytes, text: str, stored: bytes, objects: ObjectFormat | None) -> bytes:
     """Convert edited text back to bytes. The text is in the form that `show` chose for the value `stored`.
 
     Raises:
-        SiteError: the text is invalid.
+        SiteError: the text is invalid, or the value must not be written.
     """
-    form, _ = show(stored, objects)
+    form, _ = show(key, stored, objects)
     try:
         if objects and form == "yaml":
-            return objects.from_yaml(text, stored)
-        return bytes.fromhex(text) if form == "hex" else text.encode()
+            value = objects.from_yaml(key, text, stored)
+        else:
+            value = bytes.fromhex(text) if form == "hex" else text.encode()
+        return objects.checked(key, value, stored) if objects else value
     except ValueError as error:
         raise SiteError(f"Not saved: {error}") from error

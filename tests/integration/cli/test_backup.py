@@ -19,7 +19,7 @@ from raftkv.backup.archive import BlockEncoder, Catalog, format_time, open_bucke
 from raftkv.backup.archive.manifests import read_label, write_message
 from raftkv.backup.archive.names import DAMAGED, LABEL, ArchiveSegment, BaseBackup, ManifestName, RestorePoint
 from raftkv.backup.archive.revisions import REVISION_MARGIN
-from raftkv.backup.snapshot import EtcdFile, range_of_file
+from raftkv.backup.snapshot import EtcdFile
 from raftkv.client import Put
 from raftkv.pb.archive_pb2 import TimelineManifest
 from raftkv.pb.log_pb2 import Ancestry
@@ -27,6 +27,7 @@ from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.times import parse_time
 from raftkv.testing import until
 from tests.support import secrets
+from tests.support.builders.etcd_files import range_of_file
 from tests.support.builders.restoring import restore_flags
 from tests.support.programs.processes import Cluster, cluster
 from tests.support.programs.raftctl import Result, run

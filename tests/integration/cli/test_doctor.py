@@ -220,10 +220,10 @@ def test_du_of_a_cluster_and_of_its_snapshot(kind: str, tmp_path: Path) -> None:
             r"   10 B     1  \xff\x0a",
             "2.1 KiB     5  total at revision 7",
         ]
-    saved = json.loads(raftctl("du", "/r/", "--snapshot", str(tmp_path / "backup.db"), "-w", "json").stdout)
+    saved = json.loads(raftctl("du", "/r/", "--from", str(tmp_path / "backup.db"), "-w", "json").stdout)
     assert (saved["revision"], saved["keys"], saved["bytes"], saved["history_bytes"]) == (7, 4, 2104, 5006)
     assert [one["prefix"] for one in saved["children"]] == ["/r/a/", "/r/b/", "/r/c"]
-    missing = raftctl("du", "--snapshot", str(tmp_path / "missing.db"))
+    missing = raftctl("du", "--from", str(tmp_path / "missing.db"))
     assert (missing.status, missing.stderr.startswith("Error: cannot read ")) == (1, True)
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from raftctl.kubernetes.edit import storage_key
 from raftctl.kubernetes.objects import decode
+from raftctl.kubernetes.places import storage_key
 from raftkv.client import Client
 from tests.integration.cli.streaming import RAFTCTL, Running
 from tests.support.paths import ROOT
@@ -102,7 +102,7 @@ def test_changes_are_printed_as_diffs(live: str) -> None:
     assert printed == (
         f'--- /dev/null\n+++ c\trevision {first}\n@@ -0,0 +1,2 @@\n+# c: not a Kubernetes object\n+"1"\n'
         f"--- {GADGET}\trevision 6\n+++ {GADGET}\trevision {first + 1}\n"
-        "@@ -26,7 +26,7 @@\n"
+        "@@ -10,7 +10,7 @@\n"
         "   namespace: shop\n   uid: 5db9b053-f126-4dd3-a598-ce5db0cf29bc\n spec:\n"
         "-  f: 1.5\n+  f: 2.5\n"
         '   "false": 1\n   list:\n   - a\n'
@@ -133,7 +133,7 @@ def test_a_changed_object_is_written_once(live: str, tmp_path: Path, key: str) -
         fresh = raftctl("--endpoints", live, "get", key, "-w", "yaml").stdout
         file.write_bytes(fresh.replace(b"  replicas: 0\n", b"  replicas: 3\n").replace(b"  f: 1.5\n", b"  f: 3\n"))
         done = raftctl("--endpoints", live, "put", "--filename", str(file))
-        assert (done.status, done.stdout, done.stderr) == (0, b"OK\n", WARNING.format(key))
+        assert (done.status, done.stdout.splitlines()[-1], done.stderr) == (0, b"OK", WARNING.format(key))
         stored = client.get(key)
     assert (stored.revision, stored.lease) == (before + 1, lease)
     changed = decode(stored.value)

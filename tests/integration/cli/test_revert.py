@@ -128,7 +128,7 @@ def test_keys_that_have_or_had_a_lease_are_skipped(keys: Keys) -> None:
 
 
 def test_binary_keys_and_values_come_back_and_do_not_reach_the_terminal(keys: Keys) -> None:
-    keys.client.put(keys.prefix.encode() + b"\xff\n", b"k8s\0\x1b[2J")
+    keys.client.put(keys.prefix.encode() + b"\xff\n", b"bin\0\x1b[2J")
     then = keys.put(empty="", escapes="\x1b[2J\tä\r", latin=b"\xe4")
     before = keys.values()
     keys.delete()

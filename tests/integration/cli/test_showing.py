@@ -69,16 +69,19 @@ def on_terminal(live: str, line: str, *, until: bytes = b"", **variables: str) -
 
 def test_a_terminal_shows_objects_as_yaml(live: str) -> None:
     expected = {key: f"{key}\n".encode() + raftctl(live, f"get {key} -w yaml").stdout for key in OBJECTS}
-    assert on_terminal(live, "get /registry --prefix") == b"".join(expected[key] for key in sorted(OBJECTS))
-    assert on_terminal(live, f"get {GADGET} --print-value-only") == expected[GADGET].partition(b"\n")[2]
-    event = b"PUT\n" + expected[DEPLOYMENT]
+    everything = on_terminal(live, "get /registry --prefix --show-managed-fields")
+    assert everything == b"".join(expected[key] for key in sorted(OBJECTS))
+    brief = {key: re.sub(rb"  managedFields:\n(  [ -].*\n)+", b"", text) for key, text in expected.items()}
+    assert brief[GADGET] != expected[GADGET]
+    assert on_terminal(live, f"get {GADGET} --print-value-only") == brief[GADGET].partition(b"\n")[2]
+    event = b"PUT\n" + brief[DEPLOYMENT]
     assert on_terminal(live, f"watch {DEPLOYMENT} --rev 1", until=event[-60:]) == event
 
 
 def test_a_terminal_gets_no_control_bytes(live: str) -> None:
     assert on_terminal(live, "get x/ --prefix").decode() == NOTE + (
         "x/binary\\x1b[2J\\n\n\\x00\\xff\\x0e\\x9b\\u009b\\u202e\n"
-        "x/encrypted\nk8s:enc:aesgcm:v1:key:\\xff\\x1b\n"
+        "x/encrypted\nencrypted (aesgcm v1 key)\n"
         'x/json\n{"b": 1,  "a": 2}\nx/number\n{"a": 1e999}\n'
         "x/text\ntwo\tlines\n\u00a0é \\\n"
         "x/\\xff\n\n"
@@ -100,8 +103,8 @@ def test_errors_and_warnings_do_not_pass_on_stored_control_bytes(live: str, tmp_
         finally:
             client.delete(key)
     lines = shown.decode().split("\n")
-    assert [line.partition(":")[0] for line in lines] == ["Warning", "OK", "Error", ""]
-    assert (all(map(str.isprintable, lines)), shown.count(rb"\x1b[2J")) == (True, 3)
+    assert [line.partition(":")[0] for line in lines[-4:]] == ["Warning", "OK", "Error", ""]
+    assert (shown.decode().replace("\n", "").replace("\t", "").isprintable(), shown.count(rb"\x1b[2J")) == (True, 5)
 
 
 def test_pipes_and_the_simple_format_keep_the_stored_bytes(live: str) -> None:
@@ -163,10 +166,17 @@ def test_revert_shows_the_diff_of_objects(live: str) -> None:
         then = client.put("undo/object", OBJECTS[DEPLOYMENT])
         client.put("undo/encoding", compress(OBJECTS[DEPLOYMENT]))
     edited = raftctl(live, "get undo/object -w yaml").stdout.replace(b"\n  replicas: 0\n", b"\n  replicas: 3\n")
-    assert raftctl(live, "put undo/object -f -", stdin=edited).status == 0
+    assert raftctl(live, "put undo/object -f - --force", stdin=edited).status == 0
     printed = raftctl(live, f"revert undo/ --prefix --rev {then} --dry-run").stdout.decode()
     changed = re.findall(r"^[-+](?:\(binary|  .*)", printed, re.MULTILINE)
-    assert changed == ["-(binary", "+(binary", "-  replicas: 3", "+  replicas: 0"]
+    assert changed == [
+        "-(binary",
+        "+(binary",
+        "-  generation: 2",
+        "+  generation: 1",
+        "-  replicas: 3",
+        "+  replicas: 0",
+    ]
 
 
 def test_the_error_for_a_deleted_object_names_the_revert_that_brings_it_back(live: str) -> None:
@@ -175,7 +185,7 @@ def test_the_error_for_a_deleted_object_names_the_revert_that_brings_it_back(liv
         saved = raftctl(live, "get 'gone object' -w yaml").stdout
         client.delete("gone object")
         advice = re.search("`raftctl (revert .*)`", raftctl(live, "put 'gone object' -f -", stdin=saved).stderr)
-        assert raftctl(live, f"{advice[1]} --yes").status == 0
+        assert raftctl(live, f"{advice[1]} --yes --force").status == 0
         assert client.get("gone object").value == OBJECTS[DEPLOYMENT]
 
 
@@ -239,7 +249,7 @@ def test_the_restore_command_of_kubernetes_guide(live: str, tmp_path: Path, monk
     # Both values are also names of commands.
     assert raftctl(live, "--data-dir backup snapshot --name status restore backup.db").status == 0
     assert (tmp_path / "backup" / "member").is_dir()
-    assert raftctl(live, "--print-value-only snapshot read-etcd backup.db get x/json").stdout.startswith(b'{"b"')
+    assert raftctl(live, "--print-value-only --from backup.db get x/json").stdout.startswith(b'{"b"')
 
 
 def test_an_ipv4_address_may_have_brackets(tmp_path: Path) -> None:

@@ -133,14 +133,20 @@ def test_changes_while_a_folder_loads_are_counted_once(page: Page, client: Clien
 @one_server
 def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client, url: str) -> None:
     stored = compress(cbor.dump(decode(OBJECTS["/registry/example.com/gadgets/shop/g"])))
-    client.put("g", stored)
-    page.goto(f"{url}#keys?key=g")
+    client.put("/shop/g", stored)
+    page.goto(f"{url}#keys?key=/shop/g")
+    edit(page, "  name: g\n", "  name: g\n  labels: {tier: 2}\n")
+    named(page, "button", "Save").click()
+    expect(page.get_by_role("dialog")).to_contain_text("metadata.labels.tier: 2 is not a string")
+    page.once("dialog", lambda question: question.accept())
+    page.keyboard.press("Escape")
     edit(page, "f: 1.5", "f: 2.5")
     save(page)
     expect(named(page, "group", "Value")).to_contain_text("f: 2.5")
     expected = decode(stored)
     expected["spec"]["f"] = 2.5
-    assert client.get("g").value == compress(cbor.dump(expected))
+    expected["metadata"]["generation"] += 1
+    assert client.get("/shop/g").value == compress(cbor.dump(expected))
 
 
 @both_servers
@@ -160,13 +166,16 @@ def test_a_kubernetes_object_is_edited_as_yaml_and_has_a_history(page: Page, cli
         save(page)
         expect(named(page, "group", "Value")).to_contain_text(after)
     expected["spec"]["replicas"] = 8
+    expected["metadata"]["generation"] = 3
     assert client.get(DEPLOYMENT).value.startswith(b"k8s\0")
     assert decode(client.get(DEPLOYMENT).value) == expected
 
     page.get_by_role("button", name="version 3").click()
-    expect(page.locator("del, ins")).to_have_text(["- replicas: 7", "+ replicas: 8"])
+    expect(page.locator("del, ins")).to_have_text(
+        ["- generation: 2", "+ generation: 3", "- replicas: 7", "+ replicas: 8"]
+    )
     page.get_by_role("combobox").select_option(f"revision {first:,}")
-    expect(page.locator("del, ins")).to_have_text([f"- {old}", "+ replicas: 8"])
+    expect(page.locator("del, ins")).to_have_text(["- generation: 1", "+ generation: 3", f"- {old}", "+ replicas: 8"])
     client.admin.compact(client.put("other", ""))
     named(page, "button", "Current value").click()
     expect(page.get_by_text("Earlier versions were compacted.")).to_be_visible()

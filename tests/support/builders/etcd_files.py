@@ -5,8 +5,10 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from raftkv.backup.snapshot import bbolt
+from raftkv.backup.snapshot import EtcdFile, bbolt
+from raftkv.backup.snapshot.keyspace import Keyspace
 from raftkv.pb import kv_pb2
+from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from tests.support.builders.bbolt_writer import Builder, inline_bucket
 
 
@@ -49,3 +51,11 @@ def write_buckets(path: Path, buckets: Mapping[bytes, Iterable[tuple[bytes, byte
     listed = [(name, list(items)) for name, items in buckets.items()]
     with path.open("wb") as file:
         file.writelines(bbolt.encode(listed, bbolt.measure(listed)))
+
+
+def range_of_file(file: EtcdFile, request: RangeRequest) -> RangeResponse:
+    """Return the whole response to a request, with its values."""
+    keys = Keyspace(file, request.key, request.range_end)
+    stubs = keys.range(request)
+    kvs = [kv for page in keys.pages(stubs.kvs) for kv in page.kvs]
+    return RangeResponse(header=stubs.header, kvs=kvs, more=stubs.more, count=stubs.count)

@@ -113,9 +113,11 @@ class ControlPlane(Kubectl):
         authority = Authority(directory)
         certificate, key = authority.issue("api-server", [address, "10.96.0.1", "kubernetes.default.svc"])
         (port,) = free_ports(1)
-        tokens, encryption = directory / "tokens.csv", directory / "encryption"
+        tokens = directory / "tokens.csv"
+        self.encryption = directory / "encryption"
+        """The file with the encryption configuration, which the API server reads when it starts."""
         tokens.write_text(f"{_TOKEN},admin,admin,system:masters\n")
-        encryption.write_text(json.dumps(_ENCRYPTION))
+        self.encryption.write_text(json.dumps(_ENCRYPTION))
         server = {"server": f"https://{address}:{port}", "certificate-authority": str(authority.file)}
         config = {
             "clusters": [{"name": "test", "cluster": server}],
@@ -129,7 +131,7 @@ class ControlPlane(Kubectl):
             *(f"--etcd-servers={servers}", f"--bind-address={address}", f"--secure-port={port}"),
             *(f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}", f"--token-auth-file={tokens}"),
             *service_flags(certificate, key, network),
-            f"--encryption-provider-config={encryption}",
+            f"--encryption-provider-config={self.encryption}",
         )
         self._controller_flags = (f"--root-ca-file={authority.file}", f"--flex-volume-plugin-dir={directory}/plugins")
 

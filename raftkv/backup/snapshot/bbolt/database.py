@@ -5,6 +5,7 @@ be in ascending order, which readers rely on. The file is read instead of mapped
 causes an error and not a signal.
 """
 
+import bisect
 import os
 from collections.abc import Iterator
 
@@ -21,9 +22,9 @@ class Database:
     Every method raises DamagedFile if the file is damaged, and OSError if it cannot be read.
     """
 
-    def __init__(self, path: str, size_bytes: int | None = None) -> None:
-        """Open a file and use its first `size_bytes` bytes; None: all of it."""
-        self._fd = files.open_file(path, os.O_RDONLY)
+    def __init__(self, file: str | int, size_bytes: int | None = None) -> None:
+        """Open a path, or duplicate a descriptor, and use the file's first `size_bytes` bytes; None: all of it."""
+        self._fd = os.dup(file) if isinstance(file, int) else files.open_file(file, os.O_RDONLY)
         try:
             self._size_bytes = os.fstat(self._fd).st_size if size_bytes is None else size_bytes
             self._meta = self._newest_meta()
@@ -108,6 +109,26 @@ class BoltBucket:
         self._root = root
         self._inline = inline
         self._where = where
+        self._branches: dict[int, list[tuple[bytes, int]]] = {}
+        """The first keys and the children of the branch pages that `get` has passed."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or None if it does not exist."""
+        if self._inline is not None:
+            return dict(self.items()).get(key)
+        page_id, seen = self._root, set[int]()
+        while page_id not in seen:
+            seen.add(page_id)
+            if page_id not in self._branches:
+                kind, count, page = self._database.page(page_id)
+                where = f"page {page_id} of {self._where}"
+                if kind == pages.LEAF:
+                    return next((one.value for one in pages.leaf(page, count, where) if one.key == key), None)
+                self._branches[page_id] = list(pages.branch(page, count, where))
+            if not (before := bisect.bisect_right(self._branches[page_id], key, key=lambda child: child[0])):
+                return None
+            _, page_id = self._branches[page_id][before - 1]
+        raise DamagedFile(f"page {page_id} appears twice in {self._where}")
 
     def elements(self) -> Iterator[Element]:
         """Iterate over keys and nested buckets. After a DamagedFile, the elements returned before were well-formed."""

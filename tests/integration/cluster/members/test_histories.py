@@ -236,7 +236,7 @@ def test_a_restored_member_does_not_stop_the_others_and_the_doctor_reports_both_
             member.stop()
         wait_gone(restored.endpoint, "strangers")
         run(running, salvage.replace("DATA_DIR FILE", f"{others[0].data} {tmp_path}/saved.db"))
-        assert "majority" in run(running, f"raftctl snapshot read-etcd {tmp_path}/saved.db get side")
+        assert "majority" in run(running, f"raftctl get --from {tmp_path}/saved.db side")
         add_and_start(running, others[0])
         check_healthy(running, [restored, others[0]])
 

@@ -81,7 +81,7 @@ def test_the_operator_keeps_the_forced_side(tmp_path: Path) -> None:
         assert [one["code"] for one in doctor(old[0].endpoint)["findings"] if one["severity"] != "note"] == ["yielded"]
         found = advised(running.endpoints, "yielded", Remedy.KEEP_OTHER_HISTORY, Remedy.ADD_STRANGERS)
         run(running, found["commands"][0].replace("yielded.db", f"{tmp_path}/saved.db"))
-        assert "only there" in run(running, f"raftctl snapshot read-etcd {tmp_path}/saved.db get 'old side'")
+        assert "only there" in run(running, f"raftctl get --from {tmp_path}/saved.db 'old side'")
         for member in old:
             member.stop()
         add_and_start(running, old[0])
@@ -97,7 +97,7 @@ def test_the_operator_keeps_the_side_that_has_yielded(tmp_path: Path) -> None:
         assert "does not yield" in refused.stderr
         forced.stop()
         run(running, salvage.replace("DATA_DIR FILE", f"{forced.data} {tmp_path}/saved.db"))
-        assert "only here" in run(running, f"raftctl snapshot read-etcd {tmp_path}/saved.db get 'forced side'")
+        assert "only here" in run(running, f"raftctl get --from {tmp_path}/saved.db 'forced side'")
         assert "no longer yields to forced-" in run(running, keep)
         check_healthy(running, old)
 

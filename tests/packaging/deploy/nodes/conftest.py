@@ -19,4 +19,5 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     before = host_state()
     with running_cluster(tmp_path_factory.mktemp("kubernetes")) as cluster:
         yield cluster
+        cluster.store.raftctl("doctor", "--objects", "/registry/")
     assert host_state() == before

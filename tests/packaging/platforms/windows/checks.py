@@ -211,7 +211,7 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
 
     assert b"after" in python("-m", "raftkv", "wal", "dump", str(data))
     raftctl("snapshot", "salvage", str(data), "salvaged.db")
-    assert raftctl("snapshot", "read-etcd", "salvaged.db", "get", "last") == b"last\nwrite\n"
+    assert raftctl("get", "last", "--from", "salvaged.db") == b"last\nwrite\n"
     raftctl("hashkv", "saved.db")
     raftctl("snapshot", "restore", "saved.db", "--data-dir=restored")
     member = start("raftkv", "--data-dir=restored", *address.flags())

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftkv.backup.snapshot import EtcdFile, OfflineError, range_of_file
+from raftkv.backup.snapshot import EtcdFile, OfflineError
 from raftkv.backup.snapshot.etcd_file import EtcdRecord, LeaseRecord
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.support.builders.etcd_files import database, revision, signed
+from tests.support.builders.etcd_files import database, range_of_file, revision, signed
 
 T = TypeVar("T")
 State = tuple[list[EtcdRecord], list[LeaseRecord], int]

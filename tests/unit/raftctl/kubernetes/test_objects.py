@@ -70,7 +70,7 @@ def test_other_json_is_shown_unchanged() -> None:
     ("value", "reason"),
     [
         (b"k8s:enc:aescbc:v1:key1:\x00\xff:a", "encrypted by the API server (aescbc v1 key1)"),
-        (b"k8s:enc:", "encrypted by the API server ()"),
+        (b"k8s:enc:", "encrypted by the API server (an unknown provider)"),
         (PROTOBUF + b"\n\x0e\n\x06old/v1\x12\x04Disk", "old/v1 Disk, which is not built into Kubernetes 1.38"),
         (b"", "no value"),
         (b"world", "not a Kubernetes object"),

@@ -2,6 +2,8 @@
 
 import pytest
 
+from raftctl.kubernetes.encryption import Keyring
+from raftctl.printers.view import View
 from raftctl.printers.yaml import YamlPrinter
 from raftkv.pb import kv_pb2, rpc_pb2
 
@@ -17,5 +19,5 @@ from raftkv.pb import kv_pb2, rpc_pb2
 def test_a_key_with_a_compacted_previous_value_is_not_shown_as_new(
     event: kv_pb2.Event, heading: str, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
-    YamlPrinter(hexadecimal=False).keys(rpc_pb2.WatchResponse(events=[event]))
+    YamlPrinter(hexadecimal=False, view=View(Keyring())).keys(rpc_pb2.WatchResponse(events=[event]))
     assert capsysbinary.readouterr().out.decode().splitlines()[0] == f"--- {heading}"

@@ -1,5 +1,4 @@
-"""Runs the recipe "Undo `kubectl delete namespace`" of docs/guides/undo.md under an API server and a controller
-manager."""
+"""Follows docs/guides/repair.md under a control plane, and checks each result through the API."""
 
 import json
 import pty
@@ -14,22 +13,23 @@ import pytest
 from raftkv.backup.archive import format_time
 from raftkv.client import Client
 from raftkv.testing import until
+from tests.support.builders.registry import check_objects
+from tests.support.builders.sample_registry import create_application
 from tests.support.paths import ROOT
 from tests.support.programs.control_plane import ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
-from tests.support.programs.servers import serve
+from tests.support.programs.servers import KINDS, serve
 
 pytestmark = pytest.mark.soak
 
-SECTION = (
-    (ROOT / "docs" / "guides" / "undo.md")
-    .read_text()
-    .split("\n## Undo `kubectl delete namespace`\n")[1]
-    .split("\n## ")[0]
-)
-BLOCKS = re.findall(r"^```sh\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL)
-KINDS = "deployments,replicasets,pods,services,configmaps,secrets,serviceaccounts,persistentvolumeclaims,widgets"
+BLOCKS = {
+    section.partition("\n")[0]: re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    for section in (ROOT / "docs" / "guides" / "repair.md").read_text().split("\n## ")
+}
+"""The commands of each section."""
+(SAVE,) = BLOCKS["# Repair a Kubernetes cluster from its store"]
+RESOURCES = "deployments,replicasets,pods,services,configmaps,secrets,serviceaccounts,persistentvolumeclaims,widgets"
 OWNED = 140
 """Number of ConfigMaps that the Deployment owns. They need more than one transaction."""
 PORT_REPAIR_SECONDS = 180
@@ -105,14 +105,15 @@ class Namespace:
         """Return the name and the contents of each object, by UID."""
         return {
             item["metadata"]["uid"]: (item["kind"], item["metadata"]["name"], item.get("spec"), item.get("data"))
-            for item in self.plane.get("-n", self.name, KINDS)["items"]
+            for item in self.plane.get("-n", self.name, RESOURCES)["items"]
         }
 
-    def shell(self, commands: str, **variables: str) -> list[str]:
+    def shell(self, commands: str, status: int = 0, **variables: str) -> list[str]:
         """Run commands on a terminal, answer their question with yes, and return the lines of their output."""
         program = self._directory / "raftctl"
         program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m raftctl "$@"\n')
         program.chmod(0o755)
+        variables |= {"RAFTCTL_ENCRYPTION_CONFIG": str(self.plane.encryption)}
         variables |= self.plane.variables | {"PATH": f"{self._directory}:{self.plane.variables['PATH']}"}
         ours, theirs = pty.openpty()
         with open(ours, "wb", buffering=0) as keyboard, open(theirs, "rb") as terminal:
@@ -129,11 +130,12 @@ class Namespace:
                 timeout=BOUND_SECONDS,
                 check=False,
             )
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == status, done.stderr
         return done.stdout.splitlines()
 
     def check_controllers(self, before: dict[str, tuple[object, ...]]) -> None:
         """Check that the controllers work with the objects that came back, and delete none of them."""
+        assert self.plane.get("namespace", self.name)["status"]["phase"] == "Active"
         pods = self.pods()
         self.own("00000000-0000-0000-0000-000000000000", "orphan")
         self.kubectl("wait", "--for=delete", "configmap/orphan", f"--timeout={START_SECONDS}s")
@@ -144,11 +146,80 @@ class Namespace:
         assert self.pods() > pods
 
 
-def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
-    find, wait, from_history, from_archive, check = BLOCKS
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_repairs_of_single_objects(tmp_path: Path, kind: str) -> None:
+    with serve(kind, tmp_path) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+        plane = ControlPlane(tmp_path / "kubernetes", endpoint)
+        shop, stage = (Namespace(plane, name, tmp_path, endpoint) for name in ("shop", "stage"))
+        with plane.api_server(), plane.controller_manager():
+            create_application(plane)
+            shop.kubectl("create", "secret", "generic", "login", "--from-literal=user=ann")
+            shop.shell(SAVE)
+            printed = shop.shell(*BLOCKS["Read an object or a Secret"])
+            assert (printed[1].split(), "  user: YW5u" in printed) == (["1", "/registry/secrets/shop/login"], True)
+
+            readme = re.search(
+                r"^```sh\n(kubectl delete secret.*?)^```$", (ROOT / "README.md").read_text(), re.M | re.S
+            )
+            (revert,), before = BLOCKS["Bring back a deleted object"], plane.get("-n", "shop", "secret/login")
+            for commands in (readme[1], f"kubectl delete secret login -n shop\n{revert}"):
+                shop.shell(commands)
+                after = plane.get("-n", "shop", "secret/login")
+                assert (after["data"], after["metadata"]["uid"]) == (before["data"], before["metadata"]["uid"])
+
+            # A volume that is deleted while it is bound stays terminating.
+            shop.kubectl("create", "--filename=-", stdin=STORAGE.replace("NAME", "shop").rpartition("---")[0])
+            until(lambda: shop.volume() == "Bound", "the volume is bound", START_SECONDS, pause=1)
+            plane.kubectl("delete", "persistentvolume", "shop", "--wait=false")
+            shop.shell(revert.replace("secrets/shop/login", "persistentvolumes/shop"))
+            assert "deletionTimestamp" not in plane.get("persistentvolume", "shop")["metadata"]
+
+            for number in range(40):
+                patch = json.dumps({"data": {"currency": str(number)}})
+                shop.kubectl("patch", "configmap/settings", "-p", patch, f"--field-manager={'ab'[number % 2]}")
+            printed = shop.shell(*BLOCKS["Find out what happened"])
+            assert re.fullmatch(
+                r" *41 .* /registry/configmaps/shop/settings +a \(20\), b \(20\), kubectl-create \(1\)", printed[1]
+            )
+            assert [line[:5] for line in re.findall(r", (by \w+ at .*)", "\n".join(printed))] == [
+                "by b ",
+                "by a ",
+                "by b ",
+            ]
+            assert len(printed) < 60
+
+            before = plane.get("-n", "shop", "deployment/web", "--show-managed-fields")["metadata"]
+            until(lambda: len(shop.pods()) == 2, "there are two pods", START_SECONDS, pause=1)
+            shop.shell(*BLOCKS["Edit an object"])
+            shop.kubectl(
+                "wait", "deployment/web", f"--for=jsonpath={{.status.observedGeneration}}={before['generation'] + 1}"
+            )
+            until(lambda: len(shop.pods()) == 3, "there is a third pod", START_SECONDS, pause=1)
+
+            pods = shop.pods()
+            plane.kubectl("create", "namespace", "stage")
+            shop.shell(*BLOCKS["Copy an object to another namespace or cluster"])
+            until(lambda: len(stage.pods()) == 3, "the copy has pods", START_SECONDS, pause=1)
+            stage.kubectl("delete", "deployment/web", "--cascade=foreground")
+            assert shop.pods() == pods
+            check_objects("--endpoints", endpoint)
+
+        doctor, revert = BLOCKS["Find the value that stops the API server"]
+        intact = client.get("/registry/configmaps/shop/settings")
+        client.put(intact.key, intact.value[:-20])
+        assert f"  - {intact.key}: it is a damaged Kubernetes object" in shop.shell(doctor, status=7)
+        shop.shell(revert, REV=str(intact.revision))
+        shop.shell(doctor)
+        with plane.api_server():
+            assert shop.kubectl("get", "configmaps", "-o=jsonpath={..currency}") == "39"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_deleted_namespace_comes_back(tmp_path: Path, kind: str) -> None:
+    wait, from_history, from_archive, check = BLOCKS["Bring back a deleted namespace"]
     url = f"file://{tmp_path}/archive"
     with (
-        serve("raftkv", tmp_path, flags=("--backup-url", url)) as endpoint,
+        serve(kind, tmp_path, flags=("--backup-url", url) if kind == "raftkv" else ()) as endpoint,
         Client(endpoint, timeout=CALL_SECONDS) as client,
     ):
         plane = ControlPlane(tmp_path / "kubernetes", endpoint)
@@ -169,7 +240,7 @@ def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
                 neighbour.fill(30081)
                 before = shop.objects()
                 plane.kubectl("delete", "namespace", "shop", "--wait=false")
-                revision = shop.shell(find)[-1]
+                shop.shell(SAVE)
                 shop.shell(wait)
                 until(lambda: shop.volume() == "Released", "the volume is released", START_SECONDS, pause=1)
                 assert shop.objects() == {}
@@ -177,15 +248,18 @@ def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
                 others = neighbour.objects()
             client.admin.compact(client.range("none").revision)
 
-            printed = shop.shell(from_history, REV=revision)
+            printed = shop.shell(from_history)
             print(*printed[-3:], sep="\n")
             assert printed[-2].startswith("This needs 2 transactions")
             assert any(line.startswith("skipped /registry/events/shop/") for line in printed)
-            assert shop.shell(check) == ["Active"]
+            assert shop.shell(check) == []
             assert (shop.objects(), neighbour.objects()) == (before, others)
 
             with plane.controller_manager():
                 shop.check_controllers(before)
+                check_objects("--endpoints", endpoint, "--encryption-config", str(plane.encryption))
+                if kind == "etcd":
+                    return
 
                 # The second deletion is undone from the archive, after another Service has taken the address and port.
                 time_before = format_time(time.time_ns() // 1000)
@@ -196,7 +270,7 @@ def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
             service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "rival"}, "spec": rival}
             plane.kubectl("create", "--filename=-", stdin=json.dumps(service))
             print(*neighbour.shell(from_archive, BACKUP_URL=url, BEFORE=time_before)[-3:], sep="\n")
-            assert neighbour.shell(check) == ["Active", address, "30081"]
+            assert neighbour.shell(check) == [address, "30081"]
             plane.kubectl("delete", "service", "rival")
             with plane.controller_manager():
                 neighbour.check_controllers(others)

@@ -1,0 +1,79 @@
+"""The retained changes of keys, from a cluster or a file."""
+
+import contextlib
+from collections.abc import AsyncGenerator, Callable, Iterator
+from typing import Protocol
+
+from raftctl.blocking import iterating
+from raftctl.messages import event_message
+from raftctl.session import session
+from raftkv.client._core.scope import key_range
+from raftkv.client.rpcs import RANGE
+from raftkv.pb.kv_pb2 import Event
+from raftkv.pb.rpc_pb2 import RangeRequest
+from raftkv.tools.browse.history import History
+
+
+class Changes(Protocol):
+    """A source of events, each with its previous version if that is retained.
+
+    The attributes are those of `History`, and final once an iteration has ended.
+    """
+
+    compacted_revision: int
+    confirmed: bool
+
+    def history(self, key: bytes) -> Iterator[Event]:
+        """Yield the changes of a key, newest first."""
+
+    def histories(self, prefix: bytes, wanted: Callable[[bytes], bool]) -> dict[bytes, Iterator[Event]]:
+        """Return the `history` of at least those `wanted` keys with a prefix that have been deleted."""
+
+    def replay(self, key: bytes, *, prefix: bool) -> Iterator[Event]:
+        """Yield the changes of a key or a prefix since the last compaction, oldest first."""
+
+
+class ClusterChanges(contextlib.ExitStack):
+    """The `Changes` of the running command's cluster. The end of its block ends all iterations."""
+
+    compacted_revision = 0
+    confirmed = True
+
+    def history(self, key: bytes) -> Iterator[Event]:
+        """See `Changes`."""
+
+        async def read(found: History, last: int) -> AsyncGenerator[list[Event], None]:
+            async for event in found.changes():
+                yield [event_message(event)]
+
+        return self._events(key, read)
+
+    def histories(self, prefix: bytes, wanted: Callable[[bytes], bool]) -> dict[bytes, Iterator[Event]]:
+        """See `Changes`."""
+        deleted = (event.kv.key for event in self.replay(prefix, prefix=True, puts=False))
+        return {key: self.history(key) for key in filter(wanted, deleted)}
+
+    def replay(self, key: bytes, *, prefix: bool, puts: bool = True) -> Iterator[Event]:
+        """See `Changes`. Without `puts`, yield only deletions."""
+
+        async def read(found: History, last: int) -> AsyncGenerator[list[Event], None]:
+            async for batch in found.replay(last, prefix=prefix, puts=puts):
+                yield list(map(event_message, batch))
+
+        return self._events(key, read)
+
+    def _events(self, key: bytes, read: Callable[[History, int], AsyncGenerator[list[Event], None]]) -> Iterator[Event]:
+        client = session().async_client()
+        found = History(client, key, session()["command-timeout"])
+
+        async def batches() -> AsyncGenerator[list[Event], None]:
+            async with client:
+                now = await client.call(RANGE, RangeRequest(key=key_range(None, prefix=key)[0], count_only=True))
+                async with contextlib.aclosing(read(found, now.header.revision)) as source:
+                    async for batch in source:
+                        yield batch
+
+        for batch in self.enter_context(iterating(batches())):
+            self.confirmed = found.confirmed
+            yield from batch
+        self.compacted_revision, self.confirmed = found.compacted_revision, found.confirmed

@@ -1,0 +1,64 @@
+"""doctor --objects: applies the check of Kubernetes objects to stored keys."""
+
+from raftctl.kubernetes.check import Check
+from raftctl.kubernetes.rules import Rule
+from raftctl.printers.values import name
+from raftctl.revert.plan import Selection
+from raftctl.revert.sources import from_cluster
+from raftctl.session import session
+from raftkv.system.progress_bars import progress_bars
+from raftkv.tools.doctor.remedies import Advice
+from raftkv.tools.doctor.report import Finding, Report, Severity
+from raftkv.tools.doctor.wording import plural
+
+_FINDINGS = {
+    Rule.KEY: ("object-key", "Objects are stored under other names than their own."),
+    Rule.DAMAGE: ("object-damaged", "Values are damaged."),
+    Rule.ENCRYPTION: ("object-encryption", "The API server may be unable to decrypt values."),
+    Rule.VERSION: ("object-version", "Objects have a version that their definition lacks."),
+    Rule.ACCESS: ("object-unchecked", "Objects could not be checked."),
+}
+"""The code and the summary of each rule that stored keys can break."""
+
+
+def examine_objects(prefix: bytes) -> Report:
+    """Return a report without members, with one finding for each broken rule.
+
+    Raises:
+        ClientError: a request failed.
+    """
+    keyring = session().view.keyring
+    with (
+        session().client() as client,
+        progress_bars(transient=True) as bars,
+        from_cluster(client, Selection(prefix, prefix=True), 0, bars) as found,
+    ):
+        check, show = Check(client, keyring), bars.counter("checking")
+        for done, kv in enumerate(found):
+            check.add_stored(kv.key, kv.value)
+            show(done, found.count)
+        problems = check.problems()
+    findings = []
+    for rule, lines in problems.items():
+        # Without the configuration, the first value after a rotation looks like one with a retired key.
+        is_unsure = rule is Rule.ACCESS or (rule is Rule.ENCRYPTION and not keyring.path)
+        severity: Severity = "warning" if is_unsure else "critical"
+        code, summary = _FINDINGS[rule]
+        findings.append(Finding(severity, code, [], summary, lines, Advice(rule.value)))
+    findings.sort(key=lambda finding: finding.severity != "critical")
+    count = sum(map(len, problems.values()))
+    summary = f"{plural(count, 'problem') if count else 'No problem'} in {plural(found.count, 'key')}"
+    summary += f" with the prefix {name(prefix)}." if prefix else "."
+    if check.unreadable:
+        summary += f" The contents of {plural(check.unreadable, 'encrypted value')} could not be checked."
+    return Report(
+        "healthy" if not findings else "critical" if findings[0].severity == "critical" else "warning",
+        summary,
+        voters=0,
+        working_voters=0,
+        tolerated_failures=None,
+        backup_age_seconds=None,
+        observed_seconds=0,
+        members=[],
+        findings=findings,
+    )

@@ -1,0 +1,136 @@
+"""Writes an edited Kubernetes object back to the key that it was read from, for `put --filename` and the console."""
+
+import contextlib
+import shlex
+import sys
+from functools import partial
+from typing import BinaryIO
+
+from yaml import YAMLError
+
+from raftctl.failure import Failure
+from raftctl.golang import raw
+from raftctl.kubernetes.check import Check
+from raftctl.kubernetes.encode import encode
+from raftctl.kubernetes.encryption import label
+from raftctl.kubernetes.objects import Json, NotAnObject, decode, identity
+from raftctl.kubernetes.places import storage_key
+from raftctl.kubernetes.rules import Rule, finalizing_command, stored_form
+from raftctl.kubernetes.yaml import load
+from raftctl.messages import key_value
+from raftctl.printers import write_line
+from raftctl.printers.values import name
+from raftctl.session import session
+from raftkv.client import rpcs
+from raftkv.pb import rpc_pb2
+from raftkv.pb.kv_pb2 import KeyValue
+
+
+def edited(shown: Json, stored: bytes) -> bytes:
+    """Return the plain value that replaces the plain value `stored`, with the bookkeeping of the API server.
+
+    Omitted managedFields are kept. The generation rises if anything outside of metadata and status changes.
+
+    Raises:
+        ValueError: `shown` is another object, or has invalid fields.
+        NotAnObject: `stored` cannot be decoded.
+    """
+    before = decode(stored)
+    if identity(shown) != identity(before):
+        raise ValueError("apiVersion, kind, name, namespace and uid must stay the same")
+    kept = {field: value for field, value in before["metadata"].items() if field in ("managedFields", "generation")}
+    shown = shown | {"metadata": kept | shown["metadata"]}
+    value, generation = encode(shown, stored), kept.get("generation")
+    # Compare the decoded value, in which 0.5 and 500m are the same quantity.
+    if generation and isinstance(generation, int) and _desired(decode(value)) != _desired(before):
+        shown["metadata"]["generation"] = generation + 1
+        value = encode(shown, stored)
+    return value
+
+
+def _desired(shown: Json) -> Json:
+    return {field: value for field, value in shown.items() if field not in ("metadata", "status")}
+
+
+def check_edit(check: Check, key: bytes, value: bytes, stored: bytes, plain: bytes) -> None:
+    """Add the write of an edited `value` to a check. It replaces `stored`, whose plain text is `plain`."""
+    check.add(key, value, stored)
+    with contextlib.suppress(NotAnObject):
+        before, after = decode(plain), decode(value)
+        if identity(before) and identity(after) and (command := finalizing_command(before, after)):
+            check.refuse(key, Rule.FINALIZER, f"without its last finalizer, it would stay terminating. Run: {command}")
+
+
+def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> None:
+    """Print the diff of an object that `get -w yaml` printed, and write it unless its key has changed since.
+
+    `file` has the object as YAML or JSON, with the metadata.resourceVersion that was read. Without `key`, it is written
+    where the API server stores such an object.
+
+    Raises:
+        Failure: the file is not an object, its key holds another one, the object was changed, or it fails the check.
+    """
+    printer, view = session().printer(), session().view
+    shown = _read(file)
+    key, revision = key or storage_key(shown), int(shown["metadata"]["resourceVersion"])
+    changed = Failure(
+        f"{key} was changed after revision {revision}, at which it was read. Read it again, and repeat the change"
+    )
+    with session().client() as client:
+        if (item := client.get(raw(key))) is None:
+            raise Failure(
+                f"{key} does not exist. If it was deleted, bring it back with `raftctl revert {shlex.quote(key)} "
+                "--deleted`. If the object is stored elsewhere, name its key: raftctl put KEY -f FILE"
+            )
+        stored = key_value(item)
+        plain = view.plain(stored).value
+        try:
+            if identity(shown) != identity(decode(plain)):
+                raise Failure(f"{key} holds a different object than {file.name}")
+            value = edited(shown, plain)
+        except NotAnObject as error:
+            remedy = ": give an --encryption-config with that key" if label(plain) else ""
+            raise Failure(f"{key} cannot be written: it is {error}{remedy}") from error
+        except ValueError as error:
+            raise Failure(f"{file.name}: {error}") from error
+        if stored.mod_revision != revision:
+            raise changed
+        hunks = view.diff(KeyValue(key=stored.key, value=plain), KeyValue(key=stored.key, value=value))
+        # The other formats are read by programs.
+        tell = write_line if session().form == "simple" else partial(print, file=sys.stderr)
+        for line in (f"--- {name(stored.key)}\tmod revision {revision}", f"+++ {name(stored.key)}\tedited", *hunks):
+            tell(line)
+        check = Check(client, view.keyring)
+        check_edit(check, stored.key, value, stored.value, plain)
+        check.enforce(force=force)
+        if dry_run:
+            return
+        warning = "bypasses the API server: the object is neither validated nor defaulted"
+        print(f"Warning: {name(stored.key)} {warning}", file=sys.stderr)
+        # Build the transaction by hand: the output formats need the response header, which `Client.put` lacks.
+        request = rpc_pb2.TxnRequest()
+        request.compare.add(key=stored.key, target="MOD", result="EQUAL", mod_revision=revision)
+        # Keep the key's lease, because Kubernetes relies on it to expire Event objects.
+        put = rpc_pb2.PutRequest(key=stored.key, value=stored_form(view.keyring, stored.key, value), ignore_lease=True)
+        request.success.add(request_put=put)
+        if not (response := client.call(rpcs.TXN, request)).succeeded:
+            raise changed
+    printer.keys(rpc_pb2.PutResponse(header=response.header))
+
+
+def _read(file: BinaryIO) -> Json:
+    try:
+        shown = load(file.read())
+    except (YAMLError, UnicodeDecodeError, RecursionError) as error:
+        raise Failure(f"{file.name} is not YAML: {error}") from error
+    named = isinstance(shown, dict) and all(isinstance(shown.get(name), str) for name in ("apiVersion", "kind"))
+    metadata = shown.get("metadata") if named else None
+    if not isinstance(metadata, dict) or not isinstance(metadata.get("name"), str):
+        raise Failure(f"{file.name} is not a Kubernetes object: it needs apiVersion, kind and metadata.name")
+    if not str(metadata.get("resourceVersion", "")).isdecimal():
+        raise Failure(
+            f"{file.name} has no metadata.resourceVersion, which guards against overwriting a newer object: "
+            "change what raftctl get KEY -w yaml prints"
+        )
+    assert isinstance(shown, dict)
+    return shown

@@ -1,0 +1,288 @@
+"""The check before each write of a Kubernetes object, which `revert`, `import`, `put -f` and the console share.
+
+raftctl writes past the API server, which trusts what it finds in the store. A command adds all its writes, and then
+calls `enforce` before the first one. Values that are no objects break no rule, unless they lie among objects.
+"""
+
+import sys
+from collections.abc import Callable, Iterator
+from functools import cache, partial
+from typing import NamedTuple
+
+from raftctl.failure import Failure, warn
+from raftctl.golang import quote, raw
+from raftctl.kubernetes import rules
+from raftctl.kubernetes.encryption import Keyring, is_bound, label
+from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, outline
+from raftctl.kubernetes.places import ROOT, Place, group, is_built_in, locate, storage_key
+from raftctl.kubernetes.resources import Resource, scan
+from raftctl.kubernetes.rules import Problem, Rule
+from raftkv import errors
+from raftkv.client import Client
+from raftkv.tools.doctor.wording import plural
+
+_DEFINITIONS = b"apiextensions.k8s.io/customresourcedefinitions/"
+
+Broken = Iterator[tuple[Rule, str]]
+"""The rules that one key breaks, each with the reason."""
+
+
+class _Facts(NamedTuple):
+    """What the rules for other objects need to know about one. The defaults stand for one that cannot be read."""
+
+    uid: object = None
+    is_terminating: bool = False
+    versions: set[str] | None = None
+
+
+class Check:
+    """Collects the problems of a plan, or of stored keys. Its methods raise `ClientError` if a read fails."""
+
+    def __init__(self, client: Client, keyring: Keyring, *, is_revert: bool = False) -> None:
+        """`is_revert`: also refuse what Kubernetes would delete again. Real clusters hold such objects for a while."""
+        self._client, self._keyring, self._is_revert = client, keyring, is_revert
+        self._resource = cache(lambda folder: Resource(client, folder, keyring))
+        self._stored = cache(self._read_facts)
+        self._keys_by_name = cache(self._read_keys)
+        self._planned: dict[bytes, _Facts | None] = {}
+        """The objects that the plan writes, and None for the keys that it deletes."""
+        self._problems: list[Problem] = []
+        self._postponed: list[tuple[bytes, Callable[[], Broken]]] = []
+        """The rules that depend on the whole plan."""
+        self.unreadable = 0
+        """Number of encrypted values whose contents could not be checked."""
+
+    def add(self, key: bytes, value: bytes | None, present: bytes = b"", *, origin: bytes = b"") -> None:
+        """Check a write of `rules.stored_form(value)`.
+
+        Args:
+            key: the key to write.
+            value: the plain or encrypted value; None: the key is deleted.
+            present: the value that it replaces.
+            origin: the key under which the value was stored, if that is another.
+        """
+        if value is None:
+            self._planned[key] = None
+            return
+        plain = self._keyring.decrypt(key, value)
+        is_suspect = key.startswith(f"{ROOT}/".encode()) or present.startswith(PROTOBUF) or bool(label(present))
+        self._apply(key, self._contents(key, plain, self._keyring.decrypt(key, present), is_suspect=is_suspect))
+        self._apply(key, self._writing(key, value, plain, present))
+        if label(plain) and origin and origin != key:
+            self._apply(key, _moving(origin, key, plain))
+
+    def add_stored(self, key: bytes, value: bytes) -> None:
+        """Check a value that is stored already."""
+        plain = self._keyring.decrypt(key, value)
+        self._apply(key, self._contents(key, plain, b"", is_suspect=True))
+        self._apply(key, self._reading(key, value, plain))
+
+    def refuse(self, key: bytes, rule: Rule, reason: str) -> None:
+        """Add a problem that only the command can see."""
+        self._problems.append(Problem(key, rule, reason))
+
+    def problems(self) -> dict[Rule, list[str]]:
+        """Return a line with the key and the reason for each problem, by rule. Call this after the last write."""
+        while self._postponed:
+            key, broken = self._postponed.pop()
+            self._apply(key, broken())
+        found: dict[Rule, list[str]] = {}
+        for key, rule, reason in sorted(self._problems, key=lambda problem: problem.key):
+            printable = reason if reason.isprintable() else quote(reason.encode(errors="replace"))[1:-1]
+            found.setdefault(rule, []).append(f"{_name(key)}: {printable}")
+        return found
+
+    def enforce(self, *, force: bool) -> None:
+        """Return if the plan may be written. With `force`, only warn about its problems.
+
+        Raises:
+            Failure: it has problems, or would store an encrypted value in plain text.
+        """
+        found = self.problems()
+        sys.stdout.flush()
+        if found and (not force or Rule.PLAIN_TEXT in found):
+            keys = plural(len({problem.key for problem in self._problems}), "key")
+            override = "" if Rule.PLAIN_TEXT in found else ", or override the check with --force"
+            notes = tuple(line for rule, lines in found.items() for line in (*lines, f"  {rule.value}"))
+            raise Failure(
+                f"nothing was written, because {keys} would harm Kubernetes: see above{override}", notes=notes
+            )
+        for line in (line for lines in found.values() for line in lines):
+            warn(line)
+        if self.unreadable:
+            warn(f"the contents of {plural(self.unreadable, 'encrypted value')} could not be checked")
+
+    def _apply(self, key: bytes, broken: Broken) -> None:
+        try:
+            for rule, reason in broken:
+                self.refuse(key, rule, reason)
+        except errors.PermissionDenied:
+            # The interrupted scan must not look complete to the next key.
+            self._resource.cache_clear()
+            self.refuse(key, Rule.ACCESS, "it cannot be checked without reading its resource, namespace and owners")
+
+    # The value itself
+
+    def _contents(self, key: bytes, plain: bytes, present: bytes, *, is_suspect: bool) -> Broken:
+        if label(plain):
+            self.unreadable += 1
+            self._planned[key] = _Facts()
+            self._postponed += [(key, partial(self._namespace, locate(key)))] if self._is_revert else []
+            return
+        try:
+            shown = rules.read_object(plain)
+        except Damaged as error:
+            yield Rule.DAMAGE, f"it is {error}"
+            return
+        if shown is None:
+            folder = locate(key).folder
+            if is_suspect and not plain.startswith(PROTOBUF) and self._holds_objects(folder):
+                yield Rule.DAMAGE, f"it is not a Kubernetes object, unlike the other values in {_name(folder)}"
+            return
+        self._planned[key] = facts = _facts(shown)
+        if ending := rules.wrong_name(key, shown):
+            yield Rule.KEY, f"the key of this {shown['kind']} must end in {ending}"
+            return
+        place = locate(key, shown)
+        if b"/" in place.folder[len(place.root) : -1] and not is_built_in(shown):
+            self._postponed.append((key, partial(self._version, place, shown["apiVersion"])))
+        if facts.versions is not None and (rules.versions(outline(present) or {}) or set()) - facts.versions:
+            self._postponed.append((key, partial(self._definition, place, facts.versions)))
+        if self._is_revert:
+            if facts.is_terminating:
+                yield Rule.DELETION, "this version has a deletionTimestamp"
+            self._postponed.append((key, partial(self._namespace, place)))
+            self._postponed.append((key, partial(self._owners, place, shown["metadata"].get("ownerReferences") or [])))
+
+    def _holds_objects(self, folder: bytes) -> bool:
+        try:
+            return folder.count(b"/") > 2 and self._resource(folder).holds_objects()
+        except errors.PermissionDenied:
+            # Nothing shows that these keys are Kubernetes'.
+            self._resource.cache_clear()
+            return False
+
+    # Encryption
+
+    def _writing(self, key: bytes, value: bytes, plain: bytes, present: bytes) -> Broken:
+        """Check the encryption of a value that is about to be written."""
+        listed = rules.providers(self._keyring, key, plain)
+        first = listed[0] if listed else None
+        if label(present) and not label(value) and (first is None or first.kind == "kms"):
+            yield Rule.PLAIN_TEXT, f"it is encrypted with {label(present)}, and would be stored in plain text"
+        elif self._keyring.path and label(plain).startswith("kms "):
+            yield Rule.KMS, f"it is encrypted with {label(plain)}"
+        elif self._keyring.path and label(value) and first is None:
+            yield Rule.ENCRYPTION, self._lacking(value, plain)
+        elif first is None:
+            yield from self._like_the_others(key, value, present)
+        elif first.kind == "kms":
+            yield Rule.KMS, f"its resource is encrypted with {label(first.prefix)}"
+        elif first.kind != "identity":
+            resource = self._resource(locate(key, outline(plain)).folder)
+            if not resource.has(lambda kv: first.decrypt(kv.key, kv.value) is not None) and (used := resource.labels()):
+                own = f"{label(first.prefix)} of {self._keyring.path}"
+                yield Rule.ENCRYPTION, f"{own} decrypts no stored value of its resource, which use {', '.join(used)}"
+
+    def _reading(self, key: bytes, value: bytes, plain: bytes) -> Broken:
+        """Check that the API server can decrypt a stored value."""
+        if not self._keyring.path:
+            yield from self._like_the_others(key, value, b"") if label(value) else ()
+            return
+        is_kms = label(value).startswith("kms ")
+        everywhere = [one for listed in self._keyring.resources.values() for one in listed]
+        listed = everywhere if is_kms else rules.providers(self._keyring, key, plain)
+        if (listed or label(value)) and not any(provider.has_written(value) for provider in listed):
+            yield Rule.ENCRYPTION, self._lacking(value, value if is_kms else plain)
+
+    def _lacking(self, value: bytes, plain: bytes) -> str:
+        if label(plain):
+            return f"it is encrypted with {label(value)}, and {self._keyring.path} cannot decrypt it"
+        return f"{self._keyring.path} does not list {label(value) or 'identity'} for its resource"
+
+    def _like_the_others(self, key: bytes, value: bytes, present: bytes) -> Broken:
+        """Without a configuration, the other values of the resource show what the API server can read."""
+        own, shown = label(value), outline(value)
+        if not own and (shown is None or outline(present) is not None):
+            return
+        resource = self._resource(locate(key, shown).folder)
+        if not resource.has(lambda kv: label(kv.value) == own and kv.key != key):
+            used = resource.labels(except_for=key) or [one for one in [label(present)] if one not in ("", own)]
+            if used:
+                state = f"encrypted with {own}" if own else "not encrypted"
+                yield Rule.ENCRYPTION, f"it is {state}, but the stored values of its resource use {', '.join(used)}"
+
+    # Other objects
+
+    def _version(self, place: Place, api_version: str) -> Broken:
+        name, _, version = api_version.partition("/")
+        definition = self._find(place.root + _DEFINITIONS + raw(f"{place.resource}.{name}"))
+        if definition is not None and definition.versions is not None and version not in definition.versions:
+            yield Rule.VERSION, f"the definition {place.resource}.{name} has no version {version}"
+
+    def _definition(self, place: Place, versions: set[str]) -> Broken:
+        resource, _, name = place.name.partition(b".")
+        for kv in scan(self._client, b"%b%b/%b/" % (place.root, name, resource)):
+            shown = None if kv.key in self._planned else outline(self._keyring.decrypt(kv.key, kv.value))
+            if shown is not None and (version := str(shown["apiVersion"]).partition("/")[2]) not in versions:
+                yield Rule.VERSION, f"it lacks the version {version}, in which {_name(kv.key)} is stored"
+                return
+
+    def _namespace(self, place: Place) -> Broken:
+        found = self._find(b"%bnamespaces/%b" % (place.root, place.namespace)) if place.namespace else _Facts()
+        if found is None or found.is_terminating:
+            state = "does not exist" if found is None else "is being deleted"
+            yield Rule.ORPHAN, f"its namespace {_name(place.namespace)} {state}"
+
+    def _owners(self, place: Place, owners: list[Json]) -> Broken:
+        # The garbage collector keeps an object as long as one of its owners exists.
+        if owners and not any(self._exists(place, owner) for owner in owners):
+            names = ", ".join(f"{owner.get('kind')} {owner.get('name')}" for owner in owners)
+            yield Rule.ORPHAN, f"its owner is gone, was replaced or is being deleted: {names}"
+
+    def _exists(self, place: Place, owner: Json) -> bool:
+        root, name = place.root.decode(errors="surrogateescape")[:-1], str(owner.get("name"))
+        if is_built_in(owner):
+            scopes = ({"name": name, "namespace": one} for one in (place.namespace.decode(errors="replace"), ""))
+            keys = [raw(storage_key(owner | {"metadata": metadata}, root)) for metadata in scopes]
+        else:
+            # Only its definition knows the plural of a custom kind, so try all resources of the group.
+            prefix = raw(f"{root}/{group(owner)}/")
+            keys = self._keys_by_name(prefix).get(raw(name), [])
+        found = filter(None, map(self._find, keys))
+        return any(facts.uid in (None, owner.get("uid")) and not facts.is_terminating for facts in found)
+
+    def _find(self, key: bytes) -> _Facts | None:
+        """Return the object that a key will hold after the plan, or None if it will be missing."""
+        return self._planned[key] if key in self._planned else self._stored(key)
+
+    def _read_keys(self, prefix: bytes) -> dict[bytes, list[bytes]]:
+        """Return the stored and the planned keys with a prefix, by their last part."""
+        found: dict[bytes, list[bytes]] = {}
+        for key in (*(kv.key for kv in scan(self._client, prefix, keys_only=True)), *self._planned):
+            if key.startswith(prefix):
+                found.setdefault(key.rpartition(b"/")[2], []).append(key)
+        return found
+
+    def _read_facts(self, key: bytes) -> _Facts | None:
+        if (item := self._client.get(key)) is None:
+            return None
+        shown = outline(self._keyring.decrypt(key, item.value))
+        return _Facts() if shown is None else _facts(shown)
+
+
+def _moving(origin: bytes, key: bytes, value: bytes) -> Broken:
+    """Check the move of a value that cannot be decrypted."""
+    if not key.endswith(ending := origin[len(locate(origin).folder) - 1 :]):
+        yield Rule.KEY, f"the key of this encrypted object must end in {_name(ending)}"
+    if is_bound(value):
+        yield Rule.ENCRYPTION, f"{label(value)} binds it to the key {_name(origin)}, so it must be encrypted anew"
+
+
+def _facts(shown: Json) -> _Facts:
+    metadata = shown["metadata"]
+    return _Facts(metadata.get("uid"), bool(metadata.get("deletionTimestamp")), rules.versions(shown))
+
+
+def _name(key: bytes) -> str:
+    return quote(key)[1:-1]

@@ -1,0 +1,120 @@
+"""What the API server expects of a stored value, and what to do about a value that disappoints it. Without I/O."""
+
+import enum
+import shlex
+from typing import NamedTuple, cast
+
+from raftctl.kubernetes.encode import check_metadata
+from raftctl.kubernetes.encryption import Keyring, Provider, label, may_be_object
+from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, NotAnObject, decode, outline
+from raftctl.kubernetes.places import group, locate
+
+
+class Rule(enum.Enum):
+    """A rule, and the remedy for breaking it."""
+
+    KEY = (
+        "The API server identifies an object by the name inside it, so deleting a copy would delete the original's "
+        "dependents. Copy objects with `raftctl get KEY -w manifest | kubectl apply -n NAMESPACE -f -`."
+    )
+    DAMAGE = (
+        "The API server fails to list the resource, or drops the wrong part. Correct the value, or use an intact "
+        "version from `raftctl history KEY`."
+    )
+    ENCRYPTION = (
+        "One value that the API server cannot decrypt stops all lists and watches of its resource. Give its "
+        "--encryption-config, with the old key added after the current one if the value needs that."
+    )
+    PLAIN_TEXT = "Give the API server's --encryption-config. --force does not override this."
+    KMS = "raftctl cannot use KMS. Without --encryption-config, it writes the stored bytes to their own key."
+    VERSION = (
+        "One object of an unknown version stops all lists of its resource. Keep that version in the "
+        "CustomResourceDefinition, or add it with `served: false`."
+    )
+    DELETION = "Kubernetes would delete it again. Go back to before its deletion began, with `revert --deleted`."
+    ORPHAN = "Kubernetes would delete it again, or never. Bring back its namespace and its owner first, or with it."
+    FINALIZER = "Only the API server completes a deletion. Use the kubectl command instead."
+    ACCESS = "Use a user that may read these keys."
+
+
+class Problem(NamedTuple):
+    """A key that breaks a rule."""
+
+    key: bytes
+    rule: Rule
+    reason: str
+
+
+def read_object(plain: bytes) -> Json | None:
+    """Return the object in a value, or its `outline` if the kind is unknown. None for any other value.
+
+    Raises:
+        Damaged: the value is damaged, or its metadata has wrong types.
+    """
+    try:
+        found = decode(plain) if may_be_object(plain) else None
+    except Damaged:
+        raise
+    except NotAnObject:
+        return outline(plain)
+    match found:
+        case {"apiVersion": str(), "kind": str(), "metadata": metadata} if metadata is not None:
+            try:
+                if not plain.startswith(PROTOBUF):
+                    check_metadata(metadata)
+            except ValueError as error:
+                raise Damaged(f"an object with wrong types: {error}") from error
+            return cast(Json, found)
+    return None
+
+
+def wrong_name(key: bytes, shown: Json) -> str | None:
+    """Return the end that the key of an object should have, if it has another. Internal values lack a name or a UID."""
+    name, namespace, uid = map(shown["metadata"].get, ("name", "namespace", "uid"))
+    ending = f"/{namespace}/{name}" if namespace else f"/{name}"
+    return ending if name and uid and not key.endswith(ending.encode(errors="replace")) else None
+
+
+def providers(keyring: Keyring, key: bytes, plain: bytes) -> list[Provider]:
+    """Return the providers of the resource of a value; none if it is no object, or the keyring does not mention it."""
+    shown = outline(plain) if keyring.path else None
+    return [] if shown is None else keyring.providers(locate(key, shown).resource, group(shown))
+
+
+def stored_form(keyring: Keyring, key: bytes, value: bytes) -> bytes:
+    """Return a plain or encrypted value as the API server would store it, or unchanged if the keyring cannot say."""
+    plain = keyring.decrypt(key, value)
+    listed = [] if label(plain) else providers(keyring, key, plain)
+    return listed[0].encrypt(key, plain) if listed and listed[0].kind != "kms" else value
+
+
+def versions(shown: Json) -> set[str] | None:
+    """Return the versions of a CustomResourceDefinition; None for any other object."""
+    match shown:
+        case {"kind": "CustomResourceDefinition", "spec": {"versions": list(listed)}}:
+            return {str(one.get("name")) for one in listed if isinstance(one, dict)}
+    return None
+
+
+def finalizing_command(before: Json, after: Json) -> str | None:
+    """Return the command that should replace an edit, if that removes the last finalizer of a terminating object."""
+    if not after["metadata"].get("deletionTimestamp") or any(_finalizers(after)):
+        return None
+    (of_metadata, of_spec), metadata = _finalizers(before), before["metadata"]
+    name, commands = str(metadata.get("name")), []
+    if of_metadata:
+        resource = f"{before['kind'].lower()}.{group(before)}".removesuffix(".")
+        where = ["-n", str(metadata["namespace"])] if metadata.get("namespace") else []
+        patch = ("--type=merge", "-p", '{"metadata":{"finalizers":null}}')
+        commands.append(shlex.join(["kubectl", "patch", resource, name, *where, *patch]))
+    if of_spec:
+        body = f'{{"apiVersion":"v1","kind":"Namespace","metadata":{{"name":"{name}"}}}}'
+        replace = shlex.join(["kubectl", "replace", "--raw", f"/api/v1/namespaces/{name}/finalize", "-f", "-"])
+        commands.append(f"echo {shlex.quote(body)} | {replace}")
+    return " && ".join(commands) or None
+
+
+def _finalizers(shown: Json) -> tuple[object, object]:
+    """Return the finalizers in the metadata, and those in the spec of a Namespace."""
+    spec = shown.get("spec") or {} if (shown["apiVersion"], shown["kind"]) == ("v1", "Namespace") else {}
+    return shown["metadata"].get("finalizers"), spec.get("finalizers")

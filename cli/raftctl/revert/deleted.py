@@ -1,0 +1,115 @@
+"""revert --deleted: finds the last revision before the deletion of a key or a namespace began.
+
+Kubernetes first marks an object with a deletionTimestamp, and would delete a version with that mark again.
+"""
+
+from collections.abc import Iterable, Iterator
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from raftctl.changes import Changes
+from raftctl.failure import Failure
+from raftctl.kubernetes.encryption import label
+from raftctl.kubernetes.objects import Json, outline
+from raftctl.kubernetes.places import locate
+from raftctl.printers import write_line
+from raftctl.printers.values import name
+from raftctl.printers.view import View
+from raftctl.revert.plan import Change, Selection
+from raftkv.client import Client
+from raftkv.pb.kv_pb2 import Event, KeyValue
+
+_OLDER_SOURCE = "use --from with an archive or an older snapshot"
+
+
+class Deletion(NamedTuple):
+    """What to bring back."""
+
+    selection: Selection
+    revision: int
+    """The last revision before the deletion began; 0: the newest one of the source, which ends before that."""
+    namespace: bytes = b""
+    """Key of the Namespace, if its objects come back."""
+
+    def missing(self, changes: Iterable[Change], view: View) -> Iterator[Change]:
+        """Keep the changes that undo the deletion. Print those keys of a namespace that were already being deleted."""
+        for change in changes:
+            if not self.namespace:
+                yield change
+            elif change.past is not None and change.present is None and self._contains(change.past, view):
+                if _is_terminating(change.past, view):
+                    write_line(f"skipped {name(change.key)}: its deletion had begun before that of the namespace")
+                else:
+                    yield change
+
+    def _contains(self, kv: KeyValue, view: View) -> bool:
+        folder, _, namespace = self.namespace.rpartition(b"/")
+        place = locate(kv.key, _outline(kv, view))
+        return kv.key == self.namespace or (place.root + b"namespaces", place.namespace) == (folder, namespace)
+
+
+def find_key(client: Client, changes: Changes, selection: Selection, view: View) -> Deletion | None:
+    """Return the deletion of one key, or None if it exists and is not being deleted.
+
+    Raises:
+        Failure: no version from before the deletion is retained.
+    """
+    item = client.get(selection.key)
+    if item is not None and not _is_terminating(KeyValue(key=selection.key, value=item.value), view):
+        return None
+    if (found := _before_deletion(changes.history(selection.key), view)) is None:
+        raise Failure(f"no version of {name(selection.key)} from before a deletion is retained: {_OLDER_SOURCE}")
+    return Deletion(selection, found[1])
+
+
+def find_namespace(client: Client, changes: Changes, selection: Selection, view: View) -> Deletion:
+    """Return the deletion of the one Namespace that the globs select.
+
+    It may exist again, because an earlier run was interrupted or someone has created it anew.
+
+    Raises:
+        Failure: they select no deleted Namespace whose history is retained, or several.
+    """
+
+    def is_wanted(key: bytes) -> bool:
+        return key.rpartition(b"/")[0].endswith(b"/namespaces") and selection.contains(key)
+
+    deleted: dict[bytes, int] = {}
+    for key, events in changes.histories(selection.key, is_wanted).items():
+        item = client.get(key)
+        earlier = (event for event in events if item is None or event.kv.create_revision != item.create_revision)
+        if found := _before_deletion(earlier, view):
+            kv, revision = found
+            if label(view.plain(kv).value) or (_outline(kv, view) or {}).get("kind") == "Namespace":
+                deleted[key] = revision
+    if len(deleted) > 1:
+        names = ", ".join(sorted(name(key.rpartition(b"/")[2]) for key in deleted))
+        raise Failure(f"--match selects several deleted Namespaces ({names}): select one")
+    if not deleted:
+        raise Failure(
+            "--match selects no deleted Namespace: give its key, as in --match /registry/namespaces/shop. If it is "
+            f"still terminating, wait until it is gone. If its history is compacted, {_OLDER_SOURCE}"
+        )
+    ((key, revision),) = deleted.items()
+    # Only globs that do not select the Namespace narrow its objects down.
+    is_narrowed = not all(fnmatchcase(key, glob) for glob in selection.globs)
+    return Deletion(selection if is_narrowed else selection._replace(globs=()), revision, key)
+
+
+def _before_deletion(events: Iterable[Event], view: View) -> tuple[KeyValue, int] | None:
+    """Return the newest version that is not being deleted, and the last revision that had it; 0: it is the newest."""
+    revision = 0
+    for event in events:
+        if event.type == Event.PUT and not _is_terminating(event.kv, view):
+            return event.kv, revision
+        revision = event.kv.mod_revision - 1
+    return None
+
+
+def _is_terminating(kv: KeyValue, view: View) -> bool:
+    shown = _outline(kv, view)
+    return shown is not None and bool(shown["metadata"].get("deletionTimestamp"))
+
+
+def _outline(kv: KeyValue, view: View) -> Json | None:
+    return outline(view.plain(kv).value)

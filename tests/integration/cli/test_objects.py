@@ -1,0 +1,405 @@
+"""The check of Kubernetes objects, their encryption and `revert --deleted`, on both servers.
+
+tests/interop/test_kubernetes_harm.py shows with an API server why each rule exists.
+"""
+
+import base64
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftctl.kubernetes.encryption import label, read_keyring
+from raftctl.kubernetes.objects import decode
+from raftkv.client import Client
+from tests.integration.cli.keys import ONLY_RAFTKV
+from tests.support.builders.registry import GONE, definition, provider, secret, stored, write_configuration
+from tests.support.builders.sample_registry import SAMPLE
+from tests.support.programs import zygote
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result
+
+SHOP, DEFINITION = (
+    "/registry/namespaces/shop",
+    "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com",
+)
+WIDGET, LOGIN, MAP = (
+    "/registry/example.com/widgets/shop/w",
+    "/registry/secrets/shop/login",
+    "/registry/configmaps/shop/",
+)
+
+
+class Store:
+    """A store that has only the namespace shop."""
+
+    def __init__(self, endpoint: str, client: Client, directory: Path) -> None:
+        self._endpoint, self.client, self.directory = endpoint, client, directory
+        self.put = client.put
+        client.delete(prefix="")
+        client.admin.compact(client.put("start", ""))
+        client.put(SHOP, stored("Namespace", "shop"))
+
+    def run(self, line: str, stdin: bytes = b"") -> Result:
+        return zygote.raftctl("--endpoints", self._endpoint, *LONG_TIMEOUTS, *line.split(), stdin=stdin)
+
+    def output(self, line: str, stdin: bytes = b"") -> str:
+        done = self.run(line, stdin)
+        assert done.status == 0, done.stderr
+        return done.stdout.decode()
+
+    def refusal(self, line: str, stdin: bytes = b"") -> str:
+        """Check that a command fails and writes nothing, and return its errors."""
+        before = self.client.range("none").revision
+        done = self.run(line, stdin)
+        assert (done.status, self.client.range("none").revision) == (1, before), done
+        return done.stderr
+
+    def value(self, key: str) -> bytes | None:
+        return (item := self.client.get(key)) and item.value
+
+    def config(self, *providers: dict[str, object], resource: str = "secrets") -> str:
+        path = self.directory / f"config{len(list(self.directory.iterdir()))}"
+        return f"--encryption-config {write_configuration(path, *providers, resource=resource)}"
+
+    def put_secret(self, key: str, kind: str, name: str, **data: str) -> int:
+        encoded = {entry: base64.b64encode(text.encode()).decode() for entry, text in data.items()}
+        plain = stored("Secret", "/".join(key.split("/")[-2:]), body={"data": encoded})
+        (cipher,) = read_keyring(Path(self.config(provider(kind, name)).split()[1])).providers("secrets", "")
+        return self.put(key, cipher.encrypt(key.encode(), plain))
+
+    def codes(self, flags: str = "") -> dict[str, list[str]]:
+        findings = json.loads(self.run(f"doctor --objects /registry/ -w json {flags}").stdout)["findings"]
+        return {one["code"]: [line.partition(":")[0] for line in one["evidence"]] for one in findings}
+
+
+@pytest.fixture
+def store(live: str, tmp_path: Path) -> Iterator[Store]:
+    with Client(live, timeout=CALL_SECONDS) as client:
+        yield Store(live, client, tmp_path)
+
+
+def widget(version: str = "v1", **metadata: object) -> bytes:
+    return stored("Widget", "shop/w", f"example.com/{version}", **metadata)
+
+
+def owned(path: str, *owners: tuple[str, str, str]) -> bytes:
+    references = [
+        {"apiVersion": version, "kind": kind, "name": uid.split("/")[-1], "uid": uid} for version, kind, uid in owners
+    ]
+    return stored("ConfigMap", path, ownerReferences=references)
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "reason", "code"),
+    [
+        (MAP + "copy", stored("ConfigMap", "shop/a"), "must end in /shop/a", "object-key"),
+        (MAP + "b", b"k8s\0\x0a\xff", "damaged", "object-damaged"),
+        (MAP + "b", b"k9s\0", "unlike the other values in /registry/configmaps/", "object-damaged"),
+        (WIDGET, widget()[:-9], "damaged", "object-damaged"),
+        (WIDGET, widget(labels={"tier": 2}), "metadata.labels.tier: 2 is not a string", "object-damaged"),
+        (WIDGET, widget("v0"), "has no version v0", "object-version"),
+        (LOGIN, b"k8s:enc:aescbc:v1:old:x", "encrypted with aescbc v1 old, but", "object-encryption"),
+    ],
+)
+def test_a_broken_rule_stops_the_whole_plan(store: Store, key: str, value: bytes, reason: str, code: str) -> None:
+    store.put(DEFINITION, definition("v1"))
+    store.put(MAP + "a", stored("ConfigMap", "shop/a"))
+    for name in "xy":
+        store.put(f"/registry/secrets/shop/{name}", b"k8s:enc:aescbc:v1:new:x")
+    store.put("/registry/a", "harmless")
+    then = store.put(key, value)
+    assert store.codes() == {code: [key]}
+    export = store.output("export /registry/").encode()
+    store.client.delete("/registry/a")
+    store.client.delete(key)
+    assert store.codes() == {}
+    for line in (f"revert /registry/ --prefix --rev {then} --yes", "import", "import --dry-run"):
+        first, remedy, error = store.refusal(f"{line} --max-txn-ops 1", export).splitlines()
+        assert (first.startswith(f"{key}: "), reason in first, remedy[:2], "--force" in error) == (
+            True,
+            True,
+            "  ",
+            True,
+        )
+    forced = store.run("import --force", export)
+    assert (forced.status, f"Warning: {key}: " in forced.stderr, store.value(key)) == (0, True, value)
+
+
+def test_other_values_and_internal_objects_break_no_rule(store: Store) -> None:
+    for key, value in {
+        "/registry/hello": b"world",
+        "/registry/app/a/b": b'{"broken',
+        "/registry/ranges/serviceips": stored("RangeAllocation", "x", uid=None),
+        "/registry/things/shop/t": b"k8s\0\n\x0b\n\x02v1\x12\x05Thing",
+        "/registry/example.org/gadgets/g": stored("Gadget", "g", "example.org/v9", newField=1),
+    }.items():
+        then = store.put(key, value)
+    assert store.codes() == {}
+    store.client.delete(prefix="/registry/")
+    assert "Reverted 6 keys" in store.output(f"revert /registry/ --prefix --rev {then} --yes")
+
+
+def test_a_real_registry_can_move_but_its_objects_cannot(store: Store) -> None:
+    assert "Imported 207 keys" in store.output(f"import {SAMPLE} --dest-prefix /clusters/a/")
+    assert store.run("doctor --objects /clusters/").status == 0
+    export = store.output("export /clusters/a/deployments/shop/").encode()
+    refusal = store.refusal("import --dest-prefix /clusters/a/deployments/stage/", export)
+    assert "/stage/web: the key of this Deployment must end in /shop/web" in refusal
+    assert "-w manifest" in refusal
+    assert "must end in /shop/web" in store.refusal("import --dest-prefix /elsewhere/", export)
+
+
+def test_a_definition_in_the_plan_counts_instead_of_the_stored_one(store: Store) -> None:
+    store.put(DEFINITION, definition("v1"))
+    then = store.put(WIDGET, widget())
+    store.put(DEFINITION, definition("v2"))
+    store.put(WIDGET, widget("v2"))
+    assert "has no version v1" in store.refusal(f"revert {WIDGET} --rev {then} -y")
+    assert f"lacks the version v2, in which {WIDGET} is stored" in store.refusal(f"revert {DEFINITION} --rev {then} -y")
+    assert "Reverted 2 keys" in store.output(f"revert /registry/ --prefix --rev {then} -y")
+
+
+def test_only_revert_refuses_what_kubernetes_would_delete_again(store: Store) -> None:
+    deployment, custom, node = (
+        ("apps/v1", "Deployment", "shop/d"),
+        ("example.com/v1", "Mouse", "shop/m"),
+        ("v1", "Node", "n"),
+    )
+    store.put("/registry/deployments/shop/d", stored("Deployment", "shop/d", "apps/v1", uid="recreated"))
+    store.put("/registry/example.com/mice/shop/m", stored("Mouse", "shop/m", "example.com/v1"))
+    store.put("/registry/minions/n", stored("Node", "n"))
+    store.put(MAP + "custom", owned("shop/custom", custom))
+    store.put(MAP + "either", owned("shop/either", deployment, node))
+    store.put(MAP + "marked", stored("ConfigMap", "shop/marked", deletionTimestamp=GONE))
+    store.put(MAP + "orphan", owned("shop/orphan", deployment))
+    then = store.put("/registry/configmaps/gone/a", stored("ConfigMap", "gone/a"))
+    export = store.output("export /registry/").encode()
+    store.client.delete(prefix="/registry/configmaps/")
+    for _ in ("the owners are stored", "they are planned"):
+        refusal = store.refusal(f"revert /registry/ --prefix --rev {then} --yes")
+        assert sorted(re.findall("^/registry/configmaps/(.*)", refusal, re.MULTILINE)) == [
+            "gone/a: its namespace gone does not exist",
+            "shop/marked: this version has a deletionTimestamp",
+            "shop/orphan: its owner is gone, was replaced or is being deleted: Deployment d",
+        ]
+        store.client.delete(prefix="/registry/")
+    store.output("import", export)
+    assert store.codes() == {}
+
+
+def test_a_deleted_key_comes_back_from_before_its_deletion_began(store: Store) -> None:
+    intact = stored("ConfigMap", "shop/a", labels={"v": "2"})
+    for value in (stored("ConfigMap", "shop/a"), intact, stored("ConfigMap", "shop/a", deletionTimestamp=GONE)):
+        store.put(MAP + "a", value)
+    store.client.admin.save_snapshot(file := store.directory / "db")
+    for step in ("terminating", "deleted", "compacted"):
+        if step == "compacted":
+            store.client.admin.compact(store.put("other", ""))
+            assert "use --from" in store.refusal(f"revert {MAP}a --deleted -y")
+        store.output(f"revert {MAP}a --deleted -y" + f" --from {file}" * (step == "compacted"))
+        assert store.value(MAP + "a") == intact
+        assert "Nothing to revert" in store.output(f"revert {MAP}a --deleted -y")
+        store.client.delete(MAP + "a")
+
+
+@pytest.mark.parametrize("source", ["cluster", "file during the deletion", "file before it"])
+def test_a_deleted_namespace_comes_back_as_it_was_when_it_was_marked(store: Store, source: str) -> None:
+    file = store.directory / "db"
+    for name in ("shop2", "shop3"):
+        store.put(f"/registry/namespaces/{name}", stored("Namespace", name))
+    for path in ("shop/a", "shop/b", "shop/earlier", "shop2/shop", "shop2/a"):
+        store.put(f"/registry/configmaps/{path}", stored("ConfigMap", path))
+    store.put(WIDGET, widget())
+    store.put(MAP + "marked", stored("ConfigMap", "shop/marked", deletionTimestamp=GONE))
+    store.client.delete(MAP + "earlier")
+    if source == "file before it":
+        store.client.admin.save_snapshot(file)
+    store.put(SHOP, stored("Namespace", "shop", deletionTimestamp=GONE))
+    store.put(MAP + "a", stored("ConfigMap", "shop/a", deletionTimestamp=GONE))
+    if source == "file during the deletion":
+        store.client.admin.save_snapshot(file)
+    revert = f"revert /registry/ --prefix --deleted -y {'' if source == 'cluster' else f'--from {file}'} --match"
+    assert "wait until it is gone" in store.refusal(f"{revert} {SHOP}")
+    for prefix in ("/registry/configmaps/", WIDGET, SHOP + "3"):
+        store.client.delete(prefix=prefix)
+    store.client.delete(SHOP)
+    assert "several deleted Namespaces (shop, shop3)" in store.refusal(f"{revert} {SHOP}*")
+    assert "Reverted 2 keys" in store.output(f"{revert} {SHOP} --match */b")
+    store.put(MAP + "b", "changed since")
+    printed = store.output(f"{revert} {SHOP}")
+    assert f"skipped {MAP}marked: its deletion had begun" in printed
+    assert {item.key: item.value for item in store.client.scan(prefix="/registry/")} == {
+        SHOP: stored("Namespace", "shop"),
+        SHOP + "2": stored("Namespace", "shop2"),
+        MAP + "a": stored("ConfigMap", "shop/a"),
+        MAP + "b": b"changed since",
+        WIDGET: widget(),
+    }
+
+
+def test_the_summary_and_the_headings_name_the_managers(store: Store) -> None:
+    def write(**entries: tuple[int, str]) -> int:
+        fields = [
+            {
+                "manager": name,
+                "operation": "Update",
+                "time": f"2027-01-01T00:00:0{second}Z",
+                "fieldsV1": dict.fromkeys(owns),
+            }
+            for name, (second, owns) in entries.items()
+        ]
+        return store.put(WIDGET, widget(managedFields=fields))
+
+    write(ann=(1, "ab"))
+    write(ann=(1, "a"), bob=(2, "b"))
+    write(ann=(2, "ab"), bob=(2, ""))
+    last = write(ann=(2, "a"), bob=(2, "b"))
+    write(ann=(2, "a"), bob=(2, "b"))
+    store.client.delete(SHOP)
+    lines = store.output("history /registry/ --prefix --summary").splitlines()
+    assert [re.sub(r" +[0-9.]+ (Ki)?B", "", " ".join(line.split())) for line in lines[:-1]] == [
+        "CHANGES BYTES DELETED AT KEY MANAGERS",
+        f"5 - {WIDGET} ann (2), bob (2)",
+        f"2 {last + 2} {SHOP}",
+    ]
+    assert lines[-1].startswith("7 changes of 2 keys since the compaction at revision")
+    busiest = json.loads(store.output("history /registry/ --prefix --summary --limit 1 -w json"))
+    assert (busiest["key"], busiest["managers"], busiest["deleted_at"]) == (WIDGET, {"ann": 2, "bob": 2}, None)
+    diffs = store.output(f"history {WIDGET}")
+    assert f"revision {last + 1}\n--- " in diffs
+    assert f"revision {last}, by bob at 2027-01-01T00:00:02Z\n (only managedFields differ" in diffs
+    assert "manager:" not in diffs
+    assert "manager: bob" in store.output(f"history {WIDGET} --show-managed-fields")
+
+
+@ONLY_RAFTKV
+def test_put_keeps_the_books_of_the_api_server(store: Store) -> None:
+    fields = [{"manager": "ann"}]
+    store.put(WIDGET, widget(body={"spec": 1}, generation=4, managedFields=fields))
+
+    def edited(old: str, new: str) -> bytes:
+        text = store.output(f"get {WIDGET} -w yaml").replace("  managedFields:\n  - manager: ann\n", "")
+        assert old in text
+        return text.replace(old, new).encode()
+
+    assert "\n-spec: 1\n+spec: 2\n" in store.output("put -f - --dry-run", edited("spec: 1", "spec: 2"))
+    assert "labels.tier: 2 is not" in store.refusal("put -f -", edited("  name: w", "  name: w\n  labels: {tier: 2}"))
+    for old, new, generation in (("spec: 1", "spec: 1\nstatus: 1", 4), ("spec: 1", "spec: 2", 5)):
+        store.output("put -f -", edited(old, new))
+        metadata = decode(store.value(WIDGET))["metadata"]
+        assert (metadata["generation"], metadata["managedFields"]) == (generation, fields)
+
+    store.put(WIDGET, widget(deletionTimestamp=GONE, finalizers=["a", "b"]))
+    store.output("put -f -", edited("  - a\n", ""))
+    assert "kubectl patch widget.example.com w -n shop" in store.refusal("put -f -", edited("  - b\n", ""))
+    store.output("put -f -", edited(f'  deletionTimestamp: "{GONE}"\n  finalizers:\n  - b\n', ""))
+
+
+@pytest.mark.parametrize("kind", ["aescbc", "aesgcm", "secretbox"])
+@ONLY_RAFTKV
+def test_reads_decrypt_but_diffs_and_exports_do_not_reveal(store: Store, kind: str) -> None:
+    config = store.config(provider(kind, "k"))
+    store.put_secret(LOGIN, kind, "k", same="one", changed="two", removed="six")
+    store.put_secret(LOGIN, kind, "k", same="one", changed="ten")
+    for form in ("yaml", "decoded", "manifest"):
+        assert "dGVu" in store.output(f"get {LOGIN} -w {form} {config}")
+    assert store.run(f"get {LOGIN} --print-value-only {config}").stdout == store.value(LOGIN) + b"\n"
+    assert store.output(f"export {LOGIN} {config}") == store.output(f"export {LOGIN}")
+    diffs = store.output(f"history {LOGIN} {config}")
+    assert "-  changed: '*** (before)'\n-  removed: '***'\n+  changed: '*** (after)'\n   same: '***'\n" in diffs
+    assert not re.search("b25l|dHdv|dGVu|c2l4", diffs)
+    assert f"+(encrypted ({kind} v1 k), " in store.output(f"history {LOGIN}")
+    wrong = store.config({kind: {"keys": [{"name": "k", "secret": secret("wrong")}]}})
+    assert f"cannot decrypt {LOGIN}" in store.run(f"get {LOGIN} -w yaml {wrong}").stderr
+
+
+@ONLY_RAFTKV
+def test_diffs_mask_a_secret_that_is_not_encrypted_or_is_damaged(store: Store) -> None:
+    applied = {"kubectl.kubernetes.io/last-applied-configuration": "hunter2"}
+    value = stored("Secret", "shop/login", body={"data": {"a": "hunter2"}}, annotations=applied)
+    for one in (value, value.replace(b":", b": "), value[:-2]):
+        store.put(LOGIN, one)
+    assert "hunter2" not in store.output(f"history {LOGIN}")
+
+
+def test_a_secret_with_a_retired_key_is_encrypted_anew(store: Store) -> None:
+    then = store.put_secret(LOGIN, "aesgcm", "old", a="1")
+    store.client.delete(LOGIN)
+    store.put_secret("/registry/secrets/shop/other", "aescbc", "new")
+    old, new, revert = provider("aesgcm", "old"), provider("aescbc", "new"), f"revert {LOGIN} --rev {then} -y"
+    same_name = {"aescbc": {"keys": [{"name": "new", "secret": secret("wrong")}]}}
+    for flags, reason in {
+        "": "encrypted with aesgcm v1 old, but the stored values of its resource use aescbc v1 new",
+        store.config(new): "cannot decrypt it",
+        store.config(old, new): "decrypts no stored value of its resource, which use aescbc v1 new",
+        store.config(same_name, old): "decrypts no stored value",
+        store.config(
+            {"kms": {"name": "vault", "apiVersion": "v2"}}, old
+        ): "its resource is encrypted with kms v2 vault",
+        store.config(new, old, resource="configmaps"): "does not list aesgcm v1 old for its resource",
+    }.items():
+        assert reason in store.refusal(f"{revert} {flags}")
+    config = store.config(new, old, resource="*.*")
+    store.output(f"{revert} {config}")
+    assert label(store.value(LOGIN)) == "aescbc v1 new"
+    assert "Nothing to revert" in store.output(f"{revert} {config}")
+    assert store.codes(store.config(new)) == {}
+    assert store.codes(store.config(old)) == {"object-encryption": [LOGIN, "/registry/secrets/shop/other"]}
+
+
+def test_plain_text_replaces_an_encrypted_value_only_for_identity(store: Store) -> None:
+    then = store.put(LOGIN, plain := stored("Secret", "shop/login"))
+    export, cipher = store.output(f"export {LOGIN}").encode(), provider("aescbc", "k")
+    store.put_secret(LOGIN, "aescbc", "k", a="1")
+    elsewhere, kms = store.config(cipher, resource="configmaps"), store.config({"kms": {"name": "v"}}, cipher)
+    for flags in ("", elsewhere, kms):
+        assert "in plain text" in store.refusal(f"revert {LOGIN} --rev {then} -y --force {flags}")
+        assert "in plain text" in store.refusal(f"import --overwrite --force {flags}", export)
+    text = store.output(f"get {LOGIN} -w yaml {elsewhere}").encode()
+    assert "in plain text" in store.refusal(f"put -f - --force {elsewhere}", text)
+    assert "--encryption-config" in store.refusal("put -f -", text)
+    store.output(f"put -f - {store.config(cipher)}", text)
+    store.output(f"import --overwrite {store.config(cipher)}", export)
+    assert label(store.value(LOGIN)) == "aescbc v1 k"
+    store.put_secret(LOGIN, "aescbc", "k", a="2")
+    store.output(f"revert {LOGIN} --rev {then} -y {store.config(provider('identity'), cipher)}")
+    assert store.value(LOGIN) == plain
+
+
+@pytest.mark.parametrize(("kind", "is_bound"), [("aescbc", False), ("aesgcm", True)])
+def test_a_value_that_is_bound_to_its_key_moves_only_with_the_file(store: Store, kind: str, is_bound: bool) -> None:
+    store.put_secret(LOGIN, kind, "k", a="1")
+    export, config = store.output("export /registry/").encode(), store.config(provider(kind, "k"))
+    if is_bound:
+        assert "must be encrypted anew" in store.refusal("import --dest-prefix /other/", export)
+    store.output(f"import --dest-prefix /other/ {config * is_bound}", export)
+    assert "a: MQ==" in store.output(f"get /other/secrets/shop/login -w yaml {config}")
+    assert "Nothing to import" in store.output(f"import --dest-prefix /other/ {config}", export)
+    export = store.output("export /registry/secrets/shop/").encode()
+    for flags in ("", config):
+        assert "must end in /shop/login" in store.refusal(f"import --dest-prefix /registry/secrets/a/ {flags}", export)
+
+
+@ONLY_RAFTKV
+@pytest.mark.parametrize(
+    "text",
+    [
+        "kind: EncryptionConfiguration\nresources: [{secret: KEY",
+        "KEY",
+        "kind: EncryptionConfiguration\nresources: [{resources: [a], providers: [KEY]}]",
+        "kind: EncryptionConfiguration\nresources: [{resources: [a], providers: [aescbc: {keys: [secret: KEY]}]}]",
+        "kind: EncryptionConfiguration\nresources: [{resources: [a], providers: "
+        "[aesgcm: {keys: [{name: KEY, secret: xKEY}]}]}]",
+    ],
+)
+def test_an_error_about_the_configuration_quotes_none_of_it(store: Store, text: str) -> None:
+    (file := store.directory / "config").write_text(text.replace("KEY", secret("k")))
+    done = store.run(f"get a -w yaml --debug --encryption-config {file}")
+    assert (done.status, f"--encryption-config {file}: " in done.stderr, secret("k")[:12] in done.stderr) == (
+        128,
+        True,
+        False,
+    )
