@@ -5,9 +5,8 @@ import contextlib
 import json
 
 import click
-from yaml import YAMLError
 
-from raftctl.edit import check_edit, edited
+from raftctl.edit import check_edit, edited, parsed
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, switch
 from raftctl.kubernetes.check import Check
@@ -15,7 +14,7 @@ from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity, outline
 from raftctl.kubernetes.rules import stored_form
 from raftctl.kubernetes.schema import RELEASE
-from raftctl.kubernetes.yaml import dump, load
+from raftctl.kubernetes.yaml import dump
 from raftctl.printers.view import View
 from raftctl.session import session
 from raftctl.signals import Interrupted
@@ -87,9 +86,9 @@ class _Objects:
 
     def from_yaml(self, key: bytes, text: str, stored: bytes) -> bytes:
         try:
-            shown = load(text.encode())
-        except (YAMLError, RecursionError) as error:
-            raise ValueError(f"the text is not YAML: {error}") from error
+            shown = parsed(text.encode())
+        except ValueError as error:
+            raise ValueError(f"the text {error}") from error
         return edited(shown, self._view.keyring.decrypt(key, stored))
 
     def checked(self, key: bytes, value: bytes, stored: bytes) -> bytes:

@@ -1,12 +1,13 @@
 """Writes an edited Kubernetes object back to the key that it was read from, for `put --filename` and the console."""
 
 import contextlib
+import re
 import shlex
 import sys
 from functools import partial
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
-from yaml import YAMLError
+from yaml import MarkedYAMLError, YAMLError
 
 from raftctl.failure import Failure
 from raftctl.golang import raw
@@ -26,6 +27,21 @@ from raftkv.pb import rpc_pb2
 from raftkv.pb.kv_pb2 import KeyValue
 
 
+def parsed(text: bytes) -> Any:
+    """Return the value of a YAML document.
+
+    Raises:
+        ValueError: it is not YAML. The message quotes nothing, because the document may be a Secret.
+    """
+    try:
+        return load(text)
+    except MarkedYAMLError as error:
+        line = f" in line {error.problem_mark.line + 1}" if error.problem_mark else ""
+        raise ValueError(re.sub("['\"].*['\"]", "…", f"is not YAML: {error.problem}{line}")) from None
+    except (YAMLError, ValueError, RecursionError):
+        raise ValueError("is not YAML") from None
+
+
 def edited(shown: Json, stored: bytes) -> bytes:
     """Return the plain value that replaces the plain value `stored`, with the bookkeeping of the API server.
 
@@ -40,7 +56,12 @@ def edited(shown: Json, stored: bytes) -> bytes:
         raise ValueError("apiVersion, kind, name, namespace and uid must stay the same")
     kept = {field: value for field, value in before["metadata"].items() if field in ("managedFields", "generation")}
     shown = shown | {"metadata": kept | shown["metadata"]}
-    value, generation = encode(shown, stored), kept.get("generation")
+    try:
+        value, generation = encode(shown, stored), kept.get("generation")
+    except ValueError as error:
+        if shown["kind"] == "Secret":
+            raise ValueError(re.sub(": .* is not ", ": the value is not ", str(error))) from None
+        raise
     # Compare the decoded value, in which 0.5 and 500m are the same quantity.
     if generation and isinstance(generation, int) and _desired(decode(value)) != _desired(before):
         shown["metadata"]["generation"] = generation + 1
@@ -120,9 +141,9 @@ def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> 
 
 def _read(file: BinaryIO) -> Json:
     try:
-        shown = load(file.read())
-    except (YAMLError, UnicodeDecodeError, RecursionError) as error:
-        raise Failure(f"{file.name} is not YAML: {error}") from error
+        shown = parsed(file.read())
+    except ValueError as error:
+        raise Failure(f"{file.name} {error}") from error
     named = isinstance(shown, dict) and all(isinstance(shown.get(name), str) for name in ("apiVersion", "kind"))
     metadata = shown.get("metadata") if named else None
     if not isinstance(metadata, dict) or not isinstance(metadata.get("name"), str):

@@ -5,7 +5,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import partial, wraps
 from typing import Any, TypeVar
 
 import click
@@ -61,11 +61,20 @@ skip_hash_check = switch("--skip-hash-check", help="Accept a file without a hash
 force = switch("--force", help="Write Kubernetes objects even if they break the rules of Kubernetes.")
 
 
-def from_file(command: F) -> F:
+def from_file(command: Callable[..., None]) -> Callable[..., None]:
     """Add the flags `source` and `skip_hash_check`, for `raftctl.files.opened`."""
+
+    @wraps(command)
+    def checked(*words: str, **flags: Any) -> None:
+        if flags["skip_hash_check"] and flags["source"] is None:
+            raise Failure("--skip-hash-check needs --from", BAD_ARGUMENTS)
+        if "://" in (flags["source"] or ""):
+            raise Failure("--from needs a file: make one from an archive with `raftctl backup export`", BAD_ARGUMENTS)
+        command(*words, **flags)
+
     text = "Read a snapshot, or a copy of etcd's member/snap/db, instead of the cluster. It may be in zip or gzip."
     option = click.option("--from", "source", type=click.Path(readable=False), metavar="FILE", help=text)
-    return option(skip_hash_check(command))
+    return option(skip_hash_check(checked))
 
 
 def program_name() -> str:

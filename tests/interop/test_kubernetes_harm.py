@@ -175,6 +175,8 @@ def test_a_terminating_object_vanishes_again(cluster: Cluster) -> None:
     cluster.wait_until_gone("pvc/data")
     cluster.output(f"revert {key} --deleted -y")
     assert "deletionTimestamp" not in cluster.kubectl("get pvc data -o json")
+    # It would take a volume of a later test.
+    cluster.kubectl("delete pvc data")
 
 
 def test_an_object_without_its_owner_vanishes_again(cluster: Cluster) -> None:
@@ -243,7 +245,7 @@ def test_manifests_can_be_applied_in_another_namespace(cluster: Cluster, side: s
     folders = sorted({key.rpartition("/")[0] for key in keys})
     printed = [cluster.raftctl(f"get {folder}/ --prefix -w manifest {config}") for folder in folders]
     skipped = "".join(done.stderr for done in printed)
-    assert ("controlled by the Deployment web" in skipped, "an Event" in skipped) == (True, True)
+    assert ("controlled by the Deployment web" in skipped, "this Event" in skipped) == (True, True)
     resources = "deployments,services,jobs,cronjobs,secrets,configmaps,pvc,widgets"
     names = cluster.names(resources)
     cluster.use(f"{original}-copy")

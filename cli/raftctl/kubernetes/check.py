@@ -14,7 +14,7 @@ from raftctl.golang import quote, raw
 from raftctl.kubernetes import rules
 from raftctl.kubernetes.encryption import Keyring, is_bound, label
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, outline
-from raftctl.kubernetes.places import ROOT, Place, group, is_built_in, locate, storage_key
+from raftctl.kubernetes.places import Place, group, is_built_in, locate, resource, storage_key
 from raftctl.kubernetes.resources import Resource, scan
 from raftctl.kubernetes.rules import Problem, Rule
 from raftkv import errors
@@ -43,6 +43,7 @@ class Check:
         self._client, self._keyring, self._is_revert = client, keyring, is_revert
         self._resource = cache(lambda folder: Resource(client, folder, keyring))
         self._stored = cache(self._read_facts)
+        self._has_namespaces = cache(lambda root: any(scan(client, root + b"namespaces/", keys_only=True)))
         self._keys_by_name = cache(self._read_keys)
         self._planned: dict[bytes, _Facts | None] = {}
         """The objects that the plan writes, and None for the keys that it deletes."""
@@ -65,8 +66,9 @@ class Check:
             self._planned[key] = None
             return
         plain = self._keyring.decrypt(key, value)
-        is_suspect = key.startswith(f"{ROOT}/".encode()) or present.startswith(PROTOBUF) or bool(label(present))
-        self._apply(key, self._contents(key, plain, self._keyring.decrypt(key, present), is_suspect=is_suspect))
+        if not any(label(one) or rules.may_be_stored_by_kubernetes(key, one) for one in (value, present)):
+            return
+        self._apply(key, self._contents(key, plain, self._keyring.decrypt(key, present)))
         self._apply(key, self._writing(key, value, plain, present))
         if label(plain) and origin and origin != key:
             self._apply(key, _moving(origin, key, plain))
@@ -74,7 +76,7 @@ class Check:
     def add_stored(self, key: bytes, value: bytes) -> None:
         """Check a value that is stored already."""
         plain = self._keyring.decrypt(key, value)
-        self._apply(key, self._contents(key, plain, b"", is_suspect=True))
+        self._apply(key, self._contents(key, plain, b""))
         self._apply(key, self._reading(key, value, plain))
 
     def refuse(self, key: bytes, rule: Rule, reason: str) -> None:
@@ -123,7 +125,7 @@ class Check:
 
     # The value itself
 
-    def _contents(self, key: bytes, plain: bytes, present: bytes, *, is_suspect: bool) -> Broken:
+    def _contents(self, key: bytes, plain: bytes, present: bytes) -> Broken:
         if label(plain):
             self.unreadable += 1
             self._planned[key] = _Facts()
@@ -135,17 +137,16 @@ class Check:
             yield Rule.DAMAGE, f"it is {error}"
             return
         if shown is None:
-            folder = locate(key).folder
-            if is_suspect and not plain.startswith(PROTOBUF) and self._holds_objects(folder):
-                yield Rule.DAMAGE, f"it is not a Kubernetes object, unlike the other values in {_name(folder)}"
+            if not plain.startswith(PROTOBUF) and self._holds_objects(place := locate(key)):
+                yield Rule.DAMAGE, f"it is not a Kubernetes object, unlike the other values in {_name(place.folder)}"
             return
         self._planned[key] = facts = _facts(shown)
-        if ending := rules.wrong_name(key, shown):
+        if ending := rules.wrong_key(key, shown, plain):
             yield Rule.KEY, f"the key of this {shown['kind']} must end in {ending}"
             return
         place = locate(key, shown)
-        if b"/" in place.folder[len(place.root) : -1] and not is_built_in(shown):
-            self._postponed.append((key, partial(self._version, place, shown["apiVersion"])))
+        if place.has_group and not is_built_in(shown):
+            self._postponed.append((key, partial(self._version, place, resource(key, shown), shown["apiVersion"])))
         if facts.versions is not None and (rules.versions(outline(present) or {}) or set()) - facts.versions:
             self._postponed.append((key, partial(self._definition, place, facts.versions)))
         if self._is_revert:
@@ -154,9 +155,11 @@ class Check:
             self._postponed.append((key, partial(self._namespace, place)))
             self._postponed.append((key, partial(self._owners, place, shown["metadata"].get("ownerReferences") or [])))
 
-    def _holds_objects(self, folder: bytes) -> bool:
+    def _holds_objects(self, place: Place) -> bool:
         try:
-            return folder.count(b"/") > 2 and self._resource(folder).holds_objects()
+            # Service registries use /registry too, and have many folders.
+            is_store = place.folder.count(b"/") > 2 and self._has_namespaces(place.root)
+            return is_store and self._resource(place.folder).holds_objects()
         except errors.PermissionDenied:
             # Nothing shows that these keys are Kubernetes'.
             self._resource.cache_clear()
@@ -179,8 +182,8 @@ class Check:
         elif first.kind == "kms":
             yield Rule.KMS, f"its resource is encrypted with {label(first.prefix)}"
         elif first.kind != "identity":
-            resource = self._resource(locate(key, outline(plain)).folder)
-            if not resource.has(lambda kv: first.decrypt(kv.key, kv.value) is not None) and (used := resource.labels()):
+            stored = self._resource(locate(key, outline(plain)).folder)
+            if not stored.has(lambda kv: first.decrypt(kv.key, kv.value) is not None) and (used := stored.labels()):
                 own = f"{label(first.prefix)} of {self._keyring.path}"
                 yield Rule.ENCRYPTION, f"{own} decrypts no stored value of its resource, which use {', '.join(used)}"
 
@@ -205,24 +208,24 @@ class Check:
         own, shown = label(value), outline(value)
         if not own and (shown is None or outline(present) is not None):
             return
-        resource = self._resource(locate(key, shown).folder)
-        if not resource.has(lambda kv: label(kv.value) == own and kv.key != key):
-            used = resource.labels(except_for=key) or [one for one in [label(present)] if one not in ("", own)]
+        stored = self._resource(locate(key, shown).folder)
+        if not stored.has(lambda kv: label(kv.value) == own and kv.key != key):
+            used = stored.labels(except_for=key) or [one for one in [label(present)] if one not in ("", own)]
             if used:
                 state = f"encrypted with {own}" if own else "not encrypted"
                 yield Rule.ENCRYPTION, f"it is {state}, but the stored values of its resource use {', '.join(used)}"
 
     # Other objects
 
-    def _version(self, place: Place, api_version: str) -> Broken:
-        name, _, version = api_version.partition("/")
-        definition = self._find(place.root + _DEFINITIONS + raw(f"{place.resource}.{name}"))
+    def _version(self, place: Place, plural_name: str, api_version: str) -> Broken:
+        group_name, _, version = api_version.partition("/")
+        definition = self._find(place.root + _DEFINITIONS + raw(name := f"{plural_name}.{group_name}"))
         if definition is not None and definition.versions is not None and version not in definition.versions:
-            yield Rule.VERSION, f"the definition {place.resource}.{name} has no version {version}"
+            yield Rule.VERSION, f"the definition {name} has no version {version}"
 
     def _definition(self, place: Place, versions: set[str]) -> Broken:
-        resource, _, name = place.name.partition(b".")
-        for kv in scan(self._client, b"%b%b/%b/" % (place.root, name, resource)):
+        plural_name, _, group_name = place.name.partition(b".")
+        for kv in scan(self._client, b"%b%b/%b/" % (place.root, group_name, plural_name)):
             shown = None if kv.key in self._planned else outline(self._keyring.decrypt(kv.key, kv.value))
             if shown is not None and (version := str(shown["apiVersion"]).partition("/")[2]) not in versions:
                 yield Rule.VERSION, f"it lacks the version {version}, in which {_name(kv.key)} is stored"
@@ -273,7 +276,7 @@ class Check:
 
 def _moving(origin: bytes, key: bytes, value: bytes) -> Broken:
     """Check the move of a value that cannot be decrypted."""
-    if not key.endswith(ending := origin[len(locate(origin).folder) - 1 :]):
+    if not key.endswith(ending := origin[len(locate(origin).root) - 1 :]):
         yield Rule.KEY, f"the key of this encrypted object must end in {_name(ending)}"
     if is_bound(value):
         yield Rule.ENCRYPTION, f"{label(value)} binds it to the key {_name(origin)}, so it must be encrypted anew"

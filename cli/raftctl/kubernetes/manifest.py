@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raftctl.kubernetes.documents import LAST_APPLIED
-from raftctl.kubernetes.objects import Json
+from raftctl.kubernetes.objects import Json, identity
 
 _ADDED_ANNOTATIONS = (
     LAST_APPLIED,
@@ -19,7 +19,7 @@ _JOB_LABELS = ("controller-uid", "job-name", "batch.kubernetes.io/controller-uid
 
 
 class Skipped(Exception):
-    """An object that should not be applied. The message is a noun phrase that describes it."""
+    """An object that should not be applied. The message says why."""
 
 
 def manifest(shown: Any) -> Json:
@@ -43,6 +43,8 @@ def manifest(shown: Any) -> Json:
 
 
 def _refuse_generated(shown: Any) -> None:
+    if not all(isinstance(part, str) and part for part in (identity(shown) or [None])[:3]):
+        raise Skipped("not a Kubernetes object with a name")
     match shown:
         case {"metadata": {"ownerReferences": list(owners)}} if controller := next(
             filter(_is_controller, owners), None
@@ -57,10 +59,7 @@ def _refuse_generated(shown: Any) -> None:
             | {"apiVersion": "v1", "metadata": {"labels": {"endpoints.kubernetes.io/managed-by": _}}}
             | {"metadata": {"labels": {"ipaddress.kubernetes.io/managed-by": _}}}
         ):
-            raise Skipped(f"{'an' if shown['kind'][:1] in 'EI' else 'a'} {shown['kind']} that belongs to this cluster")
-        case {"apiVersion": str(), "kind": str(), "metadata": {"name": str(name)}} if name:
-            return
-    raise Skipped("not a Kubernetes object with a name")
+            raise Skipped(f"this {shown['kind']} belongs to its cluster")
 
 
 def _is_controller(owner: object) -> bool:

@@ -17,9 +17,6 @@ _RESOURCES = {
     "Service": "services/specs",
 }
 """Where the API server stores the built-in kinds whose keys do not begin with the name of their resource."""
-_RESOURCE_OF_FOLDER = {
-    "controllers": "replicationcontrollers", "ingress": "ingresses", "minions": "nodes", "specs": "services"
-}  # fmt: skip
 
 
 class Place(NamedTuple):
@@ -33,10 +30,9 @@ class Place(NamedTuple):
     name: bytes
 
     @property
-    def resource(self) -> str:
-        """The plural name of the resource."""
-        last = self.folder[:-1].rpartition(b"/")[2].decode(errors="replace")
-        return _RESOURCE_OF_FOLDER.get(last, last)
+    def has_group(self) -> bool:
+        """Whether the folder is GROUP/RESOURCE/, like that of a custom resource."""
+        return b"." in self.folder.removeprefix(self.root)
 
 
 def locate(key: bytes, shown: Json | None = None) -> Place:
@@ -63,6 +59,14 @@ def group(shown: Json) -> str:
 
 def _group(shown: Json) -> bytes:
     return group(shown).encode(errors="replace")
+
+
+def resource(key: bytes, shown: Json) -> str:
+    """Return the plural name of an object's resource. Only the key has that of a custom kind."""
+    place, kind = locate(key, shown), str(shown["kind"]).lower()
+    if place.has_group and not is_built_in(shown):
+        return place.folder.split(b"/")[-2].decode(errors="replace")
+    return kind if kind == "endpoints" else _plural(kind)
 
 
 def is_built_in(shown: Json) -> bool:

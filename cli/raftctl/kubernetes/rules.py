@@ -1,13 +1,14 @@
-"""What the API server expects of a stored value, and what to do about a value that disappoints it. Without I/O."""
+"""What the API server expects of a stored value, and the remedy if a value breaks such a rule. Without I/O."""
 
 import enum
 import shlex
 from typing import NamedTuple, cast
 
+from raftctl.kubernetes.compression import FRAME
 from raftctl.kubernetes.encode import check_metadata
 from raftctl.kubernetes.encryption import Keyring, Provider, label, may_be_object
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, NotAnObject, decode, outline
-from raftctl.kubernetes.places import group, locate
+from raftctl.kubernetes.places import ROOT, group, is_built_in, locate, resource, storage_key
 
 
 class Rule(enum.Enum):
@@ -18,7 +19,7 @@ class Rule(enum.Enum):
         "dependents. Copy objects with `raftctl get KEY -w manifest | kubectl apply -n NAMESPACE -f -`."
     )
     DAMAGE = (
-        "The API server fails to list the resource, or drops the wrong part. Correct the value, or use an intact "
+        "The API server fails to list the resource, or drops the whole field. Correct the value, or use an intact "
         "version from `raftctl history KEY`."
     )
     ENCRYPTION = (
@@ -32,7 +33,7 @@ class Rule(enum.Enum):
         "CustomResourceDefinition, or add it with `served: false`."
     )
     DELETION = "Kubernetes would delete it again. Go back to before its deletion began, with `revert --deleted`."
-    ORPHAN = "Kubernetes would delete it again, or never. Bring back its namespace and its owner first, or with it."
+    ORPHAN = "Kubernetes would delete it again, or could not change it. Bring back its namespace and its owner first."
     FINALIZER = "Only the API server completes a deletion. Use the kubectl command instead."
     ACCESS = "Use a user that may read these keys."
 
@@ -68,17 +69,32 @@ def read_object(plain: bytes) -> Json | None:
     return None
 
 
-def wrong_name(key: bytes, shown: Json) -> str | None:
+def may_be_stored_by_kubernetes(key: bytes, plain: bytes) -> bool:
+    """Return False for the JSON and CBOR of other programs, which may look like objects, such as a saved manifest."""
+    if key.startswith(f"{ROOT}/".encode()) or plain.startswith((PROTOBUF, FRAME)) or locate(key).has_group:
+        return True
+    metadata = (outline(plain) or {}).get("metadata", {})
+    return bool(metadata.get("uid") and metadata.get("creationTimestamp"))
+
+
+def wrong_key(key: bytes, shown: Json, plain: bytes) -> str | None:
     """Return the end that the key of an object should have, if it has another. Internal values lack a name or a UID."""
     name, namespace, uid = map(shown["metadata"].get, ("name", "namespace", "uid"))
+    if not (name and uid):
+        return None
     ending = f"/{namespace}/{name}" if namespace else f"/{name}"
-    return ending if name and uid and not key.endswith(ending.encode(errors="replace")) else None
+    if is_built_in(shown):
+        ending = storage_key(shown, "")
+    # Other API servers store their kinds as protobuf, in folders of their own choice.
+    elif "." in group(shown) and not plain.startswith(PROTOBUF):
+        ending = f"/{group(shown)}/{resource(key, shown)}{ending}"
+    return None if key.endswith(ending.encode(errors="replace")) else ending
 
 
 def providers(keyring: Keyring, key: bytes, plain: bytes) -> list[Provider]:
     """Return the providers of the resource of a value; none if it is no object, or the keyring does not mention it."""
     shown = outline(plain) if keyring.path else None
-    return [] if shown is None else keyring.providers(locate(key, shown).resource, group(shown))
+    return [] if shown is None else keyring.providers(resource(key, shown), group(shown))
 
 
 def stored_form(keyring: Keyring, key: bytes, value: bytes) -> bytes:

@@ -12,6 +12,7 @@ from raftctl.failure import Failure
 from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.objects import Json, outline
 from raftctl.kubernetes.places import locate
+from raftctl.messages import key_value
 from raftctl.printers import write_line
 from raftctl.printers.values import name
 from raftctl.printers.view import View
@@ -20,6 +21,7 @@ from raftkv.client import Client
 from raftkv.pb.kv_pb2 import Event, KeyValue
 
 _OLDER_SOURCE = "use --from with an archive or an older snapshot"
+_WITHOUT_KEY = "give --encryption-config, or choose a revision"
 
 
 class Deletion(NamedTuple):
@@ -52,14 +54,22 @@ def find_key(client: Client, changes: Changes, selection: Selection, view: View)
     """Return the deletion of one key, or None if it exists and is not being deleted.
 
     Raises:
-        Failure: no version from before the deletion is retained.
+        Failure: no version from before the deletion is retained, or the values cannot be decrypted.
     """
-    item = client.get(selection.key)
-    if item is not None and not _is_terminating(KeyValue(key=selection.key, value=item.value), view):
-        return None
+    key = name(selection.key)
+    if (item := client.get(selection.key)) is not None:
+        if label(view.plain(present := key_value(item)).value):
+            raise Failure(f"{key} exists, but its encryption hides whether it is being deleted: {_WITHOUT_KEY}")
+        if not _is_terminating(present, view):
+            return None
     if (found := _before_deletion(changes.history(selection.key), view)) is None:
-        raise Failure(f"no version of {name(selection.key)} from before a deletion is retained: {_OLDER_SOURCE}")
-    return Deletion(selection, found[1])
+        raise Failure(f"no version of {key} from before a deletion is retained: {_OLDER_SOURCE}")
+    kv, revision = found
+    # The first version cannot be marked, because the API server creates no terminating object.
+    if label(view.plain(kv).value) and kv.version > 1:
+        problem = f"the encryption of {key} hides whether its deletion had begun at revision {kv.mod_revision}"
+        raise Failure(f"{problem}: {_WITHOUT_KEY}, such as --rev {kv.mod_revision} if it had no finalizer")
+    return Deletion(selection, revision)
 
 
 def find_namespace(client: Client, changes: Changes, selection: Selection, view: View) -> Deletion:

@@ -17,6 +17,7 @@ _PAGE_BYTES = 512
 """Size of which every database is a multiple. A remainder of `DIGEST_BYTES` shows that a file ends with a digest."""
 _GZIP, _ZIP = b"\x1f\x8b", b"PK"
 """First bytes of a packed file. A database begins with zeros."""
+_TAR_MAGIC_OFFSET = 257
 
 
 Progress = Callable[[int, int], None]
@@ -129,6 +130,8 @@ def content_bytes(file: IO[bytes], path: str, *, verify: bool | None, progress: 
         progress(size - left, size)
     if size <= 0 or digest.digest() != file.read():
         file.seek(0)
-        kind = MissingDigest if not has_digest and pages.decode_meta(file.read(_PAGE_BYTES)) else OfflineError
+        if (start := file.read(_PAGE_BYTES)).startswith(b"ustar", _TAR_MAGIC_OFFSET):
+            raise OfflineError(f"{path} is a tar archive: extract the snapshot from it")
+        kind = MissingDigest if not has_digest and pages.decode_meta(start) else OfflineError
         raise kind(f"expected sha256 at the end of {path}: it is damaged, incomplete or not a snapshot")
     return size

@@ -95,7 +95,10 @@ def owned(path: str, *owners: tuple[str, str, str]) -> bytes:
 @pytest.mark.parametrize(
     ("key", "value", "reason", "code"),
     [
-        (MAP + "copy", stored("ConfigMap", "shop/a"), "must end in /shop/a", "object-key"),
+        (MAP + "copy", stored("ConfigMap", "shop/a"), "must end in /configmaps/shop/a", "object-key"),
+        ("/registry/configmaps/b/shop/a", stored("ConfigMap", "shop/a"), "must end in /configmaps/", "object-key"),
+        ("/registry/roles/shop/a", stored("ConfigMap", "shop/a"), "must end in /configmaps/", "object-key"),
+        ("/registry/example.com/widgets/b/shop/w", widget(), "must end in /example.com/widgets/shop/w", "object-key"),
         (MAP + "b", b"k8s\0\x0a\xff", "damaged", "object-damaged"),
         (MAP + "b", b"k9s\0", "unlike the other values in /registry/configmaps/", "object-damaged"),
         (WIDGET, widget()[:-9], "damaged", "object-damaged"),
@@ -142,14 +145,23 @@ def test_other_values_and_internal_objects_break_no_rule(store: Store) -> None:
     assert "Reverted 6 keys" in store.output(f"revert /registry/ --prefix --rev {then} --yes")
 
 
+def test_json_of_other_programs_breaks_no_rule(store: Store) -> None:
+    store.put("/app/templates/web.json", stored("Deployment", "prod/web", "apps/v1", uid=None))
+    store.put("/app/template", '{"apiVersion":"v1","kind":"Thing","size":{{ size }}}')
+    then = store.put("/app/items/7", stored("Item", "Blue shoes", "acme/v1", labels="none"))
+    assert "Imported 3 keys" in store.output("import --dest-prefix /staging/", store.output("export /app/").encode())
+    store.client.delete(prefix="/app/")
+    assert "Reverted 3 keys" in store.output(f"revert /app/ --prefix --rev {then} --yes")
+
+
 def test_a_real_registry_can_move_but_its_objects_cannot(store: Store) -> None:
     assert "Imported 207 keys" in store.output(f"import {SAMPLE} --dest-prefix /clusters/a/")
     assert store.run("doctor --objects /clusters/").status == 0
     export = store.output("export /clusters/a/deployments/shop/").encode()
     refusal = store.refusal("import --dest-prefix /clusters/a/deployments/stage/", export)
-    assert "/stage/web: the key of this Deployment must end in /shop/web" in refusal
+    assert "/stage/web: the key of this Deployment must end in /deployments/shop/web" in refusal
     assert "-w manifest" in refusal
-    assert "must end in /shop/web" in store.refusal("import --dest-prefix /elsewhere/", export)
+    assert "must end in /deployments/shop/web" in store.refusal("import --dest-prefix /elsewhere/", export)
 
 
 def test_a_definition_in_the_plan_counts_instead_of_the_stored_one(store: Store) -> None:
@@ -325,6 +337,37 @@ def test_diffs_mask_a_secret_that_is_not_encrypted_or_is_damaged(store: Store) -
     assert "hunter2" not in store.output(f"history {LOGIN}")
 
 
+@ONLY_RAFTKV
+@pytest.mark.parametrize("typed", ["hunter2!", "[hunter2]", '"hunter2', "*hunter2", "!hunter2 a"])
+def test_an_error_of_put_does_not_quote_a_secret(store: Store, typed: str) -> None:
+    store.put(LOGIN, stored("Secret", "shop/login", body={"data": {"a": "MQ=="}}))
+    text = store.output(f"get {LOGIN} -w yaml").replace("MQ==", typed)
+    assert "hunter2" not in store.refusal("put -f - --debug", text.encode())
+
+
+def test_the_deletion_of_an_encrypted_object_is_not_guessed(store: Store) -> None:
+    for text in "12":
+        store.put_secret(LOGIN, "aescbc", "k", a=text)
+    assert "hides whether it is being deleted" in store.refusal(f"revert {LOGIN} --deleted -y")
+    store.client.delete(LOGIN)
+    assert "hides whether its deletion had begun" in store.refusal(f"revert {LOGIN} --deleted -y")
+    store.output(f"revert {LOGIN} --deleted -y {store.config(provider('aescbc', 'k'))}")
+
+
+def test_a_secret_stays_encrypted_in_another_folder(store: Store) -> None:
+    store.put_secret(LOGIN, "aescbc", "k", a="1")
+    entries = [
+        {"resources": [name], "providers": [one]}
+        for name, one in (("secrets", provider("aescbc", "k")), ("*.*", provider("identity")))
+    ]
+    (file := store.directory / "wildcard").write_text(
+        json.dumps({"kind": "EncryptionConfiguration", "resources": entries})
+    )
+    export = store.output("export /registry/secrets/").encode()
+    store.output(f"import --dest-prefix /backup/ --force --encryption-config {file}", export)
+    assert label(store.value("/backup/shop/login")) == "aescbc v1 k"
+
+
 def test_a_secret_with_a_retired_key_is_encrypted_anew(store: Store) -> None:
     then = store.put_secret(LOGIN, "aesgcm", "old", a="1")
     store.client.delete(LOGIN)
@@ -380,7 +423,9 @@ def test_a_value_that_is_bound_to_its_key_moves_only_with_the_file(store: Store,
     assert "Nothing to import" in store.output(f"import --dest-prefix /other/ {config}", export)
     export = store.output("export /registry/secrets/shop/").encode()
     for flags in ("", config):
-        assert "must end in /shop/login" in store.refusal(f"import --dest-prefix /registry/secrets/a/ {flags}", export)
+        assert "must end in /secrets/shop/login" in store.refusal(
+            f"import --dest-prefix /registry/secrets/a/ {flags}", export
+        )
 
 
 @ONLY_RAFTKV

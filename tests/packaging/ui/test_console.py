@@ -133,8 +133,8 @@ def test_changes_while_a_folder_loads_are_counted_once(page: Page, client: Clien
 @one_server
 def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client, url: str) -> None:
     stored = compress(cbor.dump(decode(OBJECTS["/registry/example.com/gadgets/shop/g"])))
-    client.put("/shop/g", stored)
-    page.goto(f"{url}#keys?key=/shop/g")
+    client.put("/registry/example.com/gadgets/shop/g", stored)
+    page.goto(f"{url}#keys?key=/registry/example.com/gadgets/shop/g")
     edit(page, "  name: g\n", "  name: g\n  labels: {tier: 2}\n")
     named(page, "button", "Save").click()
     expect(page.get_by_role("dialog")).to_contain_text("metadata.labels.tier: 2 is not a string")
@@ -146,7 +146,7 @@ def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client,
     expected = decode(stored)
     expected["spec"]["f"] = 2.5
     expected["metadata"]["generation"] += 1
-    assert client.get("/shop/g").value == compress(cbor.dump(expected))
+    assert client.get("/registry/example.com/gadgets/shop/g").value == compress(cbor.dump(expected))
 
 
 @both_servers
