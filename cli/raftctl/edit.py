@@ -74,7 +74,13 @@ def _desired(shown: Json) -> Json:
 
 
 def check_edit(check: Check, key: bytes, value: bytes, stored: bytes, plain: bytes) -> None:
-    """Add the write of an edited `value` to a check. It replaces `stored`, whose plain text is `plain`."""
+    """Add the write of an edited value to a check.
+
+    Args:
+        check: the check.
+        key, value: the write, in plain text.
+        stored, plain: the value that it replaces, as it is stored and in plain text.
+    """
     check.add(key, value, stored)
     with contextlib.suppress(NotAnObject):
         before, after = decode(plain), decode(value)
@@ -85,8 +91,11 @@ def check_edit(check: Check, key: bytes, value: bytes, stored: bytes, plain: byt
 def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> None:
     """Print the diff of an object that `get -w yaml` printed, and write it unless its key has changed since.
 
-    `file` has the object as YAML or JSON, with the metadata.resourceVersion that was read. Without `key`, it is written
-    where the API server stores such an object.
+    Args:
+        file: the object as YAML or JSON, with the metadata.resourceVersion that was read.
+        key: where to write it; empty: where the API server stores such an object.
+        dry_run: stop after the diff and the check.
+        force: write it even if it fails the check.
 
     Raises:
         Failure: the file is not an object, its key holds another one, the object was changed, or it fails the check.

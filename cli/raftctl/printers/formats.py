@@ -6,8 +6,8 @@ from collections.abc import Callable
 from raftctl.printers import Printer
 
 
-def make_printer(form: str, *, hexadecimal: bool, value_only: bool = False, **options: object) -> Printer:
+def make_printer(form: str, *, value_only: bool = False, **options: object) -> Printer:
     """Return the printer of an output format. Only its own module is imported. `options`: those of its class."""
     module = importlib.import_module(f"raftctl.printers.{form}")
     kind: Callable[..., Printer] = getattr(module, f"{form.title()}Printer")
-    return kind(hexadecimal=hexadecimal, value_only=value_only and form != "yaml", **options)
+    return kind(value_only=value_only and form != "yaml", **options)

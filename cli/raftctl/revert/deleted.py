@@ -53,6 +53,12 @@ class Deletion(NamedTuple):
 def find_key(client: Client, changes: Changes, selection: Selection, view: View) -> Deletion | None:
     """Return the deletion of one key, or None if it exists and is not being deleted.
 
+    Args:
+        client: reads the current keys.
+        changes: the history to search.
+        selection: the keys on the command line.
+        view: decrypts the values.
+
     Raises:
         Failure: no version from before the deletion is retained, or the values cannot be decrypted.
     """
@@ -76,6 +82,12 @@ def find_namespace(client: Client, changes: Changes, selection: Selection, view:
     """Return the deletion of the one Namespace that the globs select.
 
     It may exist again, because an earlier run was interrupted or someone has created it anew.
+
+    Args:
+        client: reads the current keys.
+        changes: the history to search.
+        selection: the keys on the command line.
+        view: decrypts the values.
 
     Raises:
         Failure: they select no deleted Namespace whose history is retained, or several.

@@ -10,7 +10,14 @@ from raftkv.tools.doctor.wording import plural
 
 
 def describe(plan: Plan, revision: int, transactions: int, view: View) -> Iterator[str]:
-    """Yield a unified diff of the writes in their order, the keys that are left alone, and a summary."""
+    """Yield a unified diff of the writes in their order, the keys that are left alone, and a summary.
+
+    Args:
+        plan: the plan.
+        revision: the revision that it goes back to.
+        transactions: number of its transactions.
+        view: compares the values.
+    """
     actions = Counter[str]()
     for change in plan.writes:
         actions["to delete" if change.past is None else "to create" if change.present is None else "to change"] += 1

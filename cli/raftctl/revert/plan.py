@@ -85,7 +85,14 @@ class Plan:
 
 
 def make_plan(changes: Iterable[Change], spool: Spool, keyring: Keyring, *, delete_new: bool) -> Plan:
-    """Decide what to do with each of the `pairs`. The plan is valid while `spool` is open."""
+    """Decide what to do with each key.
+
+    Args:
+        changes: the `pairs` of the keys.
+        spool: keeps the values of the writes. The plan is valid while it is open.
+        keyring: decrypts the values for the comparison.
+        delete_new: whether to delete keys that were created since.
+    """
     plan = Plan(Writes(spool))
     for change in changes:
         key, old, new = change

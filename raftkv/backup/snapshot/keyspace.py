@@ -55,7 +55,13 @@ class Keyspace:
     """Answers Range requests as a member would that was restored from the file."""
 
     def __init__(self, file: EtcdFile, key: bytes, range_end: bytes, progress: Progress = no_progress) -> None:
-        """Read the file once. Requests must stay within `key` and `range_end`."""
+        """Read the file once.
+
+        Args:
+            file: the open snapshot.
+            key, range_end: the range within which all requests must stay.
+            progress: called with the bytes read so far, and their total.
+        """
         self._file = file
         backend = Backend()
         convert(file, backend, _stubs(file, functools.partial(contains, interval(key, range_end)), progress))

@@ -111,10 +111,16 @@ def _contents(path: str, file: IO[bytes]) -> Iterator[bytes]:
 
 
 def content_bytes(file: IO[bytes], path: str, *, verify: bool | None, progress: Progress = no_progress) -> int:
-    """Return the size of a file without its digest. `verify`: whether to verify that; None: if the file has one.
+    """Return the size of a file without its digest.
+
+    Args:
+        file: the open, unpacked file.
+        path: its name in errors.
+        verify: whether to verify the digest; None: if the file has one.
+        progress: called with the bytes verified so far, and their total.
 
     Raises:
-        OfflineError: the file fails the verification. The message calls it `path`.
+        OfflineError: the file fails the verification.
         OSError: it cannot be read.
     """
     size = os.fstat(file.fileno()).st_size

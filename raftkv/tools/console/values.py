@@ -65,7 +65,13 @@ def show(key: bytes, value: bytes, objects: ObjectFormat | None) -> tuple[str, s
 
 
 def diff(key: bytes, old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> list[str]:
-    """Return the lines of a unified diff between two values. None stands for a key that does not exist."""
+    """Return the lines of a unified diff between two values.
+
+    Args:
+        key: the key of both.
+        old, new: the values; None: the key does not exist.
+        objects: compares them if one is an object.
+    """
     if objects and (lines := objects.diff(key, old, new)) is not None:
         return lines
     texts = {value: show(key, value, None)[1] for value in (old, new) if value is not None}
@@ -78,7 +84,12 @@ def diff(key: bytes, old: bytes | None, new: bytes | None, objects: ObjectFormat
 
 
 def parse(key: bytes, text: str, stored: bytes, objects: ObjectFormat | None) -> bytes:
-    """Convert edited text back to bytes. The text is in the form that `show` chose for the value `stored`.
+    """Convert edited text back to bytes.
+
+    Args:
+        key, stored: the key and its value, which is empty for a new key.
+        text: the new value, in the form that `show` chose for `stored`.
+        objects: encodes objects, and checks every write.
 
     Raises:
         SiteError: the text is invalid, or the value must not be written.
