@@ -106,7 +106,7 @@ def wrong_dependencies(nodes: list[ast.AST]) -> Iterator[str]:
     """Report where pyproject.toml disagrees with the imports of the shipped code, or with the lock files."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
-    declared = _versions(project["dependencies"] + extras["age"] + extras["s3"])
+    declared = _versions(project["dependencies"] + extras["age"] + extras["s3"] + extras["secretbox"])
     imported = _imported_packages(nodes)
     for name in sorted(imported - declared.keys()):
         yield f"pyproject.toml: {name} is imported, but not declared with a lower bound"
