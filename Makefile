@@ -79,7 +79,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@! grep -rnE 'limits\.(max|reserve)_bytes (\*|/|<<|>> [0-9]\b)|\* [a-z_.]*limits\.(max|reserve)_bytes' raftkv --include='*.py' || \
 		{ echo "fractions of the memory budget belong in raftkv/load/policy.py" >&2; exit 1; }
 	@! grep -rnE 'call_(soon|later|at)\(.*(release|resize)\b' raftkv/load raftkv/transport raftkv/replica raftkv/server --include='*.py' || \
-		{ echo "do not schedule a release of memory: pass the grant to its next holder" >&2; exit 1; }
+		{ echo "do not schedule a release of memory: pass the allocation to its next holder" >&2; exit 1; }
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl

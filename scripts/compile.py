@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
-    "load/accounts load/grants load/memory load/policy load/scheduler",
+    "load/accounts load/allocations load/memory load/policy load/scheduler",
     "protocol/checksum protocol/chunked protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "raft/ready",

@@ -2,7 +2,7 @@
 
 Memory:
     policy              the priorities, and the limits on clients with their reasons
-    grants              the rules by which a call gets memory; start here
+    allocations         the rules by which a call gets memory; start here
     memory              the one count, and the loans from the reserve
     accounts            what one connection holds
     waiting             the queue in which calls take turns

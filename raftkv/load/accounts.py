@@ -1,6 +1,6 @@
 """The memory of one connection, as a part of the member's budget.
 
-A connection holds two kinds of memory. Its calls ask for theirs (`grants`), so they can wait or be refused.
+A connection holds two kinds of memory. Its calls ask for theirs (`allocations`), so they can wait or be refused.
 Its buffers fill without asking, because the client sends too much or reads too little. Only resetting a stream or
 closing the connection empties them, and the `evictor` decides when.
 """
@@ -49,7 +49,7 @@ class Account(Holder):
         """The part of `total_bytes` that stays for as long as the client likes: streams and unfinished requests."""
         self.watcher_bytes = 0
         self.response_bytes = 0
-        """Memory of its watchers, and of the grants for its responses. They are not part of `total_bytes`."""
+        """Memory of its watchers, and of the allocations for its responses. They are not part of `total_bytes`."""
         self.input_bytes = 0
         self.output_bytes = 0
         self.waiting_calls = 0

@@ -1,8 +1,8 @@
 """The one count of a member's memory, and the reserve from which essential calls borrow.
 
 Everything that can grow is counted, and no part of the budget is set aside for one use. Counting never fails. Calls ask
-first (`grants`). Raft, applying and the index do not ask: what the member keeps for them is a `Holding`. Buffers cannot
-ask, so only the `evictor` bounds them. Caches are dropped before any call waits.
+first (`allocations`). Raft, applying and the index do not ask: what the member keeps for them is a `Holding`. Buffers
+cannot ask, so only the `evictor` bounds them. Caches are dropped before any call waits.
 
 The budget belongs to the thread of the event loop.
 """
@@ -48,7 +48,7 @@ class Holder:
 
 @dataclass(eq=False, repr=False)
 class Loan:
-    """The memory of a grant that comes from the reserve."""
+    """The memory of an allocation that comes from the reserve."""
 
     holder: Holder
     priority: Priority

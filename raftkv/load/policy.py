@@ -28,7 +28,7 @@ STREAM_BYTES: Final = 16 << 10
 TASK_BYTES: Final = 8 << 10
 """Estimated memory of the task and stream of a large response. It counts as a buffer, so the evictor sees a stall."""
 UNRESERVED_BYTES: Final = 16 << 10
-"""Size up to which a response needs no grant. It counts as a buffer if its client does not read it."""
+"""Size up to which a response needs no allocation. It counts as a buffer if its client does not read it."""
 IDLE_BYTES: Final = 4 << 10
 """Size below which the calls or buffers of a connection are not worth an eviction, nor a request a second wait."""
 MAX_WAITING_BYTES: Final = 16 << 20
@@ -155,7 +155,7 @@ LOCK_CALLS: Final = (
 
 
 class Priority(Enum):
-    """The part of the reserve from which a grant may borrow. A flood of one priority leaves the other parts alone."""
+    """The part of the reserve from which a call may borrow. A flood of one priority leaves the other parts alone."""
 
     URGENT = "urgent"
     """The `URGENT_CALLS` and HTTP probes, if their requests are small."""

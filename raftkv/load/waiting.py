@@ -30,7 +30,7 @@ class Wait:
     then: Callable[[bool], None] = lambda _: None
     """Called at the end of the wait, with whether an attempt has succeeded. It may only schedule work."""
     uncounted_bytes: int = 0
-    """Memory that the call holds without a grant. Only such calls fill the queue, and can be dropped from it."""
+    """Memory that the call holds without an allocation. Only such calls fill the queue, and can be dropped from it."""
     patient: bool = False
     """Whether it keeps waiting when it is overdue."""
     overdue: bool = False
@@ -79,7 +79,7 @@ class WaitQueue:
         """Let a task wait, in place of `Wait.then`. Return whether an attempt has succeeded."""
         served: asyncio.Future[bool] = self._loop.create_future()
         wait.then = lambda success: None if served.done() else served.set_result(success)
-        # A cancelled task leaves the queue an iteration later, when its grant may have been released already.
+        # A cancelled task leaves the queue an iteration later, when its allocation may have been released already.
         attempt = wait.attempt
         wait.attempt = lambda: served.cancelled() or attempt()
         self.add(wait)

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import MAX_PROPOSED_BYTES, MAX_SUBMITTED_BYTES, SMALL_PROPOSAL_BYTES
 from raftkv.pb import log_pb2
@@ -243,9 +243,9 @@ class Proposals:
         if future is not None:
             future.set_result(response)
 
-    def grant_of(self, proposal_id: int) -> ResponseGrant | None:
-        """Return the grant for the response to a proposal whose call waits."""
-        return self._waiting[proposal_id].proposal.grant
+    def allocation_of(self, proposal_id: int) -> ResponseAllocation | None:
+        """Return the allocation for the response to a proposal whose call waits."""
+        return self._waiting[proposal_id].proposal.allocation
 
     def take_applied(self, proposal_id: int) -> asyncio.Future[list[bytes]] | None:
         """Record that a proposal has been applied. Return the future for its response, if a call still waits for it."""

@@ -75,9 +75,11 @@ class Responder(ResultListener):
         if isinstance(body, bytes):
             self._proposals.resolve(proposal_id, [header, body])
             return
-        grant = self._proposals.grant_of(proposal_id)
+        allocation = self._proposals.allocation_of(proposal_id)
         if (future := self._proposals.take_applied(proposal_id)) is not None:
-            self._scheduler.start(partial(self._read_response, header, body), future, required=True, grant=grant)
+            self._scheduler.start(
+                partial(self._read_response, header, body), future, required=True, allocation=allocation
+            )
 
     def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Task[None]]) -> Task[list[bytes]]:
         """Return the chunks of the response to a write that has been applied."""

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import UNRESERVED_BYTES
 from raftkv.load.tasks import Task, reserve
 from raftkv.pb import rpc_pb2
@@ -70,7 +70,7 @@ class KeyReader:
         """Serves the ranges that are requested repeatedly."""
 
     def read(
-        self, request: Read, caller: Caller | None, serializable: bool, grant: ResponseGrant | None = None
+        self, request: Read, caller: Caller | None, serializable: bool, allocation: ResponseAllocation | None = None
     ) -> Deferred:
         """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
 
@@ -81,7 +81,7 @@ class KeyReader:
             request: the range or transaction.
             caller: the authenticated user, if any.
             serializable: whether the read may be stale.
-            grant: receives the memory of the response.
+            allocation: receives the memory of the response.
 
         Raises:
             Stopped: the read is not `serializable`, and this member has failed or is closed.
@@ -90,11 +90,11 @@ class KeyReader:
         ready = self._consensus.current if serializable else self._consensus.linearizable()
         if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
-            return Deferred(ready, partial(self._at_once, request, caller, requested, grant))
+            return Deferred(ready, partial(self._at_once, request, caller, requested, allocation))
         if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
-            return Deferred(ready, partial(self._list, request, caller, requested, grant))
+            return Deferred(ready, partial(self._list, request, caller, requested, allocation))
         begin = partial(self._read_task, request, caller, requested)
-        return Deferred(ready, partial(self._scheduler.run, begin, grant=grant))
+        return Deferred(ready, partial(self._scheduler.run, begin, allocation=allocation))
 
     def may_be_too_large(self, bounded_bytes: int, intervals: int) -> bool:
         """Return whether a write needs `check_response`, without looking at any key.
@@ -122,16 +122,20 @@ class KeyReader:
             yield reserve(size)
 
     def _list(
-        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, grant: ResponseGrant | None
+        self,
+        request: rpc_pb2.RangeRequest,
+        caller: Caller | None,
+        requested: float,
+        allocation: ResponseAllocation | None,
     ) -> asyncio.Future[Response]:
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         encoded = request.SerializeToString()
         if self.shared.is_repeated(encoded):
             record = partial(self._record_shared, request, requested)
-            call = RangeCall(future, partial(self._authorize, request, caller), record, grant)
+            call = RangeCall(future, partial(self._authorize, request, caller), record, allocation)
             self.shared.serve(encoded, request, call)
         else:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, grant=grant)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation=allocation)
         return future
 
     def _record_shared(self, request: Read, requested: float, took: float, response: SharedMessage | None) -> None:
@@ -142,14 +146,18 @@ class KeyReader:
             self._authorizer.check_range(caller or NOBODY, request)
 
     def _at_once(
-        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float, grant: ResponseGrant | None
+        self,
+        request: rpc_pb2.RangeRequest,
+        caller: Caller | None,
+        requested: float,
+        allocation: ResponseAllocation | None,
     ) -> Response | asyncio.Future[Response]:
         response = self._cached(request, caller, requested)
         if response is not None:
             return response
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Response] = loop.create_future()
-        loop.call_soon(self._after_miss, future, request, caller, requested, grant)
+        loop.call_soon(self._after_miss, future, request, caller, requested, allocation)
         return future
 
     def _after_miss(
@@ -158,7 +166,7 @@ class KeyReader:
         request: rpc_pb2.RangeRequest,
         caller: Caller | None,
         requested: float,
-        grant: ResponseGrant | None,
+        allocation: ResponseAllocation | None,
     ) -> None:
         """Retry a get that missed the cache, and use a thread only if it misses again.
 
@@ -172,7 +180,7 @@ class KeyReader:
             future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
             return
         if response is None:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, grant=grant)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation=allocation)
         else:
             future.set_result(response)
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv import errors
 from raftkv.load.accounts import Account
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import MAX_KEPT_BYTES, SENT_BYTES_PER_UNIT
 from raftkv.load.tasks import BYTES_PER_UNIT, Task
 from raftkv.pb import rpc_pb2
@@ -43,14 +43,14 @@ CALL_COST = 78
 class RangeCall:
     """One client's call for a shared range."""
 
-    __slots__ = ("account", "authorize", "future", "grant", "record")
+    __slots__ = ("account", "allocation", "authorize", "future", "record")
 
     def __init__(
         self,
         future: "asyncio.Future[Response]",
         authorize: Callable[[], None],
         record: Callable[[float, SharedMessage | None], None],
-        grant: ResponseGrant | None = None,
+        allocation: ResponseAllocation | None = None,
     ) -> None:
         """Describe a call.
 
@@ -58,10 +58,10 @@ class RangeCall:
             future: receives the response or the error. Cancelling it withdraws the call.
             authorize: raises a `StatusError` unless the caller may read the range now.
             record: called with the seconds spent reading for this call, and its response, or None after an error.
-            grant: shares the memory of the body.
+            allocation: shares the memory of the body.
         """
-        self.grant = grant
-        self.account = None if grant is None else grant.account
+        self.allocation = allocation
+        self.account = None if allocation is None else allocation.account
         self.future = future
         self.authorize = authorize
         self.record = record
@@ -85,7 +85,7 @@ class _Range:
         """The calls of the current round that have no response yet."""
         self.header = b""
         self.body: SharedBody | None = None
-        self.grant: ResponseGrant | None = None
+        self.allocation: ResponseAllocation | None = None
         """The memory of the body, from the beginning of its read."""
         self.generation = self.position = 0
         """The `Keyspace.generation` and `Keyspace.position` at which the current round began."""
@@ -107,9 +107,9 @@ class _Range:
 
     def drop_body(self) -> None:
         """Forget the body. Its memory is released once its last response is sent."""
-        if self.grant is not None:
-            self.grant.release()
-        self.body = self.grant = None
+        if self.allocation is not None:
+            self.allocation.release()
+        self.body = self.allocation = None
 
 
 class SharedRanges:
@@ -240,7 +240,7 @@ class SharedRanges:
         return CALL_COST
 
     def _requeue(self, shared: _Range) -> None:
-        if not shared.admitted and shared.grant is not None and shared.grant.exceeds_budget:
+        if not shared.admitted and shared.allocation is not None and shared.allocation.exceeds_budget:
             shared.drop_body()
         if shared.admitted or shared.arrived:
             self._turns.defer(partial(self._take_turn, shared))
@@ -275,9 +275,9 @@ class SharedRanges:
             # Denied calls count too, or they could restart the read at every tick.
             first = calls[0].account
             shared.account = first if all(call.account is first for call in calls) else None
-            shared.grant = ResponseGrant(shared.account or Account(self._memory))
+            shared.allocation = ResponseAllocation(shared.account or Account(self._memory))
             # The scheduler runs the first step now, which opens the view at this position.
-            shared.reading = self._scheduler.run(partial(self._read, shared), grant=shared.grant)
+            shared.reading = self._scheduler.run(partial(self._read, shared), allocation=shared.allocation)
             if shared.reading.done():
                 self._take_result(shared, shared.reading)
             else:
@@ -333,9 +333,9 @@ class SharedRanges:
             shared.drop_body()
             while shared.admitted:
                 shared.admitted.popleft().fail(error)
-        elif shared.grant is not None:
+        elif shared.allocation is not None:
             shared.body = reading.result()
-            shared.grant.share(shared.body.bytes)
+            shared.allocation.share(shared.body.bytes)
 
     def _respond(self, shared: _Range) -> None:
         """Answer the next call of the round that still waits, if there is one."""
@@ -345,8 +345,8 @@ class SharedRanges:
             return
         call, body = shared.admitted.popleft(), shared.body
         assert body is not None
-        if call.grant is not None and shared.grant is not None:
-            call.grant.join(shared.grant)
+        if call.allocation is not None and shared.allocation is not None:
+            call.allocation.join(shared.allocation)
         response = SharedMessage(shared.header, body)
         self.responses += 1
         self._turns.spend(body.bytes // SENT_BYTES_PER_UNIT)

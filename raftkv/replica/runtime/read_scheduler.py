@@ -11,8 +11,8 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from raftkv.load.accounts import Account
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.fair_queue import FairQueue
-from raftkv.load.grants import ResponseGrant
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import MAX_LARGE_READS, Share
 from raftkv.load.scheduler import Group, Scheduler
@@ -34,16 +34,16 @@ def _at_once(job: Job, then: Callable[[], None]) -> None:
 
 
 class _Read:
-    __slots__ = ("begin", "future", "grant", "required", "task")
+    __slots__ = ("allocation", "begin", "future", "required", "task")
 
     def __init__(
         self,
         begin: Callable[[], Task[Any]],
         future: "asyncio.Future[Any]",
-        grant: ResponseGrant,
+        allocation: ResponseAllocation,
         required: bool = False,
     ) -> None:
-        self.grant = grant
+        self.allocation = allocation
         self.begin = begin
         self.required = required
         self.future = future
@@ -97,14 +97,14 @@ class ReadScheduler:
         """Number of reads that wait for memory."""
         return len(self._starved)
 
-    def run(self, begin: Callable[[], Task[T]], *, grant: ResponseGrant | None = None) -> "asyncio.Future[T]":
+    def run(self, begin: Callable[[], Task[T]], *, allocation: ResponseAllocation | None = None) -> "asyncio.Future[T]":
         """Run the task that `begin` returns. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
-        snapshot replaces the store during the read. `grant` receives the memory that the task reserves.
+        snapshot replaces the store during the read. `allocation` receives the memory that the task reserves.
         """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self.start(begin, future, grant=grant)
+        self.start(begin, future, allocation=allocation)
         return future
 
     def start(
@@ -113,7 +113,7 @@ class ReadScheduler:
         future: "asyncio.Future[Any]",
         *,
         required: bool = False,
-        grant: ResponseGrant | None = None,
+        allocation: ResponseAllocation | None = None,
     ) -> None:
         """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one.
 
@@ -122,9 +122,9 @@ class ReadScheduler:
             future: gets its result or error.
             required: whether it belongs to a write that has taken effect. It may then wait for memory, but is never
                 refused.
-            grant: receives the memory that the task reserves; None: that is counted only until the task ends.
+            allocation: receives the memory that the task reserves; None: that is counted only until the task ends.
         """
-        self._begin(_Read(begin, future, self._use(grant), required), self.groups.new_reads)
+        self._begin(_Read(begin, future, self._use(allocation), required), self.groups.new_reads)
 
     def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
         """Like `run`, for the check of a transaction. Checks have a share of their own, which no read can spend."""
@@ -137,8 +137,8 @@ class ReadScheduler:
         waiting = chain.from_iterable(self._waiting.groups.values())
         for read in (*self._running, *waiting, *self._reading, *self._queued, *self._starved):
             read.task.close()
-            read.grant.stop_waiting()
-            read.grant.release()
+            read.allocation.stop_waiting()
+            read.allocation.release()
             if not read.future.done():
                 read.future.set_exception(error())
         self._running.clear()
@@ -180,9 +180,9 @@ class ReadScheduler:
                         return left
                 elif read in self._large or self._has_place(read):
                     self._large.add(read)
-                elif not read.grant.bytes:
+                elif not read.allocation.bytes:
                     # A read that holds memory continues, because the large ones may be waiting for that memory.
-                    self._waiting.add(read, (read.grant.account,))
+                    self._waiting.add(read, (read.allocation.account,))
                     return left
                 if left <= 0:
                     self._schedule(read)
@@ -190,7 +190,7 @@ class ReadScheduler:
         except StopIteration as end:
             read.future.set_result(end.value)
         except StoreReplacedError:
-            read.grant.resize(0)
+            read.allocation.resize(0)
             read.task = read.begin()
             self._schedule(read)
             return left
@@ -202,21 +202,21 @@ class ReadScheduler:
         return left
 
     def _has_place(self, read: _Read) -> bool:
-        account = read.grant.account
-        is_first = all(other.grant.account is not account for other in self._large)
+        account = read.allocation.account
+        is_first = all(other.allocation.account is not account for other in self._large)
         may_take = is_first or not account.crowds_out(self.memory.limits.page_bytes)
         return may_take and len(self._large) < MAX_LARGE_READS
 
-    def _use(self, grant: ResponseGrant | None) -> ResponseGrant:
-        """Return the grant that a read releases when it ends: that of its call, or else one of its own."""
-        if grant is None:
-            return ResponseGrant(Account(self.memory))
-        grant.retain()
-        return grant
+    def _use(self, allocation: ResponseAllocation | None) -> ResponseAllocation:
+        """Return the allocation that a read releases when it ends: that of its call, or else one of its own."""
+        if allocation is None:
+            return ResponseAllocation(Account(self.memory))
+        allocation.retain()
+        return allocation
 
     def _reserve(self, read: _Read, size: int) -> bool:
-        """Return whether a read may allocate `size` bytes now. Errors are those of `ResponseGrant.reserve`."""
-        if read.grant.reserve(size, partial(self._wait_ended, read), required=read.required):
+        """Return whether a read may allocate `size` bytes now. Errors are those of `ResponseAllocation.reserve`."""
+        if read.allocation.reserve(size, partial(self._wait_ended, read), required=read.required):
             return True
         self._starved[read] = None
         read.future.add_done_callback(partial(self._cancel_wait, read))
@@ -230,7 +230,7 @@ class ReadScheduler:
 
     def _cancel_wait(self, read: _Read, _: object) -> None:
         if read in self._starved:
-            read.grant.stop_waiting()
+            read.allocation.stop_waiting()
             self._wait_ended(read, None)
 
     def _submit(self, read: _Read, job: Job) -> None:
@@ -254,7 +254,7 @@ class ReadScheduler:
                 self._submit(following, job)
 
     def _ended(self, read: _Read) -> None:
-        read.grant.release()
+        read.allocation.release()
         if read in self._large:
             self._large.remove(read)
             self._fill_place()

@@ -7,7 +7,7 @@ ID, by which the member that made it finds the waiting call when the entry is ap
 import struct
 from typing import Any, Final
 
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.pb import log_pb2
 from raftkv.protocol.wire import field_tag, varint
 from raftkv.replica.runtime.failures import UnknownEntry
@@ -43,7 +43,7 @@ def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Ca
 class Proposal:
     """A decoded operation of a log entry."""
 
-    __slots__ = ("compare_and_put", "framed", "grant", "id", "message", "operation", "request")
+    __slots__ = ("allocation", "compare_and_put", "framed", "id", "message", "operation", "request")
 
     def __init__(self, id: int, operation: str, message: log_pb2.Proposal, framed: bytes = b"") -> None:
         """Extract the request from a decoded proposal.
@@ -65,7 +65,7 @@ class Proposal:
         """The parts of the request if it is a transaction like those of Kubernetes, which have a faster path."""
         self.framed = framed
         """The encoded proposal, if this member made it."""
-        self.grant: ResponseGrant | None = None
+        self.allocation: ResponseAllocation | None = None
         """The memory of the response, if a client of this member waits for it. Applying does not look at it."""
 
 

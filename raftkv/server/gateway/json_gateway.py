@@ -13,7 +13,7 @@ from urllib.parse import unquote
 
 from google.protobuf.message import Message
 
-from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import READ_SECONDS, STREAMED_SHARE, Priority
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import CHUNK_BYTES
@@ -114,11 +114,11 @@ class Gateway:
                 self, scope, receive, send, account=account, streams=streams, max_body_bytes=self._max_body_bytes
             )
         elif route is not None and scope["method"] == "POST":
-            requests = _Requests(route, receive, self._max_body_bytes, Grant(account, Priority.SMALL))
+            requests = _Requests(route, receive, self._max_body_bytes, Allocation(account, Priority.SMALL))
             try:
                 await self._call(route, requests, scope, send)
             finally:
-                requests.grant.release()
+                requests.allocation.release()
         else:
             await discard_body(receive)
             if route is None:
@@ -129,9 +129,9 @@ class Gateway:
     async def _call(self, route: Route, requests: "_Requests", scope: Scope, send: Send) -> None:
         try:
             headers = [*_GRPC_REQUEST, *_metadata(scope["headers"]), (b"grpcgateway-accept", b"*/*")]
-            requests.grant.set_lasting(True)
+            requests.allocation.set_lasting(True)
             await requests.begin()
-            requests.grant.set_lasting(route.request_streams)
+            requests.allocation.set_lasting(route.request_streams)
         except _Disconnected:
             return
         except InvalidJson as error:
@@ -141,8 +141,8 @@ class Gateway:
             await _send_error(send, error.code, error.message)
             return
         try_send = _try_send_of(scope) if route.response is rpc_pb2.WatchResponse else None
-        grant = ResponseGrant(requests.grant.account)
-        responses = _Responses(route, send, try_send, self._watch_lines, self._shared_json, grant)
+        allocation = ResponseAllocation(requests.allocation.account)
+        responses = _Responses(route, send, try_send, self._watch_lines, self._shared_json, allocation)
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
         if try_send is not None:
@@ -150,7 +150,7 @@ class Gateway:
         try:
             await self._grpc(call, requests.receive, responses.handle)
         finally:
-            grant.release()
+            allocation.release()
 
 
 class _Disconnected(Exception):
@@ -160,12 +160,12 @@ class _Disconnected(Exception):
 class _Requests:
     """The requests of a call, decoded from the body of an HTTP request as they arrive."""
 
-    def __init__(self, route: Route, receive: Receive, max_bytes: int, grant: Grant) -> None:
+    def __init__(self, route: Route, receive: Receive, max_bytes: int, allocation: Allocation) -> None:
         self._kind = route.request
         self._streams = route.request_streams
         self._receive = receive
         self._max_bytes = max_bytes
-        self.grant = grant
+        self.allocation = allocation
         self._values = JsonSplitter(max_bytes)
         self._ready: list[Message] = []
         self._begun = False
@@ -190,8 +190,8 @@ class _Requests:
                 if len(body) > self._max_bytes:
                     text = f"the request's body is larger than {self._max_bytes} bytes"
                     raise StatusError(Code.RESOURCE_EXHAUSTED, text)
-                await self.grant.receive(len(body), len(body))
-            await self.grant.receive(parsing_bytes(body), len(body))
+                await self.allocation.receive(len(body), len(body))
+            await self.allocation.receive(parsing_bytes(body), len(body))
             self._ready.append(await _convert(len(body), lambda: decode(self._kind, bytes(body))))
         self._begun = True
 
@@ -208,7 +208,7 @@ class _Requests:
                 return {"type": "http.disconnect"}
         ready, self._ready, self._finished = self._ready, [], self._body_ended
         body = b"".join(frame(message.SerializeToString(), _MAX_FRAME_BYTES) for message in ready)
-        self.grant.resize(self._values.waiting_bytes)
+        self.allocation.resize(self._values.waiting_bytes)
         return {"type": "http.request", "body": body, "more_body": not self._finished}
 
     async def _read(self) -> bytes:
@@ -221,7 +221,7 @@ class _Requests:
     async def _read_stream(self) -> None:
         data = await self._read()
         unread_bytes = self._values.waiting_bytes + len(data)
-        await self.grant.receive(self._values.parsing_bytes(data), unread_bytes)
+        await self.allocation.receive(self._values.parsing_bytes(data), unread_bytes)
         try:
             await _convert(unread_bytes, lambda: self._decode(data))
         except InvalidJson:
@@ -245,9 +245,9 @@ class _Responses:
         try_send: Callable[..., bool] | None,
         watch_lines: WatchLines,
         shared_json: SharedJson,
-        grant: ResponseGrant,
+        allocation: ResponseAllocation,
     ) -> None:
-        self._grant = grant
+        self._allocation = allocation
         """The memory of the JSON of the only response. The gRPC call keeps that of the message until it is sent."""
         self._route = route
         self._watch_lines = watch_lines
@@ -290,7 +290,7 @@ class _Responses:
             await self._respond_unshared(Rope(self._chunks)[PREFIX_BYTES:])
 
     def _is_streamed(self, size: int) -> bool:
-        return size > max(_STREAMED_BYTES, self._grant.account.memory.free_bytes // STREAMED_SHARE)
+        return size > max(_STREAMED_BYTES, self._allocation.account.memory.free_bytes // STREAMED_SHARE)
 
     async def _respond_shared(self, shared: SharedMessage) -> None:
         if self._is_streamed(len(shared)):
@@ -298,7 +298,7 @@ class _Responses:
             return
         message = await self._shared_json.convert(self._route.response, shared)
         first, *others = message.body.chunks
-        self._shared_json.count(message.body, self._grant)
+        self._shared_json.count(message.body, self._allocation)
         await self._respond(len(message), chain([message.head + first], others))
 
     async def _respond_unshared(self, encoded: Rope) -> None:
@@ -306,14 +306,14 @@ class _Responses:
         if self._is_streamed(size):
             await self._stream(encoded)
             return
-        self._grant.resize(2 * size)
+        self._allocation.resize(2 * size)
         body = await _convert(size, partial(transcode, self._route.response, encoded))
         await self._respond(len(body), (body[at : at + CHUNK_BYTES] for at in range(0, len(body), CHUNK_BYTES)))
 
     async def _stream(self, encoded: Rope) -> None:
         """Send the only response, and convert it as fast as the client reads."""
         chunks = json_chunks(self._route.response, encoded)
-        self._grant.resize(2 * _STREAMED_BYTES)
+        self._allocation.resize(2 * _STREAMED_BYTES)
         with suppress(OSError):
             await self._send({"type": "http.response.start", "status": 200, "headers": [_JSON, _GRPC_RESPONSE]})
             while part := await asyncio.to_thread(_next_part, chunks):
@@ -354,12 +354,12 @@ class _Responses:
         Raises:
             Overloaded: memory stays short. A stream may wait for its client forever, so it must not use the reserve.
         """
-        grant = Grant(self._grant.account)
+        allocation = Allocation(self._allocation.account)
         try:
-            await grant.acquire(3 * len(message), len(message))
+            await allocation.acquire(3 * len(message), len(message))
             await self._send_line(200, await self._line(message), more=True)
         finally:
-            grant.release()
+            allocation.release()
 
     def try_send_watch(self, body: bytes) -> bool:
         """Send a body of whole watch responses now, or return False if it must go through `handle`."""

@@ -5,7 +5,7 @@ from weakref import WeakKeyDictionary
 
 from google.protobuf.message import Message
 
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import SENT_BYTES_PER_UNIT
 from raftkv.load.scheduler import Group
 from raftkv.protocol.chunked import CHUNK_BYTES
@@ -17,7 +17,7 @@ class SharedJson:
     """The JSON of each shared body, for as long as that body exists."""
 
     def __init__(self, group: Group) -> None:
-        self._grants = WeakKeyDictionary[SharedBody, ResponseGrant]()
+        self._allocations = WeakKeyDictionary[SharedBody, ResponseAllocation]()
         self._converted = WeakKeyDictionary[SharedBody, asyncio.Future[SharedBody]]()
         self._group = group
 
@@ -35,15 +35,15 @@ class SharedJson:
             await self._group.admit(1 + min(body.bytes, CHUNK_BYTES) // SENT_BYTES_PER_UNIT)
         return SharedMessage(transcode(kind, message.head)[:-1] + b",", body)
 
-    def count(self, body: SharedBody, grant: ResponseGrant) -> None:
-        """Let a call's grant share the memory of a converted body, which counts while any call sends it."""
-        shared = self._grants.get(body)
+    def count(self, body: SharedBody, allocation: ResponseAllocation) -> None:
+        """Let a call's allocation share the memory of a converted body, which counts while any call sends it."""
+        shared = self._allocations.get(body)
         if shared is not None and shared.bytes:
-            grant.join(shared)
+            allocation.join(shared)
             return
-        shared = self._grants[body] = ResponseGrant(grant.account)
+        shared = self._allocations[body] = ResponseAllocation(allocation.account)
         shared.share(body.bytes)
-        grant.join(shared)
+        allocation.join(shared)
         shared.release()
 
 

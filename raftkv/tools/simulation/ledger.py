@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from raftkv.load.accounts import Account, Trust
-from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.replica.driver.proposals import COPIES
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
@@ -14,17 +14,17 @@ from raftkv.tools.simulation.stalls import TRIAL_TIMEOUT_SECONDS
 
 
 class Ledger:
-    """All grants and accounts of one process.
+    """All allocations and accounts of one process.
 
     A member keeps no list of them, and compiled classes cannot be patched, so the garbage collector has to find them.
     """
 
     def __init__(self, process: Process) -> None:
         self._process = process
-        self._grants: list[Grant] = []
+        self._allocations: list[Allocation] = []
         self._accounts: list[Account] = []
-        self._held: list[Grant] = []
-        """The grants that had memory at the latest search."""
+        self._held: list[Allocation] = []
+        """The allocations that had memory at the latest search."""
 
     def _search(self) -> None:
         memory = self._process.memory
@@ -32,17 +32,17 @@ class Ledger:
             kind = type(one)
             if kind is Account and one.memory is memory:
                 self._accounts.append(one)
-            elif (kind is Grant or kind is ResponseGrant) and one.account.memory is memory:
-                self._grants.append(one)
+            elif (kind is Allocation or kind is ResponseAllocation) and one.account.memory is memory:
+                self._allocations.append(one)
         # The next search then sees only newer objects.
         gc.freeze()
-        self._held = [one for one in self._grants if one.bytes]
+        self._held = [one for one in self._allocations if one.bytes]
 
     def _parts(self) -> dict[str, int]:
         replica = self._process.replica
         watches = replica.api.hub.memory
         return {
-            "grants": sum(one.bytes for one in self._held),
+            "allocations": sum(one.bytes for one in self._held),
             "connections": sum(one.fixed_bytes + one.buffered_bytes for one in self._accounts),
             "watches": watches.watcher_bytes + watches.queued_bytes,
             "proposals": COPIES * replica.components.proposals.pending_bytes,

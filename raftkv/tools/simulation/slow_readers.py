@@ -22,7 +22,7 @@ from raftkv.tools.simulation.stalls import KEEP_ALIVE, LEASE_ID, PUT, TRIAL_TIME
 DELETE = "/etcdserverpb.KV/DeleteRange"
 RENEWAL = rpc_pb2.LeaseKeepAliveRequest(ID=LEASE_ID).SerializeToString()
 START, END = b"slow/", b"slow0"
-"""The range of keys whose values are too large for a response without a grant."""
+"""The range of keys whose values are too large for a response without an allocation."""
 LIST = rpc_pb2.RangeRequest(key=START, range_end=END).SerializeToString()
 RENEWALS = 12
 WATCHERS = 3

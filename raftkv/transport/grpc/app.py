@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import Final
 
-from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import CALL_BYTES, SMALL_BYTES, STREAM_BYTES, STREAM_COST, Priority
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected, TaskCancelScope, deadline_of
@@ -34,11 +34,11 @@ from raftkv.transport.grpc.sink import SINK, AsgiSink, Sink
 from raftkv.transport.grpc.stream_responses import StreamResponses
 from raftkv.transport.grpc.unary_call import UnaryCall
 from raftkv.transport.http.asgi import (
+    ALLOCATION,
     BODY_COMPLETE,
     CERTIFICATE_USER,
     COUNTED_STREAM,
     DIRECT,
-    GRANT,
     IDENTITY,
     TEXT,
     ASGIApp,
@@ -160,14 +160,14 @@ class App:
         ):
             return False
         try:
-            context = _context(scope, headers, ResponseGrant(request.account))
+            context = _context(scope, headers, ResponseAllocation(request.account))
         except StatusError:
             return False
-        grant = Grant(request.account, self._priorities.get(scope["path"], Priority.SMALL))
-        if not grant.try_resize(CALL_BYTES + len(message)):
+        allocation = Allocation(request.account, self._priorities.get(scope["path"], Priority.SMALL))
+        if not allocation.try_resize(CALL_BYTES + len(message)):
             return False
         self._count_start(method, headers)
-        call = UnaryCall(method, request, self._max_send_bytes, grant, context, self._unary_tasks)
+        call = UnaryCall(method, request, self._max_send_bytes, allocation, context, self._unary_tasks)
         call.start(message, self._deadlines)
         return True
 
@@ -203,10 +203,10 @@ class App:
         """
         is_http = scope["type"] == "http"
         is_stream = not (is_http and _body_complete(scope))
-        grant = self._grant(scope, Priority.SMALL, is_stream)
+        allocation = self._allocation(scope, Priority.SMALL, is_stream)
         self._load.streams += is_stream
         try:
-            await grant.acquire(STREAM_BYTES)
+            await allocation.acquire(STREAM_BYTES)
         except StatusError:
             if is_http:
                 # Send no body, because it could wait for the client's flow-control window.
@@ -214,13 +214,13 @@ class App:
             else:
                 await send({"type": "websocket.close", "code": _GOING_AWAY})
         else:
-            await http({**scope, COUNTED_STREAM: is_stream, GRANT: grant}, receive, send)
+            await http({**scope, COUNTED_STREAM: is_stream, ALLOCATION: allocation}, receive, send)
         finally:
             self._load.streams -= is_stream
-            grant.release()
+            allocation.release()
 
-    def _grant(self, scope: Scope, priority: Priority, lasts: bool) -> Grant:
-        return Grant(self._load.account_of(scope), self._priorities.get(scope["path"], priority), lasts=lasts)
+    def _allocation(self, scope: Scope, priority: Priority, lasts: bool) -> Allocation:
+        return Allocation(self._load.account_of(scope), self._priorities.get(scope["path"], priority), lasts=lasts)
 
     async def _call(self, scope: Scope, receive: Receive, send: Send, headers: dict[bytes, bytes]) -> None:
         path, load = scope["path"], self._load
@@ -237,9 +237,9 @@ class App:
         sink: Sink = direct or scope["extensions"].get(SINK) or AsgiSink(send)
         # Calls with a single request, such as RangeStream, are small even if they are served as streams.
         priority = Priority.SMALL if method.kind in (Kind.UNARY, Kind.SERVER_STREAM) else Priority.BULK
-        grant = self._grant(scope, priority, is_stream)
-        response_grant = ResponseGrant(grant.account)
-        responses = StreamResponses(send, self._max_send_bytes, method.calls, response_grant, sink)
+        allocation = self._allocation(scope, priority, is_stream)
+        response_allocation = ResponseAllocation(allocation.account)
+        responses = StreamResponses(send, self._max_send_bytes, method.calls, response_allocation, sink)
         code: Code | None = Code.CANCELED
         try:
             with TaskCancelScope() as cancel_scope:
@@ -248,27 +248,29 @@ class App:
                     text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
                     raise StatusError(Code.UNIMPLEMENTED, text)
                 if is_unary:
-                    context = _context(scope, headers, response_grant)
+                    context = _context(scope, headers, response_allocation)
                 else:
-                    context = _context(scope, headers, response_grant, cancel_scope, responses)
+                    context = _context(scope, headers, response_allocation, cancel_scope, responses)
                 if context.deadline is not None:
                     self._deadlines.add(context.deadline, cancel_scope)
-                if GRANT in scope:
-                    # Calls that kept one grant while they waited for another could wait for each other.
-                    scope[GRANT].release()
-                    await grant.acquire(2 * STREAM_BYTES)
+                if ALLOCATION in scope:
+                    # Calls that kept one allocation while they waited for another could wait for each other.
+                    scope[ALLOCATION].release()
+                    await allocation.acquire(2 * STREAM_BYTES)
                 elif method.limited:
-                    await grant.acquire(STREAM_BYTES, 0 if direct is None else min(direct.unread_bytes, SMALL_BYTES))
+                    await allocation.acquire(
+                        STREAM_BYTES, 0 if direct is None else min(direct.unread_bytes, SMALL_BYTES)
+                    )
                 if is_unary:
-                    message = await self._read_request(receive, direct, encoding, grant)
+                    message = await self._read_request(receive, direct, encoding, allocation)
                 else:
-                    messages = self._grant(scope, Priority.PAGE, is_stream)
+                    messages = self._allocation(scope, Priority.PAGE, is_stream)
                     await self._stream(scope["path"], method, receive, direct, encoding, context, responses, messages)
             if is_unary:
                 # From here on, `UnaryCall` counts the status.
                 code = None
-                grant.set_lasting(False)
-                call = UnaryCall(method, direct, self._max_send_bytes, grant, context, self._unary_tasks)
+                allocation.set_lasting(False)
+                call = UnaryCall(method, direct, self._max_send_bytes, allocation, context, self._unary_tasks)
                 await call.serve(message, self._deadlines, send)
             else:
                 code = Code.OK
@@ -279,8 +281,8 @@ class App:
             code = await send_error(send, error, method.handler, started=responses.started)
         finally:
             load.streams -= counts
-            grant.release()
-            response_grant.release()
+            allocation.release()
+            response_allocation.release()
             if code is not None:
                 method.calls.handled[code] += 1
 
@@ -294,7 +296,9 @@ class App:
             text = f"unknown service {service}"
         return StatusError(Code.UNIMPLEMENTED, text)
 
-    async def _read_request(self, receive: Receive, direct: Stream | None, encoding: bytes, grant: Grant) -> bytes:
+    async def _read_request(
+        self, receive: Receive, direct: Stream | None, encoding: bytes, allocation: Allocation
+    ) -> bytes:
         """Read the request of a unary call, which may be compressed and arrive in several chunks."""
         if direct is not None and not direct.request_ended:
             receive = with_body_deadline(receive)
@@ -309,7 +313,7 @@ class App:
             _add_only_message(messages, deframer.feed(event.pop("body", b"")))
             # Reserve the whole message at once, so that incomplete ones cannot wait for each other.
             size = deframer.expected_bytes + sum(map(len, messages))
-            await grant.receive(STREAM_BYTES + size, size)
+            await allocation.receive(STREAM_BYTES + size, size)
         deframer.finish()
         if not messages:
             raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has none")
@@ -324,7 +328,7 @@ class App:
         encoding: bytes,
         context: Context,
         responses: StreamResponses,
-        grant: Grant,
+        allocation: Allocation,
     ) -> None:
         """Run the handler and send its responses."""
         cancel_scope = context.cancel_scope
@@ -332,7 +336,7 @@ class App:
         if self._stopping:
             raise _stopping()
         deframer = Deframer(encoding, method.max_receive_bytes or self._max_receive_bytes)
-        requests = Requests(receive, deframer, cancel_scope, method.calls, direct, grant, self._load.scheduler)
+        requests = Requests(receive, deframer, cancel_scope, method.calls, direct, allocation, self._load.scheduler)
         requests.start()
         self._streams[cancel_scope] = path, context
         try:
@@ -356,7 +360,7 @@ def is_grpc(content_type: bytes) -> bool:
 def _context(
     scope: Scope,
     headers: dict[bytes, bytes],
-    grant: ResponseGrant,
+    allocation: ResponseAllocation,
     cancel_scope: TaskCancelScope | None = None,
     responses: StreamResponses | None = None,
 ) -> Context:
@@ -368,7 +372,7 @@ def _context(
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
     user, peer, identity = scope.get(CERTIFICATE_USER, ""), scope.get("client"), scope.get(IDENTITY, "")
-    return Context(scope["headers"], peer, deadline, user, cancel_scope, responses, grant, identity)
+    return Context(scope["headers"], peer, deadline, user, cancel_scope, responses, allocation, identity)
 
 
 def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code
 from raftkv.transport.grpc.cancellation import TaskCancelScope
@@ -44,7 +44,7 @@ class Context:
         certificate_user: str = "",
         cancel_scope: TaskCancelScope | None = None,
         responses: StreamResponses | None = None,
-        grant: ResponseGrant | None = None,
+        allocation: ResponseAllocation | None = None,
         identity: str = "",
     ) -> None:
         """Describe a call that has just arrived.
@@ -56,12 +56,12 @@ class Context:
             certificate_user: the user named by the client's certificate, or an empty string.
             cancel_scope: ends a streaming call from outside its handler.
             responses: the sending side of a streaming call.
-            grant: the memory of the response, if the server counts it.
+            allocation: the memory of the response, if the server counts it.
             identity: what the connection has proved (`raftkv.transport.http.asgi.IDENTITY`).
         """
-        self.account = None if grant is None else grant.account
+        self.account = None if allocation is None else allocation.account
         """The memory of the call's connection, if the server counts it."""
-        self.grant = grant
+        self.allocation = allocation
         """The memory of the response. The handler passes it to its read, and the server releases it."""
         self._headers = headers
         self._peer = peer
@@ -165,11 +165,11 @@ class Method:
         return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
 
     def encode_response(self, response: Response, max_bytes: int, context: Context) -> FramedResponse:
-        """Frame the response of a unary call, and count it in its grant and in the metrics.
+        """Frame the response of a unary call, and count it in its allocation and in the metrics.
 
         Raises:
             StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes`, or UNAVAILABLE as in
-                `ResponseGrant.cover`.
+                `ResponseAllocation.cover`.
         """
         body: FramedResponse
         if isinstance(response, SharedMessage) and response.body.bytes > COPIED_BYTES:
@@ -177,8 +177,8 @@ class Method:
         else:
             body = frame_response(response, max_bytes)
         size = len(body)
-        if context.grant is not None:
-            context.grant.cover(size, required=context.writes)
+        if context.allocation is not None:
+            context.allocation.cover(size, required=context.writes)
         calls = self.calls
         calls.sent += 1
         calls.sent_bytes += size - PREFIX_BYTES

@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
-from raftkv.load.grants import Grant
+from raftkv.load.allocations import Allocation
 from raftkv.load.policy import MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES, UNCOUNTED_BYTES
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
@@ -43,7 +43,7 @@ class Requests:
     """Called when the client disconnects."""
     _calls: MethodCounters
     _direct: Stream | None = None
-    _grant: Grant = field(default_factory=lambda: Grant(Account()))
+    _allocation: Allocation = field(default_factory=lambda: Allocation(Account()))
     """Counts the waiting messages as bytes in flight."""
     _scheduler: Scheduler = field(default_factory=Scheduler)
     merges_repeats: bool = False
@@ -81,7 +81,7 @@ class Requests:
             self._reader = None
         if self._direct is not None:
             self._direct.end_on_body()
-        self._grant.release()
+        self._allocation.release()
 
     def _take_small(self, data: bytes, last: bool) -> None:
         """Process a chunk of the body without a task, or leave it and all later ones to `read`."""
@@ -116,11 +116,11 @@ class Requests:
         else:
             self._cancel(Disconnected())
         finally:
-            self._grant.release()
+            self._allocation.release()
 
     async def _take_chunk(self, data: bytes) -> None:
         """Count a chunk as a buffer while it is split. A burst of small messages must not count as a large request."""
-        account = self._grant.account
+        account = self._allocation.account
         account.count_buffered(len(data))
         try:
             await self._split(data)
@@ -137,10 +137,10 @@ class Requests:
                 self._message_deadline = 0.0
                 self._take(message)
                 if self._waiting_bytes > UNCOUNTED_BYTES or self._is_ahead():
-                    await self._grant.receive(self._held_bytes(), self._held_bytes())
+                    await self._allocation.receive(self._held_bytes(), self._held_bytes())
                 while self._is_ahead():
                     await self._taken.wait()
-        await self._grant.receive(self._held_bytes(), self._held_bytes())
+        await self._allocation.receive(self._held_bytes(), self._held_bytes())
 
     def _is_ahead(self) -> bool:
         return self._waiting_bytes >= READ_AHEAD_BYTES or len(self._waiting) >= READ_AHEAD_MESSAGES
@@ -161,7 +161,7 @@ class Requests:
             for message in self._deframer.feed(data):
                 self._take(message)
             if self._waiting:
-                self._update_grant()
+                self._update_allocation()
             if last:
                 self._end()
         except Exception as error:
@@ -184,8 +184,8 @@ class Requests:
     def _held_bytes(self) -> int:
         return self._waiting_bytes + self._deframer.waiting_bytes
 
-    def _update_grant(self) -> None:
-        self._grant.resize(self._held_bytes())
+    def _update_allocation(self) -> None:
+        self._allocation.resize(self._held_bytes())
 
     def _end(self) -> None:
         self._deframer.finish()
@@ -219,8 +219,8 @@ class Requests:
             del self._waiting[0]
             self.repeats += 1
         self._waiting_bytes -= self.repeats * len(message)
-        if self._grant.bytes:
-            self._update_grant()
+        if self._allocation.bytes:
+            self._update_allocation()
         self._taken.wake()
         return message
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import MAX_UNSENT_BYTES, READ_SECONDS
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
@@ -25,7 +25,7 @@ class StreamResponses:
     _send: Send
     _max_bytes: int
     _calls: MethodCounters
-    _grant: ResponseGrant
+    _allocation: ResponseAllocation
     _sink: Sink
     started: bool = False
 
@@ -58,7 +58,7 @@ class StreamResponses:
             await self.start()
         try:
             if isinstance(body, ChunkedMessage):
-                self._grant.cover(size)
+                self._allocation.cover(size)
                 for chunk in body.chunks():
                     self._sink.write(chunk)
                     await within(READ_SECONDS, self._sink.drain(MAX_UNSENT_BYTES))
@@ -68,7 +68,7 @@ class StreamResponses:
         except OSError as error:
             raise Disconnected from error
         finally:
-            self._grant.resize(0)
+            self._allocation.resize(0)
         self._count(size, 1)
 
     def _count(self, size: int, count: int) -> None:

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from raftkv.load.grants import Grant
+from raftkv.load.allocations import Allocation
 from raftkv.load.policy import TASK_BYTES
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
@@ -57,9 +57,9 @@ class UnaryCall(CancelScope):
     """Runs the handler, enforces the deadline, counts the call and responds."""
 
     __slots__ = (
+        "_allocation",
         "_create",
         "_deadlines",
-        "_grant",
         "_max_send_bytes",
         "_method",
         "_stream",
@@ -73,7 +73,7 @@ class UnaryCall(CancelScope):
         method: Method,
         stream: Stream | None,
         max_send_bytes: int,
-        grant: Grant,
+        allocation: Allocation,
         context: Context,
         tasks: dict[CancelScope, None],
     ) -> None:
@@ -83,12 +83,12 @@ class UnaryCall(CancelScope):
             method: the method that is called.
             stream: the request's stream; None unless raftkv's HTTP/2 server received it.
             max_send_bytes: the maximum size of the response message.
-            grant: the memory of the request, which the call releases when its handler has finished.
-            context: passed to the handler. The call releases its grant, except after `serve`.
+            allocation: the memory of the request, which the call releases when its handler has finished.
+            context: passed to the handler. The call releases its allocation, except after `serve`.
             tasks: the group that the call joins if its handler needs a task.
         """
         super().__init__()
-        self._grant = grant
+        self._allocation = allocation
         self._tasks = tasks
         self.context = context
         self._deadlines: Deadlines | None = None
@@ -171,15 +171,15 @@ class UnaryCall(CancelScope):
         self._end(Code.OK, None if self._try_respond(response) else response)
 
     def _try_respond(self, response: FramedResponse) -> bool:
-        """Send or queue a response without a task, or return False. The stream takes over the response's grant."""
-        stream, grant = self._stream, self.context.grant
+        """Send or queue a response without a task, or return False. The stream takes over the response's allocation."""
+        stream, allocation = self._stream, self.context.allocation
         if stream is None:
             return False
         if stream.closed or (isinstance(response, bytes) and stream.try_respond(_HEADERS, response, _TRAILERS)):
             return True
-        if grant is None or not (grant.bytes or isinstance(response, SharedMessage)):
+        if allocation is None or not (allocation.bytes or isinstance(response, SharedMessage)):
             return False
-        stream.hold(grant)
+        stream.hold(allocation)
         if isinstance(response, SharedMessage) and response.body.bytes <= DIRECT_SHARED_BYTES:
             stream.respond_shared(_HEADERS, response, _TRAILERS)
             return True
@@ -197,13 +197,13 @@ class UnaryCall(CancelScope):
     def _end(self, code: Code, unsent: Outcome | None) -> None:
         """Count the call, and let a task send what could not be sent immediately."""
         self._method.calls.handled[code] += 1
-        self._grant.release()
+        self._allocation.release()
         if self._unsent is not None:
             if not self._unsent.cancelled():
                 self._unsent.set_result(unsent)
         elif self._stream is not None:
-            if self.context.grant is not None:
-                self.context.grant.release()
+            if self.context.allocation is not None:
+                self.context.allocation.release()
             if unsent is None:
                 self._stream.finish()
             else:

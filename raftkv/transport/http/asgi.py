@@ -28,8 +28,8 @@ response's body, in one write and returns True, or returns False if they must go
 COUNTED_STREAM = "raftkv.counted_stream"
 """Key in a scope: set if the request already counts as an open stream."""
 
-GRANT = "raftkv.grant"
-"""Key in a scope: the `raftkv.load.grants.Grant` of an HTTP request, which ends if the request becomes a gRPC call."""
+ALLOCATION = "raftkv.allocation"
+"""Key in a scope: the `Allocation` of an HTTP request, which ends if the request becomes a gRPC call."""
 
 ACCOUNT = "raftkv.account"
 """Key in a scope: the `raftkv.load.accounts.Account` of the request's connection."""

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from raftkv.load.accounts import Account, Trust
-from raftkv.load.grants import Grant
+from raftkv.load.allocations import Allocation
 from raftkv.load.policy import (
     BATCH_WORK,
     FIRST_READ_WORK,
@@ -385,19 +385,19 @@ class Connection(StreamOwner):
             return
         self.account.identify(request.scope)
         header_bytes = request.header_bytes
-        grant = Grant(self.account, Priority.SMALL, lasts=True) if header_bytes > SMALL_HEADER_BYTES else None
+        allocation = Allocation(self.account, Priority.SMALL, lasts=True) if header_bytes > SMALL_HEADER_BYTES else None
         # Divide instead of doubling the limit, because mypyc multiplies large integers slowly.
         if (
             (len(self._streams) + len(self._running)) // 2 >= self._max_streams
             or len(self._streams) >= self._max_streams
-            or (grant is not None and not grant.try_resize(HEADER_COPIES * header_bytes))
+            or (allocation is not None and not allocation.try_resize(HEADER_COPIES * header_bytes))
         ):
             self.load.memory.refused_calls += 1
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.REFUSED_STREAM))
             return
         self._last_started = stream_id
         stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
-        stream.header_grant = grant
+        stream.header_allocation = allocation
         self._streams[stream_id] = stream
         self.new_requests.append(stream)
         if flags & frames.END_STREAM:

@@ -28,7 +28,7 @@ class SendQueue:
         """Not a deque, which needs 760 bytes even when it is empty, as it is in most streams."""
         self.unsent_bytes = 0
         self.counts_unsent = True
-        """Whether `unsent_bytes` count as a buffer. They do not if the response's grant covers them."""
+        """Whether `unsent_bytes` count as a buffer. They do not if the response's allocation covers them."""
         self.queued = False
         self.stalled_since = 0.0
         """Loop time at which the evictor found its window closed; 0 after it has sent queued data."""

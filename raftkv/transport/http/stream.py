@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Coroutine, MutableMapping
 from typing import Any, Final
 
-from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import CALL_BYTES, ITERATION_BYTES, MAX_UNSENT_BYTES, READ_SECONDS
 from raftkv.protocol.shared import SharedMessage
 from raftkv.transport.http.asgi import BodyCallback, Headers
@@ -63,7 +63,7 @@ class Stream(SendQueue):
         """The task or future that handles the request. It is cancelled when the client disconnects."""
         self.closed = False
         self.account = connection.account
-        self.header_grant: Grant | None = None
+        self.header_allocation: Allocation | None = None
         """The memory of large headers."""
         self._overhead_bytes = 0
         self.untouched = True
@@ -93,7 +93,7 @@ class Stream(SendQueue):
         """Trailers received so far from the application; None if it announced none."""
         self._last_frame = b""
         self._progress_timer: asyncio.TimerHandle | None = None
-        self._response_grant: ResponseGrant | None = None
+        self._response_allocation: ResponseAllocation | None = None
         self._send_waiter: asyncio.Future[None] | None = None
 
     # Request
@@ -322,13 +322,13 @@ class Stream(SendQueue):
         self._connection.response_sent(self)
         return True
 
-    def hold(self, grant: ResponseGrant) -> None:
-        """Keep the grant of the response until the stream closes. It then covers the data that the stream queues.
+    def hold(self, allocation: ResponseAllocation) -> None:
+        """Keep the allocation of the response until the stream closes. It then covers the data that the stream queues.
 
         Call it on an open stream, before its response starts.
         """
-        self.counts_unsent, self._response_grant = False, grant
-        grant.retain()
+        self.counts_unsent, self._response_allocation = False, allocation
+        allocation.retain()
 
     def count_overhead(self, size: int) -> None:
         """Count `size` bytes for a response that waits, until the stream closes."""
@@ -373,11 +373,11 @@ class Stream(SendQueue):
         self.unsent_bytes = 0
         if self._progress_timer is not None:
             self._progress_timer.cancel()
-        if self.header_grant is not None:
-            self.header_grant.release()
-        if self._response_grant is not None:
-            self._response_grant.release()
-            self._response_grant = None
+        if self.header_allocation is not None:
+            self.header_allocation.release()
+        if self._response_allocation is not None:
+            self._response_allocation.release()
+            self._response_allocation = None
         if self._receive_waiter is not None:
             _wake(self._receive_waiter)
         if self._send_waiter is not None:

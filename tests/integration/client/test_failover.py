@@ -12,7 +12,7 @@ from h2.errors import ErrorCodes
 from raftkv import errors
 from raftkv.client import Client, ClientError, Closed, Get, OutcomeUnknown, Put, Refused, Txn, Unavailable
 from raftkv.load.accounts import Account
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.protocol.overload import Overloaded
@@ -54,7 +54,7 @@ def response_too_large() -> StatusError:
     memory = MemoryBudget(Limits(1000))
     memory.reserve(1000)
     with pytest.raises(StatusError) as caught:
-        ResponseGrant(Account(memory)).cover(1 << 20)
+        ResponseAllocation(Account(memory)).cover(1 << 20)
     return caught.value
 
 

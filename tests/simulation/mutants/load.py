@@ -2,8 +2,8 @@
 
 from typing import Any
 
+from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.evictor import Evictor
-from raftkv.load.grants import Grant, ResponseGrant
 from raftkv.load.waiting import Wait, WaitQueue
 from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.api.watch_sender import Outlet
@@ -39,7 +39,7 @@ def memory_is_released_twice(original: Any) -> Any:
     """A call returns its memory twice."""
 
     def done(self: UnaryCall, future: Any) -> None:
-        self._grant.account.count(-self._grant.bytes)
+        self._allocation.account.count(-self._allocation.bytes)
         original(self, future)
 
     return done
@@ -85,22 +85,22 @@ def stalled_stream_closes_its_connection(original: Any) -> Any:
 
 @searched("I59", seeds=10, faults="greedy-clients", seconds=1)
 @replaces(Stream, "hold")
-def sent_response_keeps_its_grant(original: Any) -> Any:
-    """A stream never releases the grant of a large response."""
+def sent_response_keeps_its_allocation(original: Any) -> Any:
+    """A stream never releases the allocation of a large response."""
 
-    def hold(self: Stream, grant: ResponseGrant) -> None:
-        original(self, grant)
-        self._response_grant = None
+    def hold(self: Stream, allocation: ResponseAllocation) -> None:
+        original(self, allocation)
+        self._response_allocation = None
 
     return hold
 
 
 @searched("I59", seeds=10, faults="greedy-clients", seconds=1)
-@replaces(ResponseGrant, "join")
+@replaces(ResponseAllocation, "join")
 def shared_body_is_released_early(original: Any) -> Any:
     """The first response that is sent releases a body which others still share."""
 
-    def join(self: ResponseGrant, shared: ResponseGrant) -> None:
+    def join(self: ResponseAllocation, shared: ResponseAllocation) -> None:
         users = shared._users
         original(self, shared)
         shared._users = users
@@ -109,14 +109,14 @@ def shared_body_is_released_early(original: Any) -> Any:
 
 
 @searched("I59", "I60", seeds=10, faults="greedy-clients", seconds=1)
-@replaces(ResponseGrant, "resize")
+@replaces(ResponseAllocation, "resize")
 def overdraft_is_never_returned(original: Any) -> Any:
     """After one response has exceeded the limits, no other one may."""
-    return lambda self, size: Grant.resize(self, size if self._users else 0)
+    return lambda self, size: Allocation.resize(self, size if self._users else 0)
 
 
 @searched("I60", seeds=10, faults="greedy-clients", seconds=1)
-@replaces(ResponseGrant, "reserve")
+@replaces(ResponseAllocation, "reserve")
 def applied_write_is_refused(original: Any) -> Any:
     """A write that has taken effect fails, because its response does not fit."""
     return lambda self, more, then, required=False: original(self, more, then)
@@ -147,11 +147,11 @@ def congested_watch_never_resumes(original: Any) -> Any:
 
 
 @searched("I59", seeds=10, faults="greedy-clients", seconds=1)
-@replaces(ResponseGrant, "_count")
+@replaces(ResponseAllocation, "_count")
 def responses_are_not_counted(original: Any) -> Any:
     """Responses count only for their connection, so the budget is wrong until they are sent."""
 
-    def count(self: ResponseGrant, change: int) -> None:
+    def count(self: ResponseAllocation, change: int) -> None:
         self.account.response_bytes += change
 
     return count

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from raftkv.load.accounts import Account, Trust
+from raftkv.load.allocations import Allocation
 from raftkv.load.connections import MAX_GRACE_SECONDS, ConnectionBudget
-from raftkv.load.grants import Grant
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import STALLED_SECONDS, TLS_BYTES, WAITING_EIGHTHS, Limits, Priority
 from raftkv.server.config.memory import memory_budget
@@ -29,9 +29,9 @@ def connect(
 
 
 def admits(account: Account, size: int, priority: Priority) -> bool:
-    grant = Grant(account, priority)
-    admitted = grant.try_resize(size)
-    grant.release()
+    allocation = Allocation(account, priority)
+    admitted = allocation.try_resize(size)
+    allocation.release()
     return admitted
 
 
@@ -148,7 +148,7 @@ async def test_idle_connections_give_way_to_a_growing_index() -> None:
     memory = MemoryBudget(Limits(8 * MIB, MIB, limited=True))
     budget = ConnectionBudget(memory, 1000)
     *idle, renewing = [connect(budget, Trust.CLIENT) for _ in range(500)]
-    Grant(renewing, lasts=True).resize(16 << 10)
+    Allocation(renewing, lasts=True).resize(16 << 10)
     memory.add_own(4 * MIB)
     for one in idle:
         if one.closed:
@@ -162,9 +162,9 @@ async def test_only_lasting_loans_are_evicted_for_a_call_that_waits(lasts: bool)
     quiet, *borrowers = (connect(budget, Trust.CLIENT) for _ in range(3))
     budget.memory.reserve(budget.memory.free_bytes)
     for account in borrowers:
-        while Grant(account, Priority.URGENT, lasts=lasts).try_resize(16 << 10):
+        while Allocation(account, Priority.URGENT, lasts=lasts).try_resize(16 << 10):
             pass
-    waiting = asyncio.create_task(Grant(quiet, Priority.URGENT).acquire(100))
+    waiting = asyncio.create_task(Allocation(quiet, Priority.URGENT).acquire(100))
     await asyncio.sleep(5)
     assert (quiet.closed, sum(one.closed for one in borrowers)) == (False, lasts)
     waiting.cancel()
@@ -175,7 +175,7 @@ async def test_many_watch_streams_are_evicted_before_a_few_renewal_streams() -> 
     budget = ConnectionBudget(memory, 1000)
     watching, renewing = connect(budget, Trust.CLIENT), connect(budget, Trust.CLIENT)
     for account in [renewing] * 4 + [watching] * 256:
-        Grant(account, lasts=True).resize(16 << 10)
+        Allocation(account, lasts=True).resize(16 << 10)
     memory.add_own(6 * MIB)
     assert (watching.closed, renewing.closed) == (True, False)
 

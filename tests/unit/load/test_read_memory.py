@@ -9,7 +9,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.load.accounts import Account
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.memory import MEASURED_BYTES, MemoryBudget
 from raftkv.load.policy import EVICT_SECONDS, WAIT_SECONDS, Limits
 from raftkv.load.tasks import LARGE, Task, reserve, reserved_bytes
@@ -40,20 +40,20 @@ class SmallBudget:
 
     def run(self, begin: Callable[[], Task[None]], account: Account | None) -> asyncio.Future[None]:
         """Run a read for a client that reads the response at once."""
-        grant = ResponseGrant(account or Account(self.memory))
-        future = self.scheduler.run(begin, grant=grant)
-        grant.release()
+        allocation = ResponseAllocation(account or Account(self.memory))
+        future = self.scheduler.run(begin, allocation=allocation)
+        allocation.release()
         return future
 
     def slow_client(self) -> tuple[Account, Callable[[], None]]:
         """Return a connection with six units of responses and its share of pages, and a function that reads them."""
         account = Account(self.memory)
-        grants = {ResponseGrant(account): 6 * UNIT, ResponseGrant(account): UNIT // 4}
-        assert all(grant.reserve(size, Mock()) for grant, size in grants.items())
+        allocations = {ResponseAllocation(account): 6 * UNIT, ResponseAllocation(account): UNIT // 4}
+        assert all(allocation.reserve(size, Mock()) for allocation, size in allocations.items())
 
         def read_all() -> None:
-            while grants:
-                grants.popitem()[0].release()
+            while allocations:
+                allocations.popitem()[0].release()
 
         return account, read_all
 
@@ -139,12 +139,12 @@ async def test_large_reads_without_a_connection_get_a_turn_each() -> None:
 
 async def test_a_finished_response_keeps_its_memory_until_its_call_releases_it() -> None:
     world = SmallBudget()
-    grant = ResponseGrant(Account(world.memory))
-    await world.scheduler.run(partial(large, 6), grant=grant)
+    allocation = ResponseAllocation(Account(world.memory))
+    await world.scheduler.run(partial(large, 6), allocation=allocation)
     second = world.read(6)
     await asyncio.sleep(1)
     assert world.scheduler.waiting_for_memory == 1
-    grant.release()
+    allocation.release()
     await second
 
 

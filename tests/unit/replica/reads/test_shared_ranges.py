@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftkv import errors
 from raftkv.load.accounts import Account
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import SENT_BYTES_PER_UNIT, SHARED_RANGES, Limits
 from raftkv.pb import rpc_pb2 as pb
@@ -49,14 +49,16 @@ class SlowStore:
         self,
         request: pb.RangeRequest = ALL,
         authorize: Callable[[], None] = lambda: None,
-        grant: ResponseGrant | None = None,
+        allocation: ResponseAllocation | None = None,
     ) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
-        self.shared.serve(request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None, grant))
+        self.shared.serve(
+            request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None, allocation)
+        )
         return future
 
-    def grant(self) -> ResponseGrant:
-        return ResponseGrant(Account(self.memory))
+    def allocation(self) -> ResponseAllocation:
+        return ResponseAllocation(Account(self.memory))
 
     def put(self, key: bytes) -> None:
         apply_put(self.store, pb.PutRequest(key=key, value=b"new"))
@@ -209,13 +211,13 @@ async def test_calls_end_when_the_member_stops() -> None:
 async def test_a_body_counts_until_its_last_response_is_sent() -> None:
     world = SlowStore(value=bytes(10_000))
     world.memory.limits.max_bytes = 300_000
-    grants = [world.grant() for _ in range(3)]
-    await asyncio.gather(*[world.call(grant=grant) for grant in grants])
+    allocations = [world.allocation() for _ in range(3)]
+    await asyncio.gather(*[world.call(allocation=allocation) for allocation in allocations])
     other = world.call(pb.RangeRequest(key=b"k", range_end=b"m"))
-    for grant in grants:
+    for allocation in allocations:
         await asyncio.sleep(1)
         assert not other.done()
-        grant.release()
+        allocation.release()
     assert decoded(await other).count == 20
     assert world.memory.used_bytes == 0
 
@@ -267,12 +269,12 @@ async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
     greedy = Account(world.memory)
     greedy.response_bytes = world.memory.limits.max_bytes * 7 // 8
     world.memory.reserve(greedy.response_bytes)
-    capped = world.call(grant=ResponseGrant(greedy))
+    capped = world.call(allocation=ResponseAllocation(greedy))
     await asyncio.sleep(1)
     world.shared.tick()
     await asyncio.sleep(1)
     assert not capped.done()
-    other = world.call(grant=world.grant())
+    other = world.call(allocation=world.allocation())
     world.shared.tick()
     async with asyncio.timeout(1):
         assert decoded(await other).count == decoded(await capped).count == 20
@@ -280,7 +282,7 @@ async def test_only_its_own_calls_wait_for_the_cap_of_a_connection() -> None:
 
 async def test_another_connection_does_not_restart_a_read_while_memory_is_free() -> None:
     world = SlowStore(keys=200)
-    calls = [world.call(grant=world.grant()), world.call(grant=world.grant())]
+    calls = [world.call(allocation=world.allocation()), world.call(allocation=world.allocation())]
     world.shared.tick()
     await asyncio.gather(*calls)
     assert world.shared.reads == 1

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from raftkv.load.accounts import Account
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.method import Bidi, Context
 from raftkv.transport.grpc.responses import forward
@@ -16,7 +16,9 @@ from raftkv.transport.grpc.stream_responses import StreamResponses
 async def writes_of(handler: Bidi, requests: Any, agent: str = "", **context: Any) -> AsyncIterator[bytes]:
     """Serve a call in a task, and yield each of its writes. `context` has further arguments of `Context`."""
     events: asyncio.Queue[Any] = asyncio.Queue()
-    responses = StreamResponses(events.put, 1 << 20, MethodCounters(), ResponseGrant(Account()), AsgiSink(events.put))
+    responses = StreamResponses(
+        events.put, 1 << 20, MethodCounters(), ResponseAllocation(Account()), AsgiSink(events.put)
+    )
     headers = [(b"user-agent", agent.encode())]
     call = handler(requests, Context(headers, None, None, responses=responses, **context))
     task = asyncio.create_task(forward(call, responses.send))

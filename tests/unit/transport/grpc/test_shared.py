@@ -6,7 +6,7 @@ import tracemalloc
 import pytest
 
 from raftkv.load.accounts import Account
-from raftkv.load.grants import ResponseGrant
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import CALL_BYTES, Limits
 from raftkv.protocol.shared import SharedBody, SharedMessage
@@ -27,12 +27,12 @@ CALL = [
 
 def waiting_clients(count: int, body: SharedBody, load: ServerLoad) -> list[Client]:
     """Return clients that have made a call, and have a flow-control window of 100 bytes."""
-    shared = ResponseGrant(Account(load.memory))
+    shared = ResponseAllocation(Account(load.memory))
     shared.share(body.bytes)
 
     async def handler(request: bytes, context: Context) -> SharedMessage:
-        assert context.grant is not None
-        context.grant.join(shared)
+        assert context.allocation is not None
+        context.allocation.join(shared)
         if int(request) == count - 1:
             shared.release()
         return SharedMessage(request, body)

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from raftkv.load.accounts import Trust
+from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.connections import CONNECTION_BYTES, ConnectionBudget
-from raftkv.load.grants import Grant, ResponseGrant
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import READ_SECONDS, STALLED_SECONDS, Limits
 from raftkv.transport.http import ServerLoad, frames
@@ -81,9 +81,9 @@ async def test_a_call_gets_the_memory_of_the_stalled_streams_on_its_own_connecti
     client = await connect(*[200 * KIB] * 6, 0)
     account, served = client.connection.account, asyncio.Event()
     if call == "request":
-        await Grant(account).acquire(250 * KIB)
+        await Allocation(account).acquire(250 * KIB)
     else:
-        assert not ResponseGrant(account).reserve(250 * KIB, lambda refusal: None if refusal else served.set())
+        assert not ResponseAllocation(account).reserve(250 * KIB, lambda refusal: None if refusal else served.set())
         await asyncio.wait_for(served.wait(), 60)
     await run_iterations()
     assert (client.resets(), client.transport.closing) == ([(stream, EVICTED) for stream in range(1, 13, 2)], False)

@@ -1,4 +1,4 @@
-"""Grants: the memory of calls, and the rules by which they get it.
+"""Allocations: the memory of calls, and the rules by which they get it.
 
 1. A call gets free memory of the budget, unless its connection crowds out the others.
 2. Otherwise it borrows from its priority's part of the reserve. A bulk call has no such part.
@@ -23,11 +23,11 @@ from raftkv.protocol.status import Code, StatusError
 _SMALL_CALL_BYTES: Final = STREAM_BYTES + SMALL_BYTES
 
 
-class Grant:
+class Allocation:
     """The memory of a call and its requests, in the account of its connection."""
 
     def __init__(self, account: Account, priority: Priority = Priority.BULK, *, lasts: bool = False) -> None:
-        """Create an empty grant. It loses its `priority` if it becomes large. `set_lasting` explains `lasts`."""
+        """Create an empty allocation. It loses its `priority` if it becomes large. `set_lasting` explains `lasts`."""
         self.account = account
         self.bytes = 0
         self.loan: Loan | None = None
@@ -36,7 +36,7 @@ class Grant:
         self._lasting_bytes = 0
 
     def resize(self, size: int) -> None:
-        """Change the grant to `size` bytes, whether or not they fit."""
+        """Change the allocation to `size` bytes, whether or not they fit."""
         change, self.bytes = size - self.bytes, size
         if self._lasts:
             self.set_lasting(True)
@@ -62,14 +62,14 @@ class Grant:
             self.loan.lasts = lasts
 
     def try_resize(self, size: int) -> bool:
-        """Change the grant to `size` bytes, or return False if the call would have to wait."""
+        """Change the allocation to `size` bytes, or return False if the call would have to wait."""
         if size > self.bytes and not self._admit(size):
             return False
         self.resize(size)
         return True
 
     async def acquire(self, size: int, uncounted_bytes: int = 0) -> None:
-        """Change the grant to `size` bytes once they fit. Meanwhile, the call holds `uncounted_bytes` of data.
+        """Change the allocation to `size` bytes once they fit. Meanwhile, the call holds `uncounted_bytes` of data.
 
         Raises:
             Overloaded: they do not fit in time, or the call cannot wait.
@@ -150,7 +150,7 @@ class Grant:
         return Overloaded("bytes of requests and responses are in flight")
 
 
-class ResponseGrant(Grant):
+class ResponseAllocation(Allocation):
     """The memory of a response. A call passes it to its read, which reserves it, and then to the stream that sends it.
 
     Each of its users calls `release` once. After the last one, it stays empty.
@@ -159,7 +159,7 @@ class ResponseGrant(Grant):
     def __init__(self, account: Account) -> None:
         super().__init__(account, Priority.PAGE)
         self._users = 1
-        self._shared: ResponseGrant | None = None
+        self._shared: ResponseAllocation | None = None
         self._waiting: tuple[WaitQueue, Wait] | None = None
 
     def resize(self, size: int) -> None:
@@ -186,12 +186,12 @@ class ResponseGrant(Grant):
                 shared.release()
 
     def share(self, size: int) -> None:
-        """Make this the grant of a finished body of `size` bytes, which belongs to no connection."""
+        """Make this the allocation of a finished body of `size` bytes, which belongs to no connection."""
         self.resize(size)
         self.account.response_bytes -= size
         self.account = Account(self.account.memory)
 
-    def join(self, shared: "ResponseGrant") -> None:
+    def join(self, shared: "ResponseAllocation") -> None:
         """Become a user of a shared body. It counts once in the budget, but for each call in its connection's share."""
         if self._users:
             shared.retain()

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv.load.accounts import Account, Trust
-from raftkv.load.grants import Grant, ResponseGrant
+from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import EVICT_SECONDS, STREAM_BYTES, WAIT_SECONDS, Limits, Priority
 from raftkv.load.waiting import queue_of
@@ -27,21 +27,21 @@ def full_memory() -> MemoryBudget:
     return memory
 
 
-def take_all(account: Account, priority: Priority) -> list[Grant]:
-    grants = []
-    while (grant := Grant(account, priority)).try_resize(STREAM_BYTES):
-        grants.append(grant)
-    return grants
+def take_all(account: Account, priority: Priority) -> list[Allocation]:
+    allocations = []
+    while (allocation := Allocation(account, priority)).try_resize(STREAM_BYTES):
+        allocations.append(allocation)
+    return allocations
 
 
 async def call(account: Account, priority: Priority, seconds: float = 0) -> None:
-    grant = Grant(account, priority)
+    allocation = Allocation(account, priority)
     try:
-        await grant.acquire(STREAM_BYTES)
-        await grant.receive(STREAM_BYTES + 100, 100)
+        await allocation.acquire(STREAM_BYTES)
+        await allocation.receive(STREAM_BYTES + 100, 100)
         await asyncio.sleep(seconds)
     finally:
-        grant.release()
+        allocation.release()
 
 
 @contextlib.asynccontextmanager
@@ -82,15 +82,15 @@ async def test_a_quiet_connection_gets_its_turn_in_a_flood(priority: Priority) -
 @pytest.mark.parametrize(("others", "own"), [(Priority.SMALL, Priority.URGENT), (Priority.URGENT, Priority.SMALL)])
 async def test_a_flood_delays_no_call_of_another_priority(others: Priority, own: Priority) -> None:
     async with flood(others) as flooding:
-        grant = Grant(flooding, own)
-        assert grant.try_resize(STREAM_BYTES)
-        grant.release()
+        allocation = Allocation(flooding, own)
+        assert allocation.try_resize(STREAM_BYTES)
+        allocation.release()
 
 
 async def test_connections_take_turns() -> None:
     memory = full_memory()
     first, second = Account(memory), Account(memory)
-    calls = [asyncio.create_task(Grant(account).acquire(100)) for account in (first, first, first, second, second)]
+    calls = [asyncio.create_task(Allocation(account).acquire(100)) for account in (first, first, first, second, second)]
     order: list[int] = []
     for _ in calls:
         await asyncio.sleep(0.1)
@@ -116,21 +116,21 @@ async def test_a_connection_at_its_cap_waits_without_evictions_and_can_still_ren
 
 async def test_a_request_above_the_cap_is_refused_without_waiting() -> None:
     with pytest.raises(Overloaded):
-        await asyncio.wait_for(Grant(Account(full_memory())).acquire(BUDGET // 2 + 1), EVICT_SECONDS)
+        await asyncio.wait_for(Allocation(Account(full_memory())).acquire(BUDGET // 2 + 1), EVICT_SECONDS)
 
 
 async def test_a_connection_borrows_half_of_a_part_and_a_bulk_call_nothing() -> None:
     memory = full_memory()
     assert not take_all(Account(memory), Priority.BULK)
-    assert not Grant(Account(memory), Priority.URGENT).try_resize(100_000)
+    assert not Allocation(Account(memory), Priority.URGENT).try_resize(100_000)
     assert [len(take_all(Account(memory), Priority.SMALL)) for _ in range(3)] == [12, 12, 0]
-    assert Grant(Account(memory, Trust.MEMBER)).try_resize(BUDGET)
+    assert Allocation(Account(memory, Trust.MEMBER)).try_resize(BUDGET)
 
 
 async def test_the_loans_of_a_crowding_connection_leave_the_budget_to_others() -> None:
     memory = MemoryBudget(Limits(BUDGET, RESERVE))
     greedy = Account(memory)
-    ResponseGrant(greedy).resize(BUDGET // 2)
+    ResponseAllocation(greedy).resize(BUDGET // 2)
     for _ in range(3):
         take_all(greedy, Priority.SMALL)
         await call(Account(memory), Priority.SMALL)
@@ -150,7 +150,7 @@ async def test_streams_leave_the_reserve_when_the_shortage_ends() -> None:
 
 async def test_small_pages_do_not_overtake_a_large_one() -> None:
     memory, served = full_memory(), Mock()
-    first, large, later = (ResponseGrant(Account(memory)) for _ in range(3))
+    first, large, later = (ResponseAllocation(Account(memory)) for _ in range(3))
     assert first.reserve(100, Mock())
     assert not large.reserve(RESERVE // 2, served)
     await asyncio.sleep(0.1)
@@ -175,7 +175,7 @@ async def test_a_wait_starts_the_evictor_and_ends_in_a_refusal() -> None:
 
 async def test_only_a_response_without_a_reservation_is_refused_at_the_ceiling() -> None:
     memory = full_memory()
-    read, written, cached = (ResponseGrant(Account(memory)) for _ in range(3))
+    read, written, cached = (ResponseAllocation(Account(memory)) for _ in range(3))
     assert read.reserve(90_000, Mock())
     memory.reserve(RESERVE)
     read.cover(100_000)
@@ -188,7 +188,7 @@ async def test_only_a_response_without_a_reservation_is_refused_at_the_ceiling()
 
 async def test_a_shared_body_counts_once_until_its_last_user_has_left() -> None:
     account = Account()
-    body, *calls = (ResponseGrant(account) for _ in range(3))
+    body, *calls = (ResponseAllocation(account) for _ in range(3))
     body.share(1000)
     for one in calls:
         one.join(body)
@@ -201,10 +201,12 @@ async def test_a_shared_body_counts_once_until_its_last_user_has_left() -> None:
 
 async def test_open_calls_cannot_all_receive_data_beyond_the_ceiling() -> None:
     memory = MemoryBudget(Limits(BUDGET, RESERVE))
-    quiet, *grants = take_all(Account(memory), Priority.SMALL)
-    for grant in (quiet, *grants):
-        grant.set_lasting(True)
-    receiving = asyncio.gather(*(one.receive(STREAM_BYTES + 60_000, 60_000) for one in grants), return_exceptions=True)
+    quiet, *allocations = take_all(Account(memory), Priority.SMALL)
+    for allocation in (quiet, *allocations):
+        allocation.set_lasting(True)
+    receiving = asyncio.gather(
+        *(one.receive(STREAM_BYTES + 60_000, 60_000) for one in allocations), return_exceptions=True
+    )
     await asyncio.sleep(0.1)
     assert memory.used_bytes < BUDGET + RESERVE + 60_000
     await asyncio.wait_for(quiet.receive(STREAM_BYTES + 100, 100), 0.001)
@@ -213,11 +215,11 @@ async def test_open_calls_cannot_all_receive_data_beyond_the_ceiling() -> None:
 
 async def test_a_cancelled_call_gets_no_memory_before_its_task_runs() -> None:
     memory = full_memory()
-    grant = Grant(Account(memory))
-    reader = asyncio.create_task(grant.acquire(100))
+    allocation = Allocation(Account(memory))
+    reader = asyncio.create_task(allocation.acquire(100))
     await asyncio.sleep(0.1)
     reader.cancel()
-    grant.release()
+    allocation.release()
     memory.release(BUDGET)
     queue_of(memory, Priority.BULK)._take_turns()
     await asyncio.wait([reader])
@@ -243,12 +245,12 @@ async def test_a_long_queue_of_pages_does_not_leave_the_reserve_unused() -> None
     memory, loop = full_memory(), asyncio.get_running_loop()
 
     def request_page() -> None:
-        grant = ResponseGrant(Account(memory))
+        allocation = ResponseAllocation(Account(memory))
 
         def send(_: object) -> None:
-            loop.call_soon(grant.release)
+            loop.call_soon(allocation.release)
 
-        if grant.reserve(RESERVE // 20, send):
+        if allocation.reserve(RESERVE // 20, send):
             send(None)
 
     for _ in range(2000):
