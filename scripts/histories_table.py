@@ -1,6 +1,6 @@
 """Update the table of pairs of histories in docs/decisions/0043, or check that it is up to date (--check).
 
-The table follows from `must_yield`. tests/simulation/test_pairs_of_histories.py runs each pair on simulated members.
+The table follows from `is_superseded`. tests/simulation/test_pairs_of_histories.py runs each pair on simulated members.
 """
 
 import itertools
@@ -12,7 +12,7 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.replica.members.precedence import Contact, Phase, Side, must_yield
+from raftkv.replica.members.precedence import Contact, Phase, Side, is_superseded
 from scripts.generated import write_or_check
 
 FILE = Path(__file__).parent.parent / "docs" / "decisions" / "0043-a-history-has-an-identity.md"
@@ -91,7 +91,7 @@ class Meeting:
     @property
     def serving(self) -> tuple[int, ...]:
         """The sides that serve."""
-        return tuple(side for side in (A, B) if not self._sides[side].yields)
+        return tuple(side for side in (A, B) if not self._sides[side].superseded)
 
     def start(self, side: int) -> None:
         """Start or restart one side while the other one runs."""
@@ -102,7 +102,7 @@ class Meeting:
 
     def keep(self, side: int) -> None:
         """Run `raftctl member keep-history` on one side, without stopping the other one."""
-        self._sides[side] = self._sides[side]._replace(yields=False, kept_against=[self._sides[1 - side].history])
+        self._sides[side] = self._sides[side]._replace(superseded=False, kept_against=[self._sides[1 - side].history])
         self._settle()
 
     def _settle(self) -> None:
@@ -115,12 +115,12 @@ class Meeting:
 
     def _meet(self, side: int, contact: Contact, *, starting: bool = False) -> None:
         own = self._sides[side]
-        if must_yield(own._replace(phase=Phase.STARTING) if starting else own, self._sides[1 - side], contact):
-            self._sides[side] = own._replace(yields=True)
+        if is_superseded(own._replace(phase=Phase.STARTING) if starting else own, self._sides[1 - side], contact):
+            self._sides[side] = own._replace(superseded=True)
 
 
 def _outcomes(row: list[Pair]) -> tuple[str, str]:
-    """Return who serves, and who does after the side that has yielded was kept, for any order of IDs and of starts."""
+    """Return who serves, and who does after the superseded side was kept, for any order of IDs and of starts."""
     names = {(A,): "A", (B,): "B", (A, B): "**both**", (): "**neither**"}
     before, after = set(), set()
     for pair, histories, last in itertools.product(row, (("1", "2"), ("2", "1")), (A, B)):

@@ -151,14 +151,14 @@ def member_promote(member: str) -> None:
 
 @member.command("keep-history")
 def member_keep_history(*_: str) -> None:
-    """Let members that have yielded to another history serve again.
+    """Let members whose history is superseded serve again.
 
-    Members yield when they find that one of them was started with --force-new-cluster. A member that has always been
-    alone yields to a cluster that lists it, and one of two forced members yields to the other. Stop the members of the
-    other history first, or both may accept writes.
+    A history is superseded when its members find that one of them was started with --force-new-cluster. A cluster also
+    supersedes a member that it lists but that has always been alone, and one of two forced members supersedes the
+    other. Stop the members of the other history first, or both may accept writes.
 
-    The first endpoint that has yielded is kept, and tells the other members of its history. They never yield to the
-    same history again.
+    The first superseded endpoint is kept, and tells the other members of its history. The same history never
+    supersedes theirs again.
 
     \b
     Example:
@@ -175,7 +175,8 @@ def member_keep_history(*_: str) -> None:
                     raise
                 failures.append(f"{endpoint}: {error.message.removeprefix('raftkv: ')}")
             else:
-                printer.answer(response, f"History {response.history} no longer yields to {', '.join(response.others)}")
+                others = ", ".join(response.others)
+                printer.answer(response, f"History {response.history} is no longer superseded by {others}")
                 return
     raise Failure(f"no history was kept ({'; '.join(failures)}): `raftctl doctor` names the endpoint to give")
 

@@ -251,13 +251,13 @@ tests:
         eval_time: 2m
         exp_samples: []
 
-  - name: one member is refused by a stranger and yields, and another refuses one between two scrapes
+  - name: one member is refused by a stranger and is superseded, and another refuses one between two scrapes
     interval: 1m
     input_series:
       - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
       - {series: 'raftkv_strangers{job="raftkv", instance="a", member="1"}', values: _ _ 1 1 stale}
       - {series: 'raftkv_strangers{job="raftkv", instance="a", member="2"}', values: _ _ 1 1 stale}
-      - {series: 'raftkv_member_state{job="raftkv", instance="a", state="yielded"}', values: 0 0 1x20}
+      - {series: 'raftkv_member_state{job="raftkv", instance="a", state="superseded"}', values: 0 0 1x20}
       - {series: 'raftkv_refused_strangers_total{job="raftkv", instance="b"}', values: 0 0 1x20}
     promql_expr_test:
       - expr: *firing
@@ -268,11 +268,11 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvStranger", instance="a"}', value: 1}
           - {labels: '{alertname="RaftkvStranger", instance="b"}', value: 1}
-          - {labels: '{alertname="RaftkvYielded", instance="a"}', value: 1}
+          - {labels: '{alertname="RaftkvSuperseded", instance="a"}', value: 1}
       - expr: *firing
         eval_time: 10m
         exp_samples:
-          - {labels: '{alertname="RaftkvYielded", instance="a"}', value: 1}
+          - {labels: '{alertname="RaftkvSuperseded", instance="a"}', value: 1}
 
   - name: a repair is reported for an hour
     interval: 1m

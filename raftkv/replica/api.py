@@ -98,7 +98,7 @@ class ReplicaApi(NamedTuple):
     reconciler: Reconciler
     """Takes the members towards a list."""
     standing: Standing
-    """Knows whether this history yields to another one."""
+    """Knows whether another history supersedes this one."""
     maintenance: Maintenance
     """Hashes, backs up and defragments the store."""
     peers: PeerClient

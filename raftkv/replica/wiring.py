@@ -462,7 +462,7 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         max_learners=options.max_learners,
     )
     standing = Standing(node, state.membership, lambda: state.index, runtime.conditions.until)
-    standing.subscribe(lambda: core.lessor.set_frozen(frozen=standing.starting or bool(standing.yields_to)))
+    standing.subscribe(lambda: core.lessor.set_frozen(frozen=standing.starting or bool(standing.superseded_by)))
     availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
     return _Requests(
         status,

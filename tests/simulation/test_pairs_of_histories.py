@@ -150,7 +150,7 @@ def cases() -> Iterator[object]:
 
 
 def is_up(machines: list[Machine]) -> bool:
-    return all(one.running is not None and one.running.state in (State.SERVING, State.YIELDED) for one in machines)
+    return all(one.running is not None and one.running.state in (State.SERVING, State.SUPERSEDED) for one in machines)
 
 
 @pytest.mark.parametrize(("pair", "last", "seed"), list(cases()))
@@ -166,7 +166,7 @@ def test_the_sides_that_serve_are_those_in_the_table(datacenter: Datacenter, pai
 
     def check(step: str) -> None:
         datacenter.run_for(3)
-        datacenter.require(lambda: all(map(is_up, sides)), "a side neither serves nor yields")
+        datacenter.require(lambda: all(map(is_up, sides)), "a side is neither serving nor superseded")
         for side, machines in enumerate(sides):
             for machine in machines:
                 accepts = datacenter.call(machine, PUT, rpc_pb2.PutRequest(key=b"a")) is not None

@@ -1,4 +1,4 @@
-"""Which of two histories with one cluster ID yields when they meet (docs/decisions/0043).
+"""Which of two histories with one cluster ID supersedes the other when they meet (docs/decisions/0043).
 
 The rules use neither I/O nor a clock. scripts/histories_table.py derives the table of all pairs from them.
 """
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 
 class Phase(IntEnum):
-    """How far a history has come. Of two siblings, the one in the lower phase yields."""
+    """How far a history has come. Of two siblings, the one in the lower phase is superseded."""
 
     STARTING = 1
     """Its only voter was forced, and has not finished asking its former peers since its start."""
@@ -25,7 +25,7 @@ class Side(NamedTuple):
     history: str
     ancestors: Collection[str] = ()
     phase: Phase = Phase.GROWN
-    yields: bool = False
+    superseded: bool = False
     kept_against: Collection[str] = ()
 
 
@@ -37,13 +37,13 @@ class Contact(Enum):
     LEADER = "its leader has called, and lists this member"
 
 
-def must_yield(own: Side, other: Side, contact: Contact) -> bool:
-    """Return whether the history `own` has a reason to yield to `other`.
+def is_superseded(own: Side, other: Side, contact: Contact) -> bool:
+    """Return whether meeting the history `other` is a reason to consider `own` superseded.
 
     >>> old, forced = Side("founded-1"), Side("forced-2", ["founded-1"], Phase.ALONE)
-    >>> must_yield(old, forced, Contact.LISTED_URL), must_yield(forced, old, Contact.LEADER)
+    >>> is_superseded(old, forced, Contact.LISTED_URL), is_superseded(forced, old, Contact.LEADER)
     (True, False)
-    >>> must_yield(forced, old._replace(kept_against=["forced-2"]), Contact.FORMER_URL)
+    >>> is_superseded(forced, old._replace(kept_against=["forced-2"]), Contact.FORMER_URL)
     True
     """
     if other.history == own.history or other.history in own.kept_against:
@@ -53,7 +53,7 @@ def must_yield(own: Side, other: Side, contact: Contact) -> bool:
     if own.phase is Phase.GROWN:
         return False
     if contact is Contact.LEADER:
-        return not other.yields and other.history not in own.ancestors
+        return not other.superseded and other.history not in own.ancestors
     if own.history in other.kept_against:
         return True
     return _are_rivals(own, other) and (own.phase, own.history) < (other.phase, other.history)
@@ -68,9 +68,11 @@ def must_wait(own: Side, other: Side) -> bool:
 
 
 def _are_rivals(own: Side, other: Side) -> bool:
-    """Return whether two histories are siblings, and neither yields.
+    """Return whether two histories are siblings, and neither is superseded.
 
     A copy that was forced from a forced history shares its ancestors too, but must not stop it.
     """
     is_related = other.history == own.history or other.history in own.ancestors or own.history in other.ancestors
-    return not (is_related or own.yields or other.yields) and any(one in other.ancestors for one in own.ancestors)
+    return not (is_related or own.superseded or other.superseded) and any(
+        one in other.ancestors for one in own.ancestors
+    )

@@ -1,7 +1,7 @@
-"""Whether this member's history yields to another one, or was kept by an operator (docs/decisions/0043).
+"""Whether this member's history is superseded, or was kept by an operator (docs/decisions/0043).
 
 Both facts are only ever added, so the members of a history agree by merging what they know, even without a quorum.
-`raftkv.server.member.yielding` finds, exchanges and saves them.
+`raftkv.server.member.supersession` finds, exchanges and saves them.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ class Fact(NamedTuple):
 
     history: str
     kept: bool = False
-    """True: this history never yields to that one. False: it has a reason to."""
+    """True: that history never supersedes this one. False: there is a reason why it does."""
     url: int = 0
     """The `url_hash` of the peer URL at which that history has answered; 0: it was not a listed one, or `kept`."""
     listed_at: int = 0
@@ -78,8 +78,8 @@ class Standing:
         self._listeners: list[Callable[[], None]] = []
         self.facts: set[Fact] = set()
         self._saved: set[Fact] = set()
-        self.yields_to: tuple[str, ...] = ()
-        """The histories to which this one yields, sorted."""
+        self.superseded_by: tuple[str, ...] = ()
+        """The histories that supersede this one, sorted."""
         self.starting = False
         """Whether this member serves nothing yet, because it was forced and must first ask its former peers."""
         self._started = asyncio.Event()
@@ -124,7 +124,7 @@ class Standing:
 
     def side(self, history: str, ancestors: tuple[str, ...]) -> Side:
         """Return this member's history, which has this ID and these ancestors, as the rules see it."""
-        return Side(history, ancestors, self.phase, bool(self.yields_to), _kept(self.facts))
+        return Side(history, ancestors, self.phase, bool(self.superseded_by), _kept(self.facts))
 
     def note_answer(self, member: NodeId, *, is_stranger: bool) -> None:
         """Record whether the process at the URL of a member has another history."""
@@ -142,7 +142,7 @@ class Standing:
         )
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` whenever `facts`, `yields_to` or `starting` change."""
+        """Call `listener` whenever `facts`, `superseded_by` or `starting` change."""
         self._listeners.append(listener)
 
     @property
@@ -172,9 +172,9 @@ class Standing:
         """Add facts, and take account of the changes to the member list since the last call."""
         news = set(filter(self.is_news, facts))
         self.facts |= news
-        yields_to = _unkept(self.current)
-        if news or yields_to != self.yields_to:
-            self.yields_to = yields_to
+        superseded_by = _unkept(self.current)
+        if news or superseded_by != self.superseded_by:
+            self.superseded_by = superseded_by
             self._notify()
 
     def _is_outdated(self, fact: Fact) -> bool:
@@ -189,15 +189,15 @@ class Standing:
         return all((url_hash(url), index) != (fact.url, fact.listed_at) for url, index in membership.listed_at.items())
 
     async def keep(self) -> tuple[str, ...]:
-        """Stop yielding for good, durably. Return the histories to which this one has yielded.
+        """Keep this history for good, durably. Return the histories that have superseded it.
 
         Raises:
-            StatusError: FAILED_PRECONDITION, if it yields to none.
+            StatusError: FAILED_PRECONDITION, if it is not superseded.
             Timeout: the decision is in force, but the disk has not recorded it in time.
         """
-        others = self.yields_to
+        others = self.superseded_by
         if not others:
-            raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member does not yield to another history")
+            raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member's history is not superseded")
         self.add(Fact(one, kept=True) for one in others)
         if not await self._until(lambda: not self.unsaved, SAVE_SECONDS):
             raise errors.Timeout

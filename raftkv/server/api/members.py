@@ -33,7 +33,7 @@ class MembersService:
         return [self._replica.status.header(revision=0), RelayResponse(response=response).SerializeToString()]
 
     async def keep_history(self, request: bytes, context: Context) -> list[bytes]:
-        """Let this member's history serve again after it has yielded.
+        """Let this member's superseded history serve again.
 
         Raises:
             StatusError: the caller lacks the role root, the leader is silent, or this member cannot be kept.
@@ -41,7 +41,7 @@ class MembersService:
         await self._catch_up_with_leader()
         if not self._replica.status.commit_index:
             raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member has no data, and knows no access rules")
-        # A member yields even before it has caught up, so the interceptor may have used old access rules.
+        # A member can be superseded before it has caught up, so the interceptor may have used old access rules.
         if self._replica.state.auth.enabled:
             await authorize(self._replica, Rule.ROOT, context)
         elif context.certificate_user != ROOT and self._replica.status.enables_auth_after(self._replica.state.index):

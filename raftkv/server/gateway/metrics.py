@@ -333,8 +333,8 @@ class Metrics:
         authenticator = transport.authenticator
         strangers = [({"member": f"{member:x}"}, 1) for member in authenticator.strangers()]
         yield gauge("raftkv_history", "Always 1. The label is the history ID.", [({"id": authenticator.history}, 1)])
-        others = [({"id": one}, 1) for one in self._components.api.standing.yields_to]
-        yield gauge("raftkv_yields_to", "1 for a history to which that of this member yields.", others)
+        others = [({"id": one}, 1) for one in self._components.api.standing.superseded_by]
+        yield gauge("raftkv_superseded_by", "1 for a history that supersedes this member's.", others)
         displaced = [({"member": f"{one:x}"}, 1) for one in self._components.api.standing.displaced]
         yield gauge("raftkv_displaced", "1 for a member at whose URL another history last answered.", displaced)
         yield gauge("raftkv_strangers", "1 for a member of another history that calls or refuses this one.", strangers)

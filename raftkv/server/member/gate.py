@@ -30,8 +30,8 @@ NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Mainten
 """Beginnings of the paths that operators and probes need while there is no quorum."""
 NEED_NO_DATA = (STATUS, "/grpc.")
 """Beginnings of the paths that any replica answers: Status, health checks and reflection."""
-AFTER_YIELDING = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, KEEP_HISTORY)
-"""Beginnings of the paths with which an operator examines, saves or keeps a history that has yielded."""
+WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, KEEP_HISTORY)
+"""Beginnings of the paths with which an operator examines, saves or keeps a superseded history."""
 GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
 
@@ -156,10 +156,10 @@ class ClientGate:
         if replica is None:
             return False
         # A crash can make a member join again, and without a quorum it cannot finish that before it is kept.
-        if self._current.yields and (
+        if self._current.superseded and (
             path in (AUTHENTICATE, KEEP_HISTORY) or not replica.state.membership.is_joining(replica.status.id)
         ):
-            return path.startswith(AFTER_YIELDING)
+            return path.startswith(WHILE_SUPERSEDED)
         if self._routes is self._handlers or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
             return True
         if self._current.absence:
@@ -225,7 +225,7 @@ class ClientGate:
 
 
 def _needs_data(path: str, context: Context) -> bool:
-    return not context.waits and not path.startswith(AFTER_YIELDING)
+    return not context.waits and not path.startswith(WHILE_SUPERSEDED)
 
 
 def _wake(waiter: "asyncio.Future[None]") -> None:

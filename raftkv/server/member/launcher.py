@@ -9,7 +9,7 @@ from raftkv.server.member.first_election import hold_first_election
 from raftkv.server.member.host import Host, OpenData
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.resource_scope import ResourceScope
-from raftkv.server.member.yielding import Yielding
+from raftkv.server.member.supersession import Supersession
 from raftkv.server.recovery.witnesses import Witnesses, needs_witnesses
 
 
@@ -42,13 +42,13 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
             if search.cancelled() or search.exception():
                 raise errors.Stopped
 
-    yielding = Yielding(replica, network.authenticator, host, data)
+    supersession = Supersession(replica, network.authenticator, host, data)
     network.authenticator.follow(replica.components.founding)
     network.attach(replica, admit)
     scope.closing.push_async_callback(replica.components.incoming.close)
     scope.closing.push_async_callback(replica.close)
     scope.closing.push_async_callback(replica.components.outgoing.close)
-    calls = ReplicaCalls(data.identity, replica, network, data.known_peers, yielding, record, host.answer_relayed)
+    calls = ReplicaCalls(data.identity, replica, network, data.known_peers, supersession, record, host.answer_relayed)
     await peer_port.serve(calls)
     # Closed first: the server of the peer port waits for the streams of other members to end.
     scope.closing.push_async_callback(network.close)
@@ -59,6 +59,6 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
     network.start()
     replica.start()
     scope.task(hold_first_election(replica.node, network.is_connected, replica.components.wakeup.set, replica.until))
-    scope.task(yielding.ask())
-    scope.task(yielding.save())
+    scope.task(supersession.ask())
+    scope.task(supersession.save())
     return replica

@@ -52,7 +52,8 @@ class MemberLifecycle:
     """Takes one member through its states.
 
     Invariants:
-    1. `replica` is set while the member is joining, catching up, serving, draining or yielded, and in no other state.
+    1. `replica` is set while the member is joining, catching up, serving, draining or superseded, and in no other
+       state.
     2. A problem that the next start could not find again is marked on disk before the state changes.
     3. The member is serving or draining only once `replica` has applied a read index that it has requested itself.
     """
@@ -164,7 +165,7 @@ class MemberLifecycle:
         self._current.enter(State.JOINING if lacks_data(replica) else State.CATCHING_UP)
         replica.components.availability.subscribe(lambda _: self._follow(replica))
         replica.api.standing.subscribe(partial(self._follow, replica))
-        if replica.api.standing.yields_to:
+        if replica.api.standing.superseded_by:
             self._follow(replica)
         replica.fail_stop.subscribe(partial(self._drain_before_leaving, replica))
         stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
@@ -191,11 +192,11 @@ class MemberLifecycle:
         current = self._current
         # Another state would end `withhold_data`.
         is_leaving = current.refuses_all or (current.absence and replica.fail_stop.failed.done())
-        if replica is not self.replica or (is_leaving and not current.yields):
+        if replica is not self.replica or (is_leaving and not current.superseded):
             return
-        if replica.api.standing.yields_to:
-            current.enter(State.YIELDED)
-        elif current.state in (State.JOINING, State.YIELDED) and lacks_data(replica):
+        if replica.api.standing.superseded_by:
+            current.enter(State.SUPERSEDED)
+        elif current.state in (State.JOINING, State.SUPERSEDED) and lacks_data(replica):
             current.enter(State.JOINING)
         elif not self._caught_up.is_set():
             current.enter(State.CATCHING_UP)
@@ -243,7 +244,7 @@ class MemberLifecycle:
             self._scope.task(timers.run())
             # Such a member is embedded, and idle for most of its life.
             replica.components.ticker.rest_when_idle(lambda: len(replica.state.leases) > 0)
-        self._scope.task(compactor.run(paused=lambda: replica.api.standing.yields_to))
+        self._scope.task(compactor.run(paused=lambda: replica.api.standing.superseded_by))
 
     async def _catch_up(self, replica: Replica) -> None:
         """Apply all that was committed before this replica started (dissertation section 6.4).
@@ -263,7 +264,7 @@ class MemberLifecycle:
     async def _publish(self, replica: Replica) -> None:
         await publish(self._config, replica, self._host.version)
         await self._caught_up.wait()
-        await replica.until(lambda: not replica.api.standing.yields_to, lazy=True)
+        await replica.until(lambda: not replica.api.standing.superseded_by, lazy=True)
         self._follow(replica)
         # Scripts and test containers wait for this phrase of etcd.
         logger.info("ready to serve client requests")

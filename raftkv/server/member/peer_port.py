@@ -20,7 +20,7 @@ from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
-from raftkv.server.member.yielding import Yielding
+from raftkv.server.member.supersession import Supersession
 from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.start.survey import Callers
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response
@@ -60,17 +60,17 @@ class ReplicaCalls(NamedTuple):
     replica: Replica
     network: Network
     known_peers: KnownPeers
-    yielding: Yielding
+    supersession: Supersession
     record: Remember
     """Durably adds a new member to the known peers, which makes this member its witness."""
     answer_relayed: Unary
     """Passes a relayed call to the client port."""
 
     async def describe(self, request: bytes, context: Context) -> bytes:
-        """Answer a survey, or a member that asks whether the majority is healthy or its history must yield."""
+        """Answer a survey, or a member that asks whether the majority is healthy or its history is superseded."""
         if claimed_sender(context):
             self.network.authenticator.sender(context)
-        self.yielding.called(decode(peer_pb2.DescribeRequest, request), context.peer)
+        self.supersession.called(decode(peer_pb2.DescribeRequest, request), context.peer)
         return peer_pb2.Description(
             identity=replace(self.identity, history=self.network.authenticator.history).message(),
             empty=self.replica.empty,

@@ -42,7 +42,7 @@ class State(Enum):
     """Its replica runs, and it answers all calls."""
     DRAINING = "draining"
     """It has its data, but is not ready. It drains its clients if other members may serve them."""
-    YIELDED = "yielded"
+    SUPERSEDED = "superseded"
     """Its replica runs, but it serves no keys or leases, because another history has taken the place of its own."""
     REPAIRING = "repairing"
     """It has no replica, and replaces its store with that of another member."""
@@ -59,11 +59,11 @@ _WITHOUT_REPLICA = _AFTER_A_PROBLEM | {State.RESTORING, State.JOINING, State.CAT
 TRANSITIONS = {
     State.STARTING: _WITHOUT_REPLICA,
     State.RESTORING: _WITHOUT_REPLICA,
-    State.JOINING: _AFTER_A_PROBLEM | {State.CATCHING_UP, State.SERVING, State.DRAINING, State.YIELDED},
-    State.CATCHING_UP: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING, State.YIELDED},
-    State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING, State.YIELDED},
-    State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING, State.YIELDED},
-    State.YIELDED: _AFTER_A_PROBLEM | {State.JOINING, State.CATCHING_UP, State.SERVING, State.DRAINING},
+    State.JOINING: _AFTER_A_PROBLEM | {State.CATCHING_UP, State.SERVING, State.DRAINING, State.SUPERSEDED},
+    State.CATCHING_UP: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING, State.SUPERSEDED},
+    State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING, State.SUPERSEDED},
+    State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING, State.SUPERSEDED},
+    State.SUPERSEDED: _AFTER_A_PROBLEM | {State.JOINING, State.CATCHING_UP, State.SERVING, State.DRAINING},
     State.REPAIRING: _WITHOUT_REPLICA,
     State.REJOINING: _WITHOUT_REPLICA,
     State.WAITING: _WITHOUT_REPLICA,
@@ -74,7 +74,7 @@ _ABSENCES = {
     State.STARTING: "this member has not started yet",
     State.RESTORING: "this member is waiting for a restore",
     State.JOINING: "this member is joining, and has not caught up with its cluster yet",
-    State.YIELDED: "this member has yielded to another history of its cluster: run `raftctl doctor`",
+    State.SUPERSEDED: "this member is superseded by another history of its cluster: run `raftctl doctor`",
     State.REPAIRING: "this member is being repaired",
     State.REJOINING: "this member is rejoining",
     State.WAITING: "this member is waiting to be added to its cluster",
@@ -110,9 +110,9 @@ class CurrentState:
         self._listeners: list[Callable[[], None]] = []
 
     @property
-    def yields(self) -> bool:
-        """Whether yielding is the only reason for the `absence`."""
-        return self.absence == _ABSENCES[State.YIELDED]
+    def superseded(self) -> bool:
+        """Whether a superseded history is the only reason for the `absence`."""
+        return self.absence == _ABSENCES[State.SUPERSEDED]
 
     @property
     def unready(self) -> str:
@@ -138,7 +138,7 @@ class CurrentState:
             # Within one state, clients keep seeing the first problem, because later ones follow from it.
             problem = cause.problem if isinstance(cause, StoreDamaged | DataLost) else str(cause or "")
             self.absence = ": ".join(filter(None, (_ABSENCES.get(state), "" if state is State.STOPPED else problem)))
-            self.refuses_all = state in (State.YIELDED, State.WAITING, State.STOPPED)
+            self.refuses_all = state in (State.SUPERSEDED, State.WAITING, State.STOPPED)
             if state is State.REJOINING:
                 logger.warning("%s; this member will rejoin its cluster with a new ID", problem)
         self.state, self.cause, self.waiting = state, cause, ""

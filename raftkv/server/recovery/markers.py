@@ -9,8 +9,8 @@ or repairs itself.
     member/store/differs     the state in the store differs from that of a majority
     member/took-part         there is no log, but another member knows that this one has run before
     member/force-used        a start has decided on --force-new-cluster, and all later ones had the flag too
-    member/wal/yields-…      the first history in the name has a reason to yield to the second
-    member/wal/kept-…        an operator has decided that it never does
+    member/wal/superseded-…  the first history in the name was found to be superseded by the second
+    member/wal/kept-…        an operator has decided that it never is
 
 The marker file of a log or a store is in its directory, so it is moved or replaced together with it. Only the name of a
 marker file counts; its text is for operators. All functions block, and raise OSError.
@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 ROLLED_BACK = "rolled-back"
 CONFLICTS = "conflicts"
 DIFFERS = "differs"
-_FACT = re.compile(r"(yields|kept)-([^.]+)\.([^.]+)\.([0-9a-f]{16})\.([0-9]+)")
+_FACT = re.compile(r"(superseded|kept)-([^.]+)\.([^.]+)\.([0-9a-f]{16})\.([0-9]+)")
 
 
 def needs_marker(error: BaseException) -> bool:
@@ -92,7 +92,7 @@ def read_facts(disk: Disk, data_dir: DataDir, history: str) -> list[Fact]:
 
 
 def _name(history: str, fact: Fact) -> str:
-    return f"{'kept' if fact.kept else 'yields'}-{history}.{fact.history}.{fact.url:016x}.{fact.listed_at}"
+    return f"{'kept' if fact.kept else 'superseded'}-{history}.{fact.history}.{fact.url:016x}.{fact.listed_at}"
 
 
 def rollback(disk: Disk, data_dir: DataDir, identity: Identity) -> DataLost | None:

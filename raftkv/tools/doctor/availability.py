@@ -53,8 +53,8 @@ def _add(one: MemberFacts) -> str:
 
 def quorum(facts: Facts) -> Iterator[Finding]:
     """Report a cluster that cannot commit writes."""
-    # Members that have yielded refuse reads, whether or not they have a quorum.
-    if has_quorum(facts) or any(one.seen.yields_to for one in facts.members):
+    # Superseded members refuse reads, whether or not they have a quorum.
+    if has_quorum(facts) or any(one.seen.superseded_by for one in facts.members):
         return
     if facts.unlisted:
         # Do not suggest a restore: the members that were not among the endpoints may be healthy.
@@ -91,9 +91,9 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         if one.seen.responds or one.seen.is_stranger:
             continue
         name, seen = one.name, one.seen
-        # While the cluster yields, the other history may be the one to keep, and starting it splits nothing.
+        # While the cluster is superseded, the other history may be the one to keep, and starting it splits nothing.
         witnesses = [other for other in facts.members if one.member.id in other.seen.displaced]
-        if witnesses and not any(other.seen.yields_to for other in witnesses) and not _only_hidden(facts, one):
+        if witnesses and not any(other.seen.superseded_by for other in witnesses) and not _only_hidden(facts, one):
             evidence = [f"{listed(other.name for other in witnesses)} last met another history at its peer URL."]
             summary = f"{name} does not respond, and its data belongs to another history."
             commands = ["raftctl snapshot salvage DATA_DIR FILE", *([_remove(one), _add(one)] * has_quorum(facts))]
@@ -166,7 +166,7 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
     """Report members that run, but serve no reads."""
     for one in facts.members:
         name, seen = one.name, one.seen
-        if not seen.responds or seen.absent or seen.yields_to or works(facts, one) or not has_quorum(facts):
+        if not seen.responds or seen.absent or seen.superseded_by or works(facts, one) or not has_quorum(facts):
             continue
         if seen.knows_leader and (one.member.is_learner or seen.joining or seen.stalled or seen.waits_for_space):
             continue

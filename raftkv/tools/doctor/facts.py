@@ -97,9 +97,9 @@ class Observation:
         return next((labels["id"] for labels, _ in self.after.samples("raftkv_history")), "")
 
     @property
-    def yields_to(self) -> list[str]:
-        """The histories to which the member has yielded."""
-        return [labels["id"] for labels, _ in self.after.samples("raftkv_yields_to")]
+    def superseded_by(self) -> list[str]:
+        """The histories that supersede the member's."""
+        return [labels["id"] for labels, _ in self.after.samples("raftkv_superseded_by")]
 
     @property
     def displaced(self) -> set[int]:

@@ -31,25 +31,25 @@ def separate_strangers(facts: Facts, observed: Sequence[Observation]) -> None:
             facts.members[place] = MemberFacts(one.member, Observation(one.seen.endpoint, is_stranger=True))
 
 
-def _yielding(facts: Facts) -> list[Observation]:
-    return [seen for seen in (*(one.seen for one in facts.members), *facts.strangers) if seen.yields_to]
+def _superseded(facts: Facts) -> list[Observation]:
+    return [seen for seen in (*(one.seen for one in facts.members), *facts.strangers) if seen.superseded_by]
 
 
 def _may_serve(facts: Facts) -> bool:
-    """Return whether a history runs that is not known to have yielded."""
+    """Return whether a history runs that is not known to be superseded."""
     observed = [seen for seen in (*(one.seen for one in facts.members), *facts.strangers) if seen.history]
     unexamined = {member for seen in observed for member in seen.refused} - {seen.id for seen in observed}
-    return bool(unexamined or {seen.history for seen in observed} - {seen.history for seen in _yielding(facts)})
+    return bool(unexamined or {seen.history for seen in observed} - {seen.history for seen in _superseded(facts)})
 
 
-def yielded_histories(facts: Facts) -> Iterator[Finding]:
-    """Report each history that has yielded, with the steps to keep it, or another one that serves."""
-    observed, yielding = [*(one.seen for one in facts.members), *facts.strangers], _yielding(facts)
+def superseded_histories(facts: Facts) -> Iterator[Finding]:
+    """Report each superseded history, with the steps to keep it, or another one that serves."""
+    observed, superseded = [*(one.seen for one in facts.members), *facts.strangers], _superseded(facts)
     names = {one.seen.endpoint: one.name for one in facts.members}
     keep_other = [Remedy.KEEP_OTHER_HISTORY] if _may_serve(facts) else []
-    for history in dict.fromkeys(seen.history for seen in yielding):
-        group = [seen for seen in yielding if seen.history == history]
-        others = sorted({other for seen in group for other in seen.yields_to})
+    for history in dict.fromkeys(seen.history for seen in superseded):
+        group = [seen for seen in superseded if seen.history == history]
+        others = sorted({other for seen in group for other in seen.superseded_by})
         evidence = [f"It runs at {listed(names.get(seen.endpoint, seen.endpoint) for seen in group)}."]
         for other in others:
             places = [seen.endpoint for seen in observed if seen.history == other]
@@ -59,13 +59,13 @@ def yielded_histories(facts: Facts) -> Iterator[Finding]:
         newest = max(group, key=lambda seen: seen.status.raft_applied_index if seen.status else 0).endpoint
         yield Finding(
             "critical",
-            "yielded",
+            "superseded",
             [names[seen.endpoint] for seen in group if seen.endpoint in names],
-            f"The history {history} has yielded to {listed(others)}, and serves no keys or leases.",
+            f"The history {history} is superseded by {listed(others)}, and serves no keys or leases.",
             evidence,
-            advise(*keep_other, Remedy.KEEP_YIELDED_HISTORY, Remedy.ADD_STRANGERS),
+            advise(*keep_other, Remedy.KEEP_SUPERSEDED_HISTORY, Remedy.ADD_STRANGERS),
             [
-                f"raftctl snapshot save yielded.db --endpoints {newest}",
+                f"raftctl snapshot save superseded.db --endpoints {newest}",
                 "raftctl snapshot salvage DATA_DIR FILE",
                 f"raftctl member keep-history --endpoints {newest}",
             ],
@@ -80,9 +80,9 @@ def other_histories(facts: Facts) -> Iterator[Finding]:
     histories: defaultdict[str, list[Observation]] = defaultdict(list)
     for seen in [*(one.seen for one in facts.members if one.seen.history), *facts.strangers]:
         histories[seen.history].append(seen)
-    if yielded := {seen.history for seen in _yielding(facts)}:
-        # `yielded_histories` reports these, and they accept no writes.
-        for history in yielded:
+    if superseded := {seen.history for seen in _superseded(facts)}:
+        # `superseded_histories` reports these, and they accept no writes.
+        for history in superseded:
             histories.pop(history, None)
         if len(histories) <= 1:
             return

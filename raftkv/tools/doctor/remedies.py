@@ -55,10 +55,10 @@ class Remedy(Enum):
     )
     KEEP_OTHER_HISTORY = (
         "Delete nothing yet, because each side may have writes that the other lacks. To keep the side that serves, "
-        "save a snapshot of the one that has yielded, and stop its members."
+        "save a snapshot of the superseded one, and stop its members."
     )
-    KEEP_YIELDED_HISTORY = (
-        "To keep the side that has yielded, first stop the members of the other one and salvage their data, and then "
+    KEEP_SUPERSEDED_HISTORY = (
+        "To keep the superseded side, first stop the members of the other one and salvage their data, and then "
         "run `member keep-history`."
     )
     ADD_STRANGERS = (

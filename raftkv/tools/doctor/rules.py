@@ -31,7 +31,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
 
 
 RULES = (
-    histories.yielded_histories,
+    histories.superseded_histories,
     *certificates.RULES,
     availability.blocked_audit_logs,
     availability.quorum,
@@ -79,8 +79,8 @@ def judge(facts: Facts) -> Report:
     summary = f"Found {plural(len(problems), 'problem')}." if problems else "Found no problem."
     if facts.refused:
         summary += " Nothing else was examined, because no member serves this client."
-    elif any(one.seen.yields_to for one in facts.members):
-        summary += " The cluster has yielded to another history."
+    elif any(one.seen.superseded_by for one in facts.members):
+        summary += " The cluster's history is superseded."
     elif not availability.has_quorum(facts):
         summary += " No given endpoint has a quorum." if facts.unlisted else " The cluster has no quorum."
     elif not facts.unlisted:

@@ -12,7 +12,7 @@ from raftkv.replica.members.probes import Presence
 from raftkv.replica.members.rolling_restart import RollingRestart
 from raftkv.server.datadir.identity import Identity, founded_with
 from raftkv.server.member import starter
-from raftkv.server.member.yielding import Yielding
+from raftkv.server.member.supersession import Supersession
 from raftkv.server.recovery import markers
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.start import decision, survey
@@ -82,7 +82,7 @@ def hides_its_ancestors(original: Any) -> Any:
 
 
 @searched("I57", seeds=10, seconds=1, faults="deployment/wiped-founder")
-@replaces(Yielding, "called")
+@replaces(Supersession, "called")
 def founder_ignores_its_leader(original: Any) -> Any:
     """A sole founder keeps serving, although the leader of a cluster with its ID lists it."""
     return lambda self, request, address: None
@@ -90,8 +90,8 @@ def founder_ignores_its_leader(original: Any) -> Any:
 
 @searched("I57", seeds=10, seconds=1, faults="deployment/returning-majority")
 @replaces(markers, "read_facts")
-def forgets_that_it_yields(original: Any) -> Any:
-    """A member that has yielded serves again after a restart."""
+def forgets_that_it_is_superseded(original: Any) -> Any:
+    """A superseded member serves again after a restart."""
     return lambda disk, data_dir, history: []
 
 
@@ -105,7 +105,7 @@ def adopts_an_earlier_restore(original: Any) -> Any:
 @searched("I53", seeds=20, seconds=1, faults="deployment/needless-force")
 @replaces(decision, "_force")
 def forces_beside_a_leader(original: Any) -> Any:
-    """--force-new-cluster works although the others have a leader, so that a healthy majority yields."""
+    """--force-new-cluster works although the others have a leader, so that a healthy majority is superseded."""
     return lambda config, directory, asked: original(config, directory, asked and replace(asked, clusters=()))
 
 

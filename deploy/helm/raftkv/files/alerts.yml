@@ -148,11 +148,11 @@ groups:
           summary: "{{ $labels.instance }} has met a member of another history or cluster, which may serve other data."
           runbook: docs/guides/runbook.md#two-histories
 
-      - alert: RaftkvYielded
-        expr: raftkv_member_state{job=~".*raftkv.*", state="yielded"} == 1
+      - alert: RaftkvSuperseded
+        expr: raftkv_member_state{job=~".*raftkv.*", state="superseded"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has yielded to another history, and serves no keys or leases."
+          summary: "The history of {{ $labels.instance }} is superseded, so it serves no keys or leases."
           runbook: docs/guides/runbook.md#two-histories
 
       - alert: RaftkvStoreRepaired

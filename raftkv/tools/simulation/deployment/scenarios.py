@@ -308,7 +308,7 @@ def returning_majority(deployment: Deployment) -> None:
         deployment.add(*(deployment.emptied(one, deployment.config) for one in lost[:2]))
         return
     old.call("/raftkvpb.Members/KeepHistory", KeepHistoryRequest(), rng.choice(lost))
-    # This restarts the kept side, which must not yield again, although the other one still answers.
+    # This restarts the kept side, which must not be superseded again, although the other one still answers.
     _check_one_side_serves(datacenter, old, forced)
     forced.close()
     old.machines.append(survivor)
@@ -346,22 +346,22 @@ def forced_copy(deployment: Deployment) -> None:
     datacenter.stop(clone)
 
 
-def _check_one_side_serves(datacenter: Datacenter, serving: Service, yielding: Service) -> None:
+def _check_one_side_serves(datacenter: Datacenter, serving: Service, superseded: Service) -> None:
     """Require that one of two histories that meet serves no client, even after a restart without the other (I57)."""
 
     def check() -> None:
-        for machine in yielding.machines:
+        for machine in superseded.machines:
             for path, request in ((PUT, rpc_pb2.PutRequest), (RANGE, partial(rpc_pb2.RangeRequest, serializable=True))):
                 if datacenter.call(machine, path, request(key=b"split")) is not None:
                     raise Violation(f"I57: {label(machine)} serves {path}, although another history has its place")
 
     datacenter.calm()
     serving.check()
-    datacenter.require(lambda: all(one.process for one in yielding.machines), "not all members run")
+    datacenter.require(lambda: all(one.process for one in superseded.machines), "not all members run")
     datacenter.run_for(MISTAKE_SECONDS)
     check()
-    datacenter.stop(*serving.machines, *yielding.machines)
-    datacenter.start(*yielding.machines, may_crash=False)
+    datacenter.stop(*serving.machines, *superseded.machines)
+    datacenter.start(*superseded.machines, may_crash=False)
     datacenter.run_for(MISTAKE_SECONDS)
     check()
     datacenter.start(*serving.machines, may_crash=False)

@@ -474,6 +474,6 @@ def test_a_stranger_at_a_wanted_url_is_named(tmp_path: Path, other: str) -> None
         assert attempt(member, [member, stranger], "--timeout=1ms").stdout.startswith(b"added m1")
         if other == "history":
             # The forced copy is now at a URL in the member list.
-            wait_log(member, "this member's history yields")
+            wait_log(member, "this member's history is superseded")
             run(running, f"raftctl member keep-history --endpoints {member.endpoint}")
         waits(member, [member, stranger], cause)

@@ -166,10 +166,10 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
             observe(State.CATCHING_UP)
             member.kill()
 
-            marker = member.data / f"member/wal/yields-{history}.forced-{'1' * 16}.{'0' * 16}.0"
+            marker = member.data / f"member/wal/superseded-{history}.forced-{'1' * 16}.{'0' * 16}.0"
             marker.touch()
             member.start()
-            observe(State.YIELDED)
+            observe(State.SUPERSEDED)
             member.kill()
             marker.unlink()
 

@@ -256,57 +256,57 @@ def test_a_stranger_is_no_voter_no_leader_and_has_no_other_finding(world: Health
     assert [one.state for one in report.members] == ["healthy", "healthy", "strangers"]
 
 
-@pytest.mark.parametrize("asked", ["the side that has yielded", "the side that serves"])
-def test_a_history_that_has_yielded_is_no_split_brain_and_needs_no_restore(world: HealthyCluster, asked: str) -> None:
-    old = (1, 2) if asked == "the side that has yielded" else (3,)
+@pytest.mark.parametrize("asked", ["the superseded side", "the side that serves"])
+def test_a_superseded_history_is_no_split_brain_and_needs_no_restore(world: HealthyCluster, asked: str) -> None:
+    old = (1, 2) if asked == "the superseded side" else (3,)
     for n in (1, 2, 3):
         world.metric(n, f'raftkv_history{{id="{"founded" if n in old else "forced"}-1"}}', 1)
     for n in old:
-        world.metric(n, 'raftkv_yields_to{id="forced-1"}', 1)
-        world.seen[n].reads = [ReadProbe(0.0, "this member has yielded")]
-    assert world.found() == ["critical yielded m1 m2" if len(old) == 2 else "critical yielded m3"]
+        world.metric(n, 'raftkv_superseded_by{id="forced-1"}', 1)
+        world.seen[n].reads = [ReadProbe(0.0, "this member is superseded")]
+    assert world.found() == ["critical superseded m1 m2" if len(old) == 2 else "critical superseded m3"]
 
 
-@pytest.mark.parametrize("other", ["serves", "is not examined", "yields", "is gone"])
+@pytest.mark.parametrize("other", ["serves", "is not examined", "is superseded", "is gone"])
 def test_the_side_that_serves_is_offered_only_if_there_is_one(world: HealthyCluster, other: str) -> None:
     for n in (1, 2):
         world.metric(n, 'raftkv_history{id="founded-1"}', 1)
-        world.metric(n, 'raftkv_yields_to{id="forced-1"}', 1)
+        world.metric(n, 'raftkv_superseded_by{id="forced-1"}', 1)
         if other != "is gone":
             world.metric(n, 'raftkv_strangers{member="3"}', 1)
-    world.metric(3, f'raftkv_history{{id="{"founded-2" if other == "yields" else "forced-1"}"}}', 1)
-    if other == "yields":
-        world.metric(3, 'raftkv_yields_to{id="founded-1"}', 1)
+    world.metric(3, f'raftkv_history{{id="{"founded-2" if other == "is superseded" else "forced-1"}"}}', 1)
+    if other == "is superseded":
+        world.metric(3, 'raftkv_superseded_by{id="founded-1"}', 1)
     elif other != "serves":
         world.kill(3)
-    advice = [one.advice for one in judge(world.facts()).findings if one.code == "yielded"]
+    advice = [one.advice for one in judge(world.facts()).findings if one.code == "superseded"]
     assert {"the side that serves" in one for one in advice} == {other in ("serves", "is not examined")}
     assert all("keep-history" in one for one in advice)
 
 
-def test_two_forced_members_beside_a_history_that_has_yielded_are_a_split_brain(world: HealthyCluster) -> None:
+def test_two_forced_members_beside_a_superseded_history_are_a_split_brain(world: HealthyCluster) -> None:
     world.metric(1, 'raftkv_history{id="founded-1"}', 1)
-    world.metric(1, 'raftkv_yields_to{id="forced-2"}', 1)
+    world.metric(1, 'raftkv_superseded_by{id="forced-2"}', 1)
     for n in (2, 3):
         world.metric(n, f'raftkv_history{{id="forced-{n}"}}', 1)
         world.status(n, leader_id=n)
     found = {one.code: one.summary for one in judge(world.facts()).findings}
-    assert "yielded" in found
+    assert "superseded" in found
     assert found["strangers"].startswith("Split brain: 2 histories")
 
 
-@pytest.mark.parametrize("state", ["serves", "has no quorum", "yields"])
+@pytest.mark.parametrize("state", ["serves", "has no quorum", "is superseded"])
 def test_a_member_with_the_data_of_another_history_is_not_to_be_started(world: HealthyCluster, state: str) -> None:
     world.metric(1, 'raftkv_displaced{member="3"}', 1)
     world.kill(3)
     if state == "has no quorum":
         world.kill(2)
         world.isolate(1)
-    elif state == "yields":
-        world.metric(1, 'raftkv_yields_to{id="forced-1"}', 1)
+    elif state == "is superseded":
+        world.metric(1, 'raftkv_superseded_by{id="forced-1"}', 1)
     (found,) = (one for one in judge(world.facts()).findings if one.members == ["m3"])
-    assert found.code == ("down" if state == "yields" else "displaced")
-    assert state == "yields" or ("remove" in str(found.commands)) == (state == "serves")
+    assert found.code == ("down" if state == "is superseded" else "displaced")
+    assert state == "is superseded" or ("remove" in str(found.commands)) == (state == "serves")
 
 
 def test_a_member_still_counts_if_a_stranger_has_its_id(world: HealthyCluster) -> None:

@@ -1,4 +1,4 @@
-"""When a history yields and when it does not, and what stands still meanwhile. Time is virtual."""
+"""When a history is superseded and when it is not, and what stands still meanwhile. Time is virtual."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -41,8 +41,8 @@ def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
         yield site
 
 
-def yielded(*machines: Machine) -> bool:
-    return all(one.running is not None and one.running.state is State.YIELDED for one in machines)
+def superseded(*machines: Machine) -> bool:
+    return all(one.running is not None and one.running.state is State.SUPERSEDED for one in machines)
 
 
 def force_one(site: Deployment) -> tuple[Machine, list[Machine]]:
@@ -80,7 +80,7 @@ def test_no_lease_expires_and_nothing_is_compacted_until_the_history_is_kept(sit
     datacenter.start(*old)
     service.check()
     datacenter.start(forced)
-    assert datacenter.run_until(lambda: yielded(*old), 3)
+    assert datacenter.run_until(lambda: superseded(*old), 3)
     states = [one.process.replica.state for one in old]
     compacted = states[0].store.compacted_revision
     datacenter.run_for(40)
@@ -99,25 +99,25 @@ def test_a_member_that_cannot_reach_the_other_history_learns_both_decisions_from
     datacenter = site.datacenter
     forced, (first, second) = force_one(site)
     datacenter.start(first)
-    assert datacenter.run_until(lambda: yielded(first), 1)
+    assert datacenter.run_until(lambda: superseded(first), 1)
     datacenter.stop(forced)
     datacenter.start(second)
-    assert datacenter.run_until(lambda: yielded(second), 0.4)
+    assert datacenter.run_until(lambda: superseded(second), 0.4)
     datacenter.stop(second)
     site.service.call(KEEP, KeepHistoryRequest(), first)
     datacenter.start(second)
     assert datacenter.run_until(lambda: serves(first) and serves(second), 5)
 
 
-def test_a_kept_history_yields_to_the_next_forced_start(site: Deployment) -> None:
+def test_a_kept_history_is_superseded_by_the_next_forced_start(site: Deployment) -> None:
     datacenter = site.datacenter
     forced, old = force_one(site)
     datacenter.start(*old)
-    assert datacenter.run_until(lambda: yielded(*old), 1)
+    assert datacenter.run_until(lambda: superseded(*old), 1)
     site.service.call(KEEP, KeepHistoryRequest(), old[0])
     assert datacenter.run_until(lambda: all(map(serves, old)), 5)
     force(datacenter, forced)
-    assert datacenter.run_until(lambda: yielded(*old), 3)
+    assert datacenter.run_until(lambda: superseded(*old), 3)
 
 
 def test_ancestors_are_known_to_members_that_join_later(site: Deployment) -> None:
@@ -129,7 +129,7 @@ def test_ancestors_are_known_to_members_that_join_later(site: Deployment) -> Non
     site.service.close()
     force(datacenter, added)
     datacenter.start(old)
-    assert datacenter.run_until(lambda: yielded(old), 1)
+    assert datacenter.run_until(lambda: superseded(old), 1)
 
 
 def start_forced(site: Deployment, machine: Machine) -> None:
@@ -145,12 +145,12 @@ def test_a_member_that_is_forced_beside_a_sibling_never_serves(site: Deployment)
     start_forced(site, second)
     datacenter.run_for(10)
     assert serves(forced)
-    assert yielded(second)
+    assert superseded(second)
     assert State.SERVING not in second.states
 
 
 def silence(monkeypatch: pytest.MonkeyPatch, is_silent: Callable[[peer_pb2.DescribeRequest, str], bool]) -> None:
-    """Let some of the calls time out with which members ask whether they must yield."""
+    """Let some of the calls time out with which members ask whether they are superseded."""
     original = PeerClient.describe
 
     async def describe(
@@ -213,7 +213,7 @@ def test_a_forced_member_that_returns_to_a_kept_history_never_serves(site: Deplo
     datacenter = site.datacenter
     forced, old = force_one(site)
     datacenter.start(*old)
-    assert datacenter.run_until(lambda: yielded(*old), 1)
+    assert datacenter.run_until(lambda: superseded(*old), 1)
     member = forced.process.identity.member_id
     datacenter.stop(forced)
     site.service.call(KEEP, KeepHistoryRequest(), old[0])
@@ -225,7 +225,7 @@ def test_a_forced_member_that_returns_to_a_kept_history_never_serves(site: Deplo
     forced.states.clear()
     datacenter.start(forced)
     datacenter.run_for(3)
-    assert yielded(forced)
+    assert superseded(forced)
     assert State.SERVING not in forced.states
     assert all(map(serves, old))
 
@@ -235,7 +235,7 @@ def test_a_member_is_no_longer_displaced_once_it_has_rejoined(site: Deployment) 
     forced, old = force_one(site)
     service.resume(old)
     datacenter.start(*old)
-    assert datacenter.run_until(lambda: yielded(*old), 1)
+    assert datacenter.run_until(lambda: superseded(*old), 1)
     service.call(KEEP, KeepHistoryRequest(), old[0])
     site.config = replace(site.config, auto_rejoin=True)
     configure([forced], auto_rejoin=True)
@@ -264,7 +264,7 @@ def test_a_drill_with_the_flags_and_data_of_production_does_not_stop_it(site: De
         if step == "restarts":
             datacenter.stop(drill)
             datacenter.start(drill)
-        elif step == "is kept" and yielded(drill):
+        elif step == "is kept" and superseded(drill):
             site.service.call(KEEP, KeepHistoryRequest(), drill)
         elif step == "has grown":
             add = rpc_pb2.MemberAddRequest(peerURLs=[site.new_url()], isLearner=True)
@@ -274,7 +274,7 @@ def test_a_drill_with_the_flags_and_data_of_production_does_not_stop_it(site: De
         datacenter.start(*machines)
         datacenter.require(lambda: all(map(serves, machines)), f"production does not serve after the drill {step}")
         datacenter.run_for(3)
-        assert not any(State.YIELDED in one.states for one in machines)
+        assert not any(State.SUPERSEDED in one.states for one in machines)
 
 
 @pytest.mark.parametrize("returning", [1, 2])
@@ -292,7 +292,7 @@ def test_members_that_were_killed_just_after_their_first_start_can_be_kept(site:
         force(datacenter, forced)
         for machine in old[:returning]:
             datacenter.enable(machine)
-        if datacenter.run_until(lambda first=old[0]: yielded(first), 0.4):
+        if datacenter.run_until(lambda first=old[0]: superseded(first), 0.4):
             replica = old[0].process.replica
             joining += replica.state.membership.is_joining(replica.node.id)
             assert datacenter.call(old[0], KEEP, KeepHistoryRequest()) is not None
@@ -312,8 +312,8 @@ def test_a_lagging_member_does_not_stop_its_cluster_for_a_removed_one(site: Depl
     force(datacenter, removed)
     datacenter.start(lagging)
     datacenter.run_for(5)
-    assert State.YIELDED in lagging.states
-    assert not any(State.YIELDED in one.states for one in others)
+    assert State.SUPERSEDED in lagging.states
+    assert not any(State.SUPERSEDED in one.states for one in others)
     site.check()
 
 
@@ -344,8 +344,8 @@ def test_a_lagging_member_does_not_stop_its_cluster_for_a_moved_one_even_if_that
     datacenter.start(leftover)
     datacenter.start(lagging)
     datacenter.run_for(5)
-    assert State.YIELDED in lagging.states
-    assert not any(State.YIELDED in one.states for one in (moved, *others))
+    assert State.SUPERSEDED in lagging.states
+    assert not any(State.SUPERSEDED in one.states for one in (moved, *others))
     # A member with an older list would believe the fact, so it is no longer passed on.
     standing = lagging.process.replica.api.standing
     assert (len(standing.facts), standing.current) == (1, [])
@@ -356,11 +356,11 @@ def test_a_lagging_member_does_not_stop_its_cluster_for_a_moved_one_even_if_that
     datacenter.stop(lagging)
     datacenter.start(lagging)
     datacenter.run_for(5)
-    assert not any(State.YIELDED in one.states for one in (moved, *others))
+    assert not any(State.SUPERSEDED in one.states for one in (moved, *others))
     site.check()
 
 
-def test_a_lagging_member_yields_for_a_url_that_it_does_not_list_yet(site: Deployment) -> None:
+def test_a_lagging_member_is_superseded_through_a_url_that_it_does_not_list_yet(site: Deployment) -> None:
     """Two of five members have no quorum, so the list stays old."""
     site.resize(5)
     datacenter, (moved, lagging, other, *_) = site.datacenter, site.machines
@@ -370,11 +370,11 @@ def test_a_lagging_member_yields_for_a_url_that_it_does_not_list_yet(site: Deplo
     site.service.close()
     force(datacenter, moved)
     datacenter.start(other)
-    assert datacenter.run_until(lambda: yielded(other), 1)
+    assert datacenter.run_until(lambda: superseded(other), 1)
     datacenter.stop(moved)
     datacenter.start(lagging)
     datacenter.run_for(10)
-    assert yielded(lagging, other)
+    assert superseded(lagging, other)
     assert moved.url not in lagging.process.replica.state.membership.listed_at
 
 
@@ -384,7 +384,7 @@ def test_markers_that_a_forced_start_has_left_behind_do_not_apply_to_its_history
 ) -> None:
     datacenter, (founder,) = site.datacenter, site.machines
     describe(site, founder, caller={"history": f"founded-{OTHER}"}, leading=True, listed={"peerURLs": [founder.url]})
-    assert yielded(founder)
+    assert superseded(founder)
     # A crash after the write to the log has the same effect.
     monkeypatch.setattr(markers, "remove_markers", lambda disk, data_dir: None)
     force(datacenter, founder)
@@ -393,7 +393,7 @@ def test_markers_that_a_forced_start_has_left_behind_do_not_apply_to_its_history
     assert datacenter.run_until(lambda: serves(founder), 5)
 
 
-def test_no_caller_can_make_a_cluster_yield(site: Deployment) -> None:
+def test_no_caller_can_supersede_a_cluster(site: Deployment) -> None:
     machine = site.machines[0]
     own = machine.process.transport.authenticator
     listed = {"ID": own.member_id, "peerURLs": [machine.url]}
@@ -401,7 +401,7 @@ def test_no_caller_can_make_a_cluster_yield(site: Deployment) -> None:
         site, machine, caller={"history": f"forced-{OTHER}", "ancestors": [own.history]}, leading=True, listed=listed
     )
     describe(site, machine, caller={"history": own.history}, facts=[{"history": f"forced-{OTHER}"}])
-    assert State.YIELDED not in machine.states
+    assert State.SUPERSEDED not in machine.states
 
 
 def test_a_forced_copy_that_calls_and_announces_its_url_does_not_count(site: Deployment) -> None:
@@ -416,12 +416,12 @@ def test_a_forced_copy_that_calls_and_announces_its_url_does_not_count(site: Dep
     site.service.call("/etcdserverpb.Cluster/MemberAdd", add, clone)
     datacenter.run_for(5)
     assert called.process.transport.authenticator.refused_strangers
-    assert not any(State.YIELDED in one.states for one in (*site.machines, clone))
+    assert not any(State.SUPERSEDED in one.states for one in (*site.machines, clone))
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
 @pytest.mark.parametrize("obstacle", ["", "no leader", "not listed", "had a member", "ancestor"])
-def test_only_a_voter_that_was_always_alone_yields_to_a_leader_that_lists_it(site: Deployment, obstacle: str) -> None:
+def test_a_leader_supersedes_only_a_listed_voter_that_was_always_alone(site: Deployment, obstacle: str) -> None:
     (founder,) = site.machines
     history = founder.process.identity.history if obstacle == "ancestor" else f"founded-{OTHER}"
     if obstacle == "had a member":
@@ -431,7 +431,7 @@ def test_only_a_voter_that_was_always_alone_yields_to_a_leader_that_lists_it(sit
         force(site.datacenter, founder)
     listed = {"ID": 5, "peerURLs": ["http://other:2380" if obstacle == "not listed" else founder.url]}
     describe(site, founder, caller={"history": history}, leading=obstacle != "no leader", listed=listed)
-    assert yielded(founder) == (not obstacle)
+    assert superseded(founder) == (not obstacle)
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
@@ -440,13 +440,13 @@ def test_a_caller_that_stops_a_founder_is_logged_and_counted(
 ) -> None:
     (founder,) = site.machines
     describe(site, founder, caller={"history": f"founded-{OTHER}"}, leading=True, listed={"peerURLs": [founder.url]})
-    assert yielded(founder)
+    assert superseded(founder)
     assert founder.process.transport.authenticator.refused_strangers == 1
     assert "member abc, at " in caplog.text
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
-def test_a_founder_does_not_yield_before_it_has_replayed_its_members(
+def test_a_founder_is_not_superseded_before_it_has_replayed_its_members(
     site: Deployment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     datacenter, (founder,) = site.datacenter, site.machines
@@ -460,13 +460,13 @@ def test_a_founder_does_not_yield_before_it_has_replayed_its_members(
         applied_members.append(len(calls.replica.state.membership.peers))
         caller = {"cluster_id": calls.identity.cluster_id, "member_id": 5, "history": f"founded-{OTHER}"}
         request = peer_pb2.DescribeRequest(caller=caller, leading=True, listed={"peerURLs": [founder.url]})
-        calls.yielding.called(request, "host:1")
+        calls.supersession.called(request, "host:1")
 
     monkeypatch.setattr(PeerPort, "serve", serve_and_call)
     datacenter.start(founder)
     datacenter.run_for(3)
     assert applied_members == [1]
-    assert State.YIELDED not in founder.states
+    assert State.SUPERSEDED not in founder.states
 
 
 def test_a_member_with_a_leader_does_not_keep_its_history_by_old_access_rules(site: Deployment) -> None:
@@ -475,7 +475,7 @@ def test_a_member_with_a_leader_does_not_keep_its_history_by_old_access_rules(si
     enable_auth(site, current)
     force_one(site)
     datacenter.start(lagging)
-    assert datacenter.run_until(lambda: yielded(lagging), 3)
+    assert datacenter.run_until(lambda: superseded(lagging), 3)
     replica = lagging.process.replica
     datacenter.start(current)
     for _ in range(20_000):
@@ -487,7 +487,7 @@ def test_a_member_with_a_leader_does_not_keep_its_history_by_old_access_rules(si
     assert datacenter.call(lagging, KEEP, KeepHistoryRequest()) is None
     datacenter.run_for(2)
     assert replica.state.auth.enabled
-    assert yielded(current, lagging)
+    assert superseded(current, lagging)
 
 
 def test_only_root_keeps_a_history_whose_log_is_about_to_enable_authentication(site: Deployment) -> None:
@@ -501,17 +501,17 @@ def test_only_root_keeps_a_history_whose_log_is_about_to_enable_authentication(s
     api = alone.process.replica.api
     assert not api.state.auth.enabled
     assert datacenter.call(alone, KEEP, KeepHistoryRequest()) is None
-    assert yielded(alone)
+    assert superseded(alone)
 
     # The simulated network has no certificates.
     kept = alone.process.loop.create_task(MembersService(api).keep_history(b"", Context([], None, None, "root")))
     assert datacenter.run_until(kept.done, 3)
     assert kept.result()
-    assert not api.standing.yields_to
+    assert not api.standing.superseded_by
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
-def test_a_leader_that_yields_stops_nobody(site: Deployment) -> None:
+def test_a_superseded_leader_stops_nobody(site: Deployment) -> None:
     datacenter, (founder,) = site.datacenter, site.machines
     first_flags = founder.config
     site.resize(5)
@@ -519,9 +519,9 @@ def test_a_leader_that_yields_stops_nobody(site: Deployment) -> None:
     site.service.close()
     force(datacenter, forced)
     datacenter.start(*old)
-    assert datacenter.run_until(lambda: yielded(*old), 1)
+    assert datacenter.run_until(lambda: superseded(*old), 1)
     datacenter.start(wiped := site.emptied(founder, first_flags))
     datacenter.run_for(10)
     assert serves(wiped)
     site.service.call(KEEP, KeepHistoryRequest(), old[0])
-    assert datacenter.run_until(lambda: yielded(wiped, forced), 3)
+    assert datacenter.run_until(lambda: superseded(wiped, forced), 3)

@@ -1,8 +1,8 @@
-"""Finds out whether this member's history must yield to another one (docs/decisions/0043).
+"""Finds out whether this member's history is superseded (docs/decisions/0043).
 
-The member asks the URLs in its member list at its start, and again while it meets strangers or yields. A forced member
-asks its former peers for as long as it is alone. A call from another member merely makes it ask, so a copy elsewhere
-cannot stop it. The one exception is a voter that has always been alone, which has no member list to ask.
+The member asks the URLs in its member list at its start, and again while it meets strangers or is superseded. A forced
+member asks its former peers for as long as it is alone. A call from another member merely makes it ask, so a copy
+elsewhere cannot stop it. The one exception is a voter that has always been alone, which has no member list to ask.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import NOBODY, NodeId, Role
-from raftkv.replica.members.precedence import Contact, Side, must_wait, must_yield
+from raftkv.replica.members.precedence import Contact, Side, is_superseded, must_wait
 from raftkv.replica.members.standing import Fact, decode_facts, described_side, url_hash
 from raftkv.replica.replica import Replica
 from raftkv.server.member.host import Host, OpenData
@@ -37,7 +37,7 @@ REMEDY = (
 )
 
 
-class Yielding:
+class Supersession:
     """Keeps the `Standing` of one replica up to date, and saves it."""
 
     def __init__(self, replica: Replica, authenticator: PeerAuthenticator, host: Host, data: OpenData) -> None:
@@ -64,12 +64,12 @@ class Yielding:
     def _changed(self) -> None:
         self._ask_now.set()
         self._save_now.set()
-        before, self._logged = self._logged, self._standing.yields_to
+        before, self._logged = self._logged, self._standing.superseded_by
         if self._logged and self._logged != before:
             others = " and ".join(self._logged)
-            logger.error("this member's history yields to %s, and serves no keys or leases. %s", others, REMEDY)
+            logger.error("this member's history is superseded by %s, and serves no keys or leases. %s", others, REMEDY)
         elif before and not self._logged:
-            logger.warning("this member's history no longer yields to %s", " and ".join(before))
+            logger.warning("this member's history is no longer superseded by %s", " and ".join(before))
 
     def _side(self) -> Side:
         return self._standing.side(self._authenticator.history, self._ancestors)
@@ -86,11 +86,15 @@ class Yielding:
             if any(map(standing.is_news, decode_facts(request.facts))):
                 self._ask_now.set()
             return
-        # It still gets its answer, from which it may learn that it must yield.
+        # It still gets its answer, from which it may learn that it is superseded.
         self._report(caller, address)
         listed, urls = request.listed, self._replica.state.membership.peers.get(own.member_id, ())
         leads_it = request.leading and (own.member_id == listed.ID or not {*listed.peerURLs}.isdisjoint(urls))
-        if leads_it and not standing.yields_to and must_yield(self._side(), Side(caller.history), Contact.LEADER):
+        if (
+            leads_it
+            and not standing.superseded_by
+            and is_superseded(self._side(), Side(caller.history), Contact.LEADER)
+        ):
             text = "member %x, at %s, says that it leads the history %s, which lists this member"
             logger.warning(text, caller.member_id, address, caller.history)
             standing.add([Fact(caller.history)])
@@ -124,7 +128,7 @@ class Yielding:
                     for url in urls:
                         if member != own.member_id and url not in calls:
                             calls[url] = asyncio.ensure_future(self._ask_at(member, url))
-                is_urgent = self._standing.yields_to or own.strangers() or membership.former_urls
+                is_urgent = self._standing.superseded_by or own.strangers() or membership.former_urls
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self._ask_now.wait(), PAUSE_SECONDS if is_urgent else None)
         finally:
@@ -141,8 +145,8 @@ class Yielding:
         listed_at = self._replica.state.membership.listed_at.get(url, 0)
         request = peer_pb2.DescribeRequest(
             caller=log_pb2.Identity(cluster_id=own.cluster_id, member_id=own.member_id, history=own.history),
-            leading=self._replica.node.role is Role.LEADER and not standing.yields_to,
-            # A forced copy asks the peers of its original, and must not make one of them yield.
+            leading=self._replica.node.role is Role.LEADER and not standing.superseded_by,
+            # A forced copy asks the peers of its original, and must not supersede one of them.
             listed=rpc_pb2.Member(ID=member, peerURLs=[url]) if member else None,
             facts=standing.encoded_facts,
         )
@@ -157,12 +161,12 @@ class Yielding:
         if other.history == own.history:
             standing.add(decode_facts(answer.facts))
             return None
-        if member and must_yield(self._side(), other, Contact.LISTED_URL):
+        if member and is_superseded(self._side(), other, Contact.LISTED_URL):
             standing.add([Fact(other.history, url=url_hash(url), listed_at=listed_at)])
-        # Without a replica, a member does not say whether it yields. It asks in turn before it serves.
+        # Without a replica, a member does not say whether it is superseded. It asks in turn before it serves.
         elif not member and answer.phase:
             self._report(answer.identity, url)
-            if must_yield(self._side(), other, Contact.FORMER_URL):
+            if is_superseded(self._side(), other, Contact.FORMER_URL):
                 standing.add([Fact(other.history)])
         return other
 
@@ -182,7 +186,7 @@ class Yielding:
                     await self._host.blocking(write)
                 except OSError as error:
                     if not failed:
-                        logger.error("cannot record whether this member yields, and will retry: %s", error)
+                        logger.error("cannot record whether this member is superseded, and will retry: %s", error)
                     failed = True
                     await asyncio.sleep(PAUSE_SECONDS)
                 else:

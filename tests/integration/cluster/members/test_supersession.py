@@ -29,7 +29,7 @@ from tests.support.remedies import (
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
 READY = "ready to serve client requests"
-YIELDS = "this member's history yields"
+SUPERSEDED = "this member's history is superseded"
 
 
 def force(running: Cluster, member: Process) -> None:
@@ -39,9 +39,9 @@ def force(running: Cluster, member: Process) -> None:
     member.arguments.remove("--force-new-cluster")
 
 
-def wait_yielded(*members: Process) -> None:
+def wait_superseded(*members: Process) -> None:
     for member in members:
-        until(lambda member=member: list(member.data.glob("member/wal/yields-*")), f"{member} has yielded")
+        until(lambda member=member: list(member.data.glob("member/wal/superseded-*")), f"{member} is superseded")
 
 
 def put(member: Process, key: str, value: str = "") -> None:
@@ -71,40 +71,42 @@ def split(directory: Path, *flags: str) -> Iterator[tuple[Cluster, Process, list
         put(forced, "forced side", "only here")
         for member in old:
             member.start()
-        wait_yielded(*old)
+        wait_superseded(*old)
         check_one_side_serves(running)
         yield running, forced, old
 
 
 def test_the_operator_keeps_the_forced_side(tmp_path: Path) -> None:
     with split(tmp_path) as (running, forced, old):
-        assert [one["code"] for one in doctor(old[0].endpoint)["findings"] if one["severity"] != "note"] == ["yielded"]
-        found = advised(running.endpoints, "yielded", Remedy.KEEP_OTHER_HISTORY, Remedy.ADD_STRANGERS)
-        run(running, found["commands"][0].replace("yielded.db", f"{tmp_path}/saved.db"))
+        assert [one["code"] for one in doctor(old[0].endpoint)["findings"] if one["severity"] != "note"] == [
+            "superseded"
+        ]
+        found = advised(running.endpoints, "superseded", Remedy.KEEP_OTHER_HISTORY, Remedy.ADD_STRANGERS)
+        run(running, found["commands"][0].replace("superseded.db", f"{tmp_path}/saved.db"))
         assert "only there" in run(running, f"raftctl get --from {tmp_path}/saved.db 'old side'")
         for member in old:
             member.stop()
         add_and_start(running, old[0])
         check_healthy(running, [forced, old[0]])
-        assert YIELDS not in forced.log()
+        assert SUPERSEDED not in forced.log()
 
 
-def test_the_operator_keeps_the_side_that_has_yielded(tmp_path: Path) -> None:
+def test_the_operator_keeps_the_superseded_side(tmp_path: Path) -> None:
     with split(tmp_path) as (running, forced, old):
-        _, salvage, keep = advised(old[0].endpoint, "yielded", Remedy.KEEP_YIELDED_HISTORY)["commands"]
+        _, salvage, keep = advised(old[0].endpoint, "superseded", Remedy.KEEP_SUPERSEDED_HISTORY)["commands"]
         refused = attempt(running, f"raftctl member keep-history --endpoints {forced.endpoint}")
         assert refused.status == 1
-        assert "does not yield" in refused.stderr
+        assert "is not superseded" in refused.stderr
         forced.stop()
         run(running, salvage.replace("DATA_DIR FILE", f"{forced.data} {tmp_path}/saved.db"))
         assert "only here" in run(running, f"raftctl get --from {tmp_path}/saved.db 'forced side'")
-        assert "no longer yields to forced-" in run(running, keep)
+        assert "is no longer superseded by forced-" in run(running, keep)
         check_healthy(running, old)
 
         # The members remember it across a restart, so the doctor does not advise to start the forced member.
         for member in old:
             member.stop()
-        before = old[0].log().count(YIELDS)
+        before = old[0].log().count(SUPERSEDED)
         for member in old:
             member.start()
         check_healthy(running, old)
@@ -114,10 +116,10 @@ def test_the_operator_keeps_the_side_that_has_yielded(tmp_path: Path) -> None:
         # It returns by mistake.
         served = forced.log().count(READY)
         forced.start()
-        wait_yielded(forced)
+        wait_superseded(forced)
         check_one_side_serves(running)
         assert forced.log().count(READY) == served
-        assert old[0].log().count(YIELDS) == before
+        assert old[0].log().count(SUPERSEDED) == before
 
         forced.stop()
         run(running, remove)
@@ -135,20 +137,20 @@ def test_of_two_members_that_are_forced_together_only_one_serves(tmp_path: Path)
         for member in both:
             member.arguments.append("--force-new-cluster")
             member.start()
-        (loser,) = until(lambda: [one for one in both if YIELDS in one.log()], "one of them yields")
+        (loser,) = until(lambda: [one for one in both if SUPERSEDED in one.log()], "one of them is superseded")
         (winner,) = (one for one in both if one is not loser)
         check_healthy(running, [winner])
         assert loser.log().count(READY) == 1
         assert "raftkv_strangers{" in get(winner, "/metrics")[1]
-        advised(f"{winner.endpoint},{loser.endpoint}", "yielded", Remedy.KEEP_YIELDED_HISTORY)
+        advised(f"{winner.endpoint},{loser.endpoint}", "superseded", Remedy.KEEP_SUPERSEDED_HISTORY)
 
         run(running, f"raftctl member keep-history --endpoints {loser.endpoint}")
-        wait_yielded(winner)
+        wait_superseded(winner)
         check_healthy(running, [loser])
 
 
 @pytest.mark.parametrize("origin", ["founded", "restored"])
-def test_a_sole_member_yields_to_the_cluster_that_has_grown_from_its_flags(tmp_path: Path, origin: str) -> None:
+def test_a_sole_member_is_superseded_by_the_cluster_that_has_grown_from_its_flags(tmp_path: Path, origin: str) -> None:
     with cluster(tmp_path, 1, *FAST) as running:
         (founder,) = running.members
         first_flags = list(founder.arguments)
@@ -163,13 +165,13 @@ def test_a_sole_member_yields_to_the_cluster_that_has_grown_from_its_flags(tmp_p
             flags = " ".join(f"{name} {founder.flag(name)}" for name in names)
             run(running, f"raftctl snapshot restore {tmp_path}/saved.db {flags}")
         founder.start()
-        wait_yielded(founder)
+        wait_superseded(founder)
         check_one_side_serves(running)
         check_healthy(running, others)
-        assert not any(YIELDS in member.log() for member in others)
+        assert not any(SUPERSEDED in member.log() for member in others)
 
 
-def test_a_member_that_yields_ends_its_streams_and_serves_only_operators(tmp_path: Path) -> None:
+def test_a_superseded_member_ends_its_streams_and_serves_only_operators(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *FAST) as running, contextlib.ExitStack() as stack:
         forced, member, other = running.members
         write(running)
@@ -182,7 +184,7 @@ def test_a_member_that_yields_ends_its_streams_and_serves_only_operators(tmp_pat
         with member.paused(), other.paused():
             force(running, forced)
         check_healthy(running, [member, other])
-        assert YIELDS not in member.log() + other.log()
+        assert SUPERSEDED not in member.log() + other.log()
         forced.stop()
 
         channel = stack.enter_context(grpc.insecure_channel(member.endpoint))
@@ -197,21 +199,21 @@ def test_a_member_that_yields_ends_its_streams_and_serves_only_operators(tmp_pat
             forced.set_flag(flag, urls)
         forced.start()
 
-        with pytest.raises(grpc.RpcError, match="has yielded") as ended:
+        with pytest.raises(grpc.RpcError, match="is superseded") as ended:
             next(watch)
         assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
-        assert b"has yielded" in json_watch.read()
-        wait_yielded(member, other)
+        assert b"is superseded" in json_watch.read()
+        wait_superseded(member, other)
 
-        # Yielding needs neither the other history nor a quorum to last.
+        # A member stays superseded without the other history, and without a quorum.
         running.kill()
         member.start()
         until(lambda: member.responds("/livez"), "the member runs")
         assert not member.responds("/readyz")
-        assert 'raftkv_member_state{state="yielded"} 1' in get(member, "/metrics")[1]
+        assert 'raftkv_member_state{state="superseded"} 1' in get(member, "/metrics")[1]
         with grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
             for path in ("KV/Range", "KV/Txn", "KV/Compact", "Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Watch/Watch"):
-                with pytest.raises(grpc.RpcError, match="has yielded"):
+                with pytest.raises(grpc.RpcError, match="is superseded"):
                     list(channel.unary_stream(f"/etcdserverpb.{path}")(b"", timeout=CALL_SECONDS))
         with member.client(timeout=60) as client:
             assert client.admin.status().member_id == member.member_id
@@ -233,7 +235,7 @@ def test_root_can_log_in_to_save_and_keep_a_history(tmp_path: Path) -> None:
         wait_log(forced, "continues alone")
         for member in old:
             member.start()
-        wait_yielded(*old)
+        wait_superseded(*old)
         at = f"--endpoints {old[0].endpoint}"
         # The login needs a leader. After it, the member has certainly applied `auth enable`.
         save = f"raftctl snapshot save {tmp_path}/saved.db {at} --user root:s3cret"
