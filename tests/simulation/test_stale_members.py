@@ -92,7 +92,7 @@ def test_a_removed_member_stops_although_the_leader_has_its_url(cluster: Simulat
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("fate", "unreached"), [("removed", (1, 2)), ("moved", (0, 1, 2))])
-def test_the_search_for_witnesses_does_not_wait_for_voters_that_are_gone(
+def test_the_registration_does_not_wait_for_voters_that_are_gone(
     cluster: SimulatedCluster, fate: str, unreached: tuple[int, ...]
 ) -> None:
     response = change(cluster, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"], isLearner=True))

@@ -10,7 +10,7 @@ from raftkv.server.member.host import Host, OpenData
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession
-from raftkv.server.recovery.witnesses import Witnesses, needs_witnesses
+from raftkv.server.recovery.registration import Registration, must_register
 
 
 async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: PeerPort) -> Replica:
@@ -24,7 +24,7 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
     """
     replica, network = host.assemble(data)
     started = asyncio.Event()
-    search: asyncio.Task[None] | None = None
+    registering: asyncio.Task[None] | None = None
 
     async def record(peer: NodeId) -> None:
         try:
@@ -34,12 +34,12 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
             raise errors.Stopped from error
 
     async def admit(peer: NodeId) -> None:
-        """Hold back a peer's first message until that peer is recorded, and this member has its witnesses."""
+        """Hold back a peer's first message until that peer is recorded, and this member has registered."""
         await record(peer)
         await started.wait()
-        if search is not None:
-            await asyncio.wait([search])
-            if search.cancelled() or search.exception():
+        if registering is not None:
+            await asyncio.wait([registering])
+            if registering.cancelled() or registering.exception():
                 raise errors.Stopped
 
     supersession = Supersession(replica, network.authenticator, host, data)
@@ -52,9 +52,9 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
     await peer_port.serve(calls)
     # Closed first: the server of the peer port waits for the streams of other members to end.
     scope.closing.push_async_callback(network.close)
-    if replica.empty and needs_witnesses(data.identity.member_id, data.membership):
-        witnesses = Witnesses(network.authenticator, data.membership, host.caller(), network.announced_urls)
-        search = scope.task(witnesses.find())
+    if replica.empty and must_register(data.identity.member_id, data.membership):
+        registration = Registration(network.authenticator, data.membership, host.caller(), network.announced_urls)
+        registering = scope.task(registration.run())
     started.set()
     network.start()
     replica.start()

@@ -62,7 +62,7 @@ class ReplicaCalls(NamedTuple):
     known_peers: KnownPeers
     supersession: Supersession
     record: Remember
-    """Durably adds a new member to the known peers, which makes this member its witness."""
+    """Durably adds a new member to the known peers."""
     answer_relayed: Unary
     """Passes a relayed call to the client port."""
 
@@ -81,7 +81,7 @@ class ReplicaCalls(NamedTuple):
         ).SerializeToString()
 
     async def introduce(self, request: bytes, context: Context) -> bytes:
-        """Become the witness of a new member."""
+        """Register a new member as a known peer."""
         await self.record(self.network.authenticator.sender(context))
         membership = self.replica.state.membership
         return peer_pb2.Acquaintance(members=membership.members, changed_at=membership.changed_at).SerializeToString()

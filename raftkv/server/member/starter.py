@@ -27,9 +27,9 @@ from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.recovery import markers, rejoin
+from raftkv.server.recovery.registration import ASK_SECONDS
 from raftkv.server.recovery.repair import StoreRepair, quarantine_differing_store
 from raftkv.server.recovery.repair_status import RepairStatus
-from raftkv.server.recovery.witnesses import ASK_SECONDS
 from raftkv.server.restore.offers import Offers
 from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.server.start.cases import Action, Case

@@ -19,7 +19,7 @@ from raftkv.replica.members.standing import Fact, decode_facts, described_side, 
 from raftkv.replica.replica import Replica
 from raftkv.server.member.host import Host, OpenData
 from raftkv.server.recovery import markers
-from raftkv.server.recovery.witnesses import ASK_SECONDS
+from raftkv.server.recovery.registration import ASK_SECONDS
 from raftkv.transport.grpc.inflight import within
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import NoAnswer, PeerClient

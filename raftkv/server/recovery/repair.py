@@ -254,7 +254,7 @@ class StoreRepair:
         return peer_pb2.Description(identity=self._identity.message(), empty=empty, known_peers=known, unsure=unsure)
 
     async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
-        """Become the witness of a new member."""
+        """Register a new member as a known peer."""
         sender = self._authenticator.sender(context)
         try:
             recorded = await in_thread(self._thread, lambda: self._known_peers.remember_now(sender))

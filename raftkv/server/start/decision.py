@@ -280,7 +280,7 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
 def _is_first_start(config: Config, survey: Survey, cluster: Cluster, known: KnownMembers, own: Member) -> bool:
     """Return whether more than half of the other voters deny knowing a member.
 
-    A member that has taken part is known to a majority that includes itself (`raftkv.server.recovery.witnesses`), so
+    A member that has taken part is known to a majority that includes itself (`raftkv.server.recovery.registration`), so
     one of them would know it. A voter whose record is damaged is unsure, and cannot deny. An empty one may have lost
     its record, so it counts only among founders whose directories an operator has looked at.
     """

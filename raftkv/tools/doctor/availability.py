@@ -92,9 +92,9 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             continue
         name, seen = one.name, one.seen
         # While the cluster is superseded, the other history may be the one to keep, and starting it splits nothing.
-        witnesses = [other for other in facts.members if one.member.id in other.seen.displaced]
-        if witnesses and not any(other.seen.superseded_by for other in witnesses) and not _only_hidden(facts, one):
-            evidence = [f"{listed(other.name for other in witnesses)} last met another history at its peer URL."]
+        reporters = [other for other in facts.members if one.member.id in other.seen.displaced]
+        if reporters and not any(other.seen.superseded_by for other in reporters) and not _only_hidden(facts, one):
+            evidence = [f"{listed(other.name for other in reporters)} last met another history at its peer URL."]
             summary = f"{name} does not respond, and its data belongs to another history."
             commands = ["raftctl snapshot salvage DATA_DIR FILE", *([_remove(one), _add(one)] * has_quorum(facts))]
             advice = advise(Remedy.REPLACE_DISPLACED)

@@ -161,12 +161,12 @@ def overdue_checks(facts: Facts) -> Iterator[Finding]:
 
 def old_backup(facts: Facts) -> Iterator[Finding]:
     """Report an archive that does not keep up."""
-    if (witness := _witness(facts)) is None:
+    if (reporter := _reporting_member(facts)) is None:
         return
-    metrics = witness.seen.after
+    metrics = reporter.seen.after
     if (age := metrics.total(_AGE)) < OLD_SECONDS + metrics.total("raftkv_backup_interval_seconds"):
         return
-    evidence = [f"{witness.name} holds {size(metrics.total('raftkv_backup_backlog_bytes'))} of unarchived changes."]
+    evidence = [f"{reporter.name} holds {size(metrics.total('raftkv_backup_backlog_bytes'))} of unarchived changes."]
     if failures := metrics.total("raftkv_backup_failures_total"):
         evidence.append(f"It has counted {plural(failures, 'failure')} of the archive since it started.")
     if metrics.total("raftkv_backup_gaps_total"):
@@ -198,7 +198,7 @@ def members_without_backup(facts: Facts) -> Iterator[Finding]:
         yield Finding("warning", "backup-partial", others, text, evidence, advice, ["raftctl doctor"])
 
 
-def _witness(facts: Facts) -> MemberFacts | None:
+def _reporting_member(facts: Facts) -> MemberFacts | None:
     """Return the member whose backup metrics to trust: the leader, or the serving member with the highest age.
 
     Members that serve no reads are ignored, because they may be cut off and have stale metrics.

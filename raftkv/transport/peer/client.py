@@ -110,7 +110,7 @@ class PeerClient:
     async def introduce(
         self, peer: NodeId, request: peer_pb2.Introduction, *, timeout: float, url: str | None = None
     ) -> peer_pb2.Acquaintance:
-        """Make a member a witness of this one's first start.
+        """Register this member's first start with another member.
 
         Args:
             peer: the member's ID.

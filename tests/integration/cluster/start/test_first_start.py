@@ -186,7 +186,7 @@ def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: py
     assert known_peers(contents) == [3, 4, 5]
     assert f"{path} is missing" in caplog.text
     path.write_bytes(b"nonsense")
-    assert known_peers(WalContents(b"", (0, 0, 0), [])) == [3, 4], "a member without a term may have been a witness"
+    assert known_peers(WalContents(b"", (0, 0, 0), [])) == [3, 4], "a member without a term may have been a registrar"
 
 
 def test_a_member_that_an_older_copy_of_the_known_peers_lacks_is_recorded_again(three: Cluster) -> None:

@@ -432,19 +432,19 @@ async def test_a_member_that_has_applied_its_move_wins_over_a_copy_at_its_old_ad
 
 
 async def test_the_address_of_a_caller_is_known_before_it_is_admitted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new member admits nobody until it has found witnesses, and all of them may have moved."""
-    witnessed = asyncio.Event()
+    """A new member admits nobody until it has registered, and all other members may have moved."""
+    registered = asyncio.Event()
 
     async def admit(host: Host, member: int) -> None:
         host.admitted.append(member)
         host.arrived.set()
-        await witnessed.wait()
+        await registered.wait()
 
     monkeypatch.setattr(Host, "_admit", admit)
     async with hosts(1) as (moved,), hosts(2) as (new,):
         moved.transport.update(AddressBook({2: [new.url]}, 5, Announcement((moved.url,), 5)))
         await new.until(lambda: bool(new.admitted))
         assert new.transport.announced_urls() == {1: (moved.url,)}
-        witnessed.set()
+        registered.set()
         await connect(moved, new)
         assert not new.transport.announced_urls()

@@ -41,7 +41,7 @@ def test_a_wiped_member_is_refused_while_the_only_leader_that_it_knew_is_down(fi
 
 
 @pytest.mark.slow
-def test_a_new_member_takes_part_only_when_it_has_witnesses(five: SimulatedCluster) -> None:
+def test_a_new_member_takes_part_only_when_it_has_registered(five: SimulatedCluster) -> None:
     leader, machine = five.leader(), five.machines[0]
     assert leader is not None
     five.start(0)

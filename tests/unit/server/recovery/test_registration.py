@@ -1,4 +1,4 @@
-"""Which voters a new member counts when it looks for witnesses."""
+"""Which voters a new member counts when it registers."""
 
 import asyncio
 from typing import Any
@@ -9,7 +9,7 @@ from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.recovery.witnesses import Witnesses
+from raftkv.server.recovery.registration import Registration
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 
@@ -34,7 +34,9 @@ async def test_a_new_member_needs_a_majority_of_the_voters_that_it_was_introduce
         return answer.SerializeToString()
 
     search = asyncio.create_task(
-        Witnesses(Identity(cluster_id=1, member_id=6, cluster_token="").authenticator(), membership, call, dict).find()
+        Registration(
+            Identity(cluster_id=1, member_id=6, cluster_token="").authenticator(), membership, call, dict
+        ).run()
     )
     for member in MEMBERS[:3]:
         assert not search.done()

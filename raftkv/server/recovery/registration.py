@@ -1,8 +1,8 @@
-"""Witnesses: the voters that durably record a new member's start before it takes part.
+"""Registration: a majority durably records a new member's start before that member takes part.
 
 `raftkv.server.start.decision` lets a member without data start if enough voters deny knowing it. But votes and
 acknowledgements go only to the candidate or the leader, so the rest of a majority need never hear from this member. It
-therefore asks voters to record it, as its witnesses, and accepts no Raft message until they have.
+therefore registers with voters, its registrars, and accepts no Raft message until enough of them have recorded it.
 """
 
 import asyncio
@@ -27,8 +27,8 @@ LOG_SECONDS = (3.0, 10.0)
 """Time before the first log line about missing answers, and between later ones."""
 
 
-def needs_witnesses(member: NodeId, membership: Membership) -> bool:
-    """Return whether a member with neither a term nor a log needs witnesses.
+def must_register(member: NodeId, membership: Membership) -> bool:
+    """Return whether a member with neither a term nor a log must register.
 
     With up to two other members it does not: a first start then needs a denial from each of them.
     """
@@ -43,16 +43,16 @@ def _other_peers(member: NodeId, membership: Membership) -> dict[NodeId, Sequenc
     return {peer: urls for peer, urls in peers.items() if peer != member and own.isdisjoint(urls)}
 
 
-def are_enough(others: Collection[NodeId], witnesses: Collection[NodeId]) -> bool:
-    """Return whether a member and its witnesses are a majority of that member and the `others`.
+def are_enough(others: Collection[NodeId], registrars: Collection[NodeId]) -> bool:
+    """Return whether a member and its registrars are a majority of that member and the `others`.
 
-    Then every set of denials that allows a first start would have to include a witness.
+    Then every set of denials that allows a first start would have to include a registrar.
     """
-    return sum(voter in witnesses for voter in others) >= (len(others) + 1) // 2
+    return sum(voter in registrars for voter in others) >= (len(others) + 1) // 2
 
 
-class Witnesses:
-    """The search for the witnesses of one member."""
+class Registration:
+    """Registers one new member with a majority."""
 
     def __init__(
         self,
@@ -61,13 +61,13 @@ class Witnesses:
         call: CallUrl,
         announced: Callable[[], Mapping[NodeId, Sequence[str]]],
     ) -> None:
-        """Prepare the search. `find` runs it.
+        """Prepare the registration.
 
         Args:
             authenticator: identifies the new member.
             membership: the members known at the start. Responses may bring newer lists.
             call: calls another member by its URL.
-            announced: returns the newer URLs that callers have announced, by member. Without them, the search could not
+            announced: returns the newer URLs that callers have announced, by member. Without them, it could not
                 succeed if all other members have moved.
         """
         self._announced = announced
@@ -83,7 +83,7 @@ class Witnesses:
         self._asked = asyncio.Event()
         """Set after each call, even a failed one, because a new URL may have been announced meanwhile."""
 
-    async def find(self) -> None:
+    async def run(self) -> None:
         """Ask the other members until enough voters have recorded this one, however long it takes."""
         loop = asyncio.get_running_loop()
         log_at = loop.time() + LOG_SECONDS[0]
@@ -103,7 +103,7 @@ class Witnesses:
                 task.cancel()
 
     async def _ask(self, peer: NodeId) -> None:
-        """Ask one member until cancelled. Even a witness is asked again, because its member list may change."""
+        """Ask one member until cancelled. Even a registrar is asked again, because its member list may change."""
         backoff, answered = Backoff(*PAUSE_SECONDS), False
         while True:
             if (answer := await self._introduce(peer)) is not None:
