@@ -36,9 +36,9 @@ class Trust(Enum):
 class Account(Holder):
     """Counts the memory of one connection. Whenever it grows, this or another connection may be evicted."""
 
-    def __init__(self, memory: MemoryBudget | None = None, trust: Trust = Trust.CLIENT) -> None:
+    def __init__(self, memory: MemoryBudget, trust: Trust = Trust.CLIENT) -> None:
         super().__init__()
-        self.memory = memory or MemoryBudget()
+        self.memory = memory
         self.trust = trust
         self.total_bytes = 0
         self.buffered_bytes = 0

@@ -82,13 +82,13 @@ class Loans:
 class MemoryBudget:
     """Counts bytes of memory, and decides whether there is room for more."""
 
-    def __init__(self, limits: Limits | None = None, fits: Callable[[int], bool] | None = None) -> None:
-        """Create an unused budget, by default an unlimited one.
+    def __init__(self, limits: Limits, fits: Callable[[int], bool] | None = None) -> None:
+        """Create an unused budget.
 
         `fits` measures whether the process can allocate a number of bytes. This covers what nobody counts, such as the
         freed memory that the allocator keeps.
         """
-        self.limits = limits or Limits()
+        self.limits = limits
         self.own_bytes = 0
         """Size of all holdings."""
         self.index_bytes = 0
@@ -252,11 +252,16 @@ class MemoryBudget:
         return min(own_bytes, self.limits.max_bytes) if self.limits.limited else 0
 
 
+def unlimited_budget() -> MemoryBudget:
+    """Return a budget that counts, but always has room. Its caller must say what else bounds that memory."""
+    return MemoryBudget(Limits(UNLIMITED))
+
+
 class Holding:
     """Memory that the member keeps for itself, such as its index or its log. It never waits, and is never refused."""
 
-    def __init__(self, budget: MemoryBudget | None = None) -> None:
-        self._budget = budget or MemoryBudget()
+    def __init__(self, budget: MemoryBudget) -> None:
+        self._budget = budget
         self._shortages = self._budget.shortages
         self._generation = self._budget.generation
         self.size_bytes = 0

@@ -177,7 +177,7 @@ class Limits:
     (144, 24, 12)
     """
 
-    def __init__(self, budget: int = UNLIMITED, reserve: int = 0, *, limited: bool = False) -> None:
+    def __init__(self, budget: int, reserve: int = 0, *, limited: bool = False) -> None:
         """Derive the limits from the sizes of the budget and of the reserve."""
         self.max_bytes = budget
         """The budget: the memory for any use."""

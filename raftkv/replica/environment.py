@@ -6,7 +6,7 @@ events in virtual time. The replica cannot tell the difference, so every simulat
 
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import MAX_PROPOSED_BYTES, WATCH_BUDGET
@@ -62,9 +62,9 @@ class Environment:
     clock: Callable[[], float]
     """Seconds, on the event loop's time scale. Unlike `loop.time()`, which uvloop caches, it advances within one
     iteration of the loop."""
-    memory: MemoryBudget = field(default_factory=MemoryBudget)
+    memory: MemoryBudget
     """The budget of the member, which outlives the replica."""
-    scheduler: Scheduler = field(default_factory=Scheduler)
+    scheduler: Scheduler
     """The scheduler of the member, which its client port shares."""
     volume: Volume | None = None
     """The file system that holds the data; None: its free space is not watched."""

@@ -268,7 +268,7 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
         disk=DiskMonitor(
             election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
         ),
-        scheduler=ReadScheduler(options.read_budget, read_job, environment.memory, environment.scheduler),
+        scheduler=ReadScheduler(options.read_budget, read_job, memory=environment.memory, groups=environment.scheduler),
     )
 
 

@@ -22,9 +22,9 @@ TOMBSTONE_BYTES = 24
 class Backlog:
     """Consecutive entries, up to the last one that was applied."""
 
-    def __init__(self, start: int, max_bytes: int, memory: Holding | None = None) -> None:
+    def __init__(self, start: int, max_bytes: int, memory: Holding) -> None:
         """Keep up to `max_bytes`, or the allowance of `memory` if that is less."""
-        self._memory = memory or Holding()
+        self._memory = memory
         self.capacity_bytes = max_bytes
         """The size to which the last `add` has kept."""
         self.start = start

@@ -82,7 +82,7 @@ class ArchiveEnvironment:
     monotonic: Callable[[], float]
     """Seconds on a clock that nobody sets. Unlike `loop.time()`, it is not cached."""
     rng: Random
-    memory: MemoryBudget | None = None
+    memory: MemoryBudget
     """Counts the backlog."""
     verify: Callable[[str, int], Awaitable[None]] | None = None
     """Runs a `Verification` of a timeline from the base backup at an index, without slowing the member down. It raises

@@ -28,7 +28,7 @@ class Inbox:
         *,
         max_unapplied_bytes: int = UNLIMITED,
         max_delay_ticks: int = UNLIMITED,
-        memory: MemoryBudget | None = None,
+        memory: MemoryBudget,
     ) -> None:
         """Create the inbox of a node.
 
@@ -42,7 +42,7 @@ class Inbox:
             max_delay_ticks: the time after which nobody waits for a forwarded proposal any more.
             memory: counts the forwarded proposals that wait for room in the log.
         """
-        self._memory = memory or MemoryBudget()
+        self._memory = memory
         self._delayed: deque[tuple[int, Propose]] = deque()
         """Forwarded proposals that wait for room in the log, each with the tick at which it is dropped."""
         self._ticks = 0

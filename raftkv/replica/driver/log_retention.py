@@ -21,9 +21,7 @@ class LogRetention:
     store.
     """
 
-    def __init__(
-        self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, memory: Holding | None = None
-    ) -> None:
+    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, memory: Holding) -> None:
         """Create the policy for one log.
 
         Args:
@@ -32,7 +30,7 @@ class LogRetention:
             catch_up_entries: the number of entries that stay.
             memory: counts the log. Its allowance lowers the four sizes of this module.
         """
-        self._memory = memory or Holding()
+        self._memory = memory
         self._node = node
         self._snapshot_count = snapshot_count
         self._catch_up_entries = catch_up_entries

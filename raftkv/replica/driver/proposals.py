@@ -70,7 +70,7 @@ class Proposals:
         *,
         timeout_seconds: float,
         max_pending_bytes: int = MAX_PROPOSED_BYTES,
-        memory: MemoryBudget | None = None,
+        memory: MemoryBudget,
     ) -> None:
         """Create an empty queue.
 
@@ -83,7 +83,7 @@ class Proposals:
             max_pending_bytes: the maximum total size of the waiting proposals.
             memory: counts them, and bounds those that are submitted at a time.
         """
-        self._memory = memory or MemoryBudget()
+        self._memory = memory
         self._submitted_bytes = 0
         """Size of all proposals that were ever submitted."""
         self._settled_bytes = 0

@@ -26,7 +26,7 @@ class Responder(ResultListener):
         proposals: Proposals,
         headers: HeaderEncoder,
         *,
-        scheduler: ReadScheduler | None = None,
+        scheduler: ReadScheduler,
         on_damage: Callable[[StoreDamaged], None] = lambda _: None,
         timings: Timings | None = None,
         clock: Callable[[], float] = time.perf_counter,
@@ -43,7 +43,7 @@ class Responder(ResultListener):
         """
         self._proposals = proposals
         self._headers = headers
-        self._scheduler = scheduler or ReadScheduler()
+        self._scheduler = scheduler
         self._on_damage = on_damage
         self._timings = timings or Timings()
         self._clock = clock

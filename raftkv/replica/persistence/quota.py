@@ -75,7 +75,7 @@ class Quota:
         jobs: BackgroundJobs,
         thread: Blocking,
         fail_stop: FailStop,
-        memory: MemoryBudget | None = None,
+        memory: MemoryBudget,
         reclaim: Callable[[], bool] = lambda: False,
     ) -> None:
         """Start by assuming that this member may need a snapshot.
@@ -114,7 +114,7 @@ class Quota:
         """The last proposal to raise or clear an alarm that no request waits for."""
         self.bytes = max_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
-        self._memory = memory or MemoryBudget()
+        self._memory = memory
         self._index = Holding(self._memory)
         self._reclaim = reclaim
         self.index_bytes = 0

@@ -207,7 +207,7 @@ class IncomingSnapshots:
         purpose: str,
         thread: Blocking,
         fail: Fail,
-        memory: MemoryBudget | None = None,
+        memory: MemoryBudget,
         reconnect_seconds: float = SILENCE_SECONDS,
     ) -> None:
         """Start without any transfer.
@@ -222,7 +222,7 @@ class IncomingSnapshots:
             memory: counts the index of the new store, which is loaded beside the old one.
             reconnect_seconds: the time for which a partial snapshot is kept after its connection has broken.
         """
-        self.memory = memory or MemoryBudget()
+        self.memory = memory
         self._accept = accept
         self.install = install
         self.space = space

@@ -64,8 +64,9 @@ class ReadScheduler:
         self,
         budget: int | None = None,
         run_job: RunJob = _at_once,
-        memory: MemoryBudget | None = None,
-        groups: Scheduler | None = None,
+        *,
+        memory: MemoryBudget,
+        groups: Scheduler,
     ) -> None:
         """Start without any read.
 
@@ -80,7 +81,7 @@ class ReadScheduler:
         """The reads whose jobs have been passed to the threads."""
         self._queued: OrderedDict[_Read, Job] = OrderedDict()
         """The reads whose jobs wait for a place in `_reading`. They are dropped as soon as they are cancelled."""
-        self.groups = groups or Scheduler()
+        self.groups = groups
         if budget is not None:
             for group in (self.groups.new_reads, self.groups.checks, self.groups.long_reads):
                 group.share, group.left = Share(budget, growth=group.share.growth), budget
@@ -90,7 +91,7 @@ class ReadScheduler:
         """The reads that wait for a place in `_large`. Connections take turns; a read without one queues alone."""
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
-        self.memory = memory or MemoryBudget()
+        self.memory = memory
 
     @property
     def waiting_for_memory(self) -> int:

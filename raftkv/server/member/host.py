@@ -9,6 +9,7 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
+from raftkv.load.memory import MemoryBudget
 from raftkv.raft import NodeId
 from raftkv.replica.members.standing import Fact
 from raftkv.replica.replica import Replica
@@ -105,6 +106,8 @@ class Host(Storage, Protocol):
 
     volume: Volume | None
     """The free space of that device; None: it is not watched."""
+    memory: MemoryBudget
+    """The budget of the member, which outlives its replicas."""
     version: str
     """The version of raftkv that the member publishes."""
     rng: random.Random

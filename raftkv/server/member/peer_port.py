@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.load.accounts import Trust
+from raftkv.load.memory import unlimited_budget
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
@@ -184,7 +185,7 @@ class PeerPort:
             return cluster_id != 0 and claimed_cluster(context) == cluster_id and claimed_sender(context) != 0
 
         # The accounts of the connections count their memory. This load has no limit, so it refuses no response.
-        load = ServerLoad(trust=Trust.MEMBER, has_credentials=is_member)
+        load = ServerLoad(unlimited_budget(), trust=Trust.MEMBER, has_credentials=is_member)
         pages = Router(peer_pages(cluster_id, members))
         await self._listeners.stop()
         self._scope.closing.push_async_callback(self._listeners.stop)

@@ -344,6 +344,7 @@ class Starter:
             call=host.caller(),
             thread=host.repair_thread(),
             volume=host.volume,
+            memory=host.memory,
         )
         self._scope.closing.push_async_callback(repair.close)
         self._repairs.attempt(repair.space)

@@ -84,7 +84,7 @@ class SystemHost:
             collect_garbage: called when a replica or a repair has ended.
         """
         self._config = config
-        self._memory = memory
+        self.memory = memory
         self.max_index_bytes = memory.limits.max_index_bytes
         self._scope = scope
         self._client_port = client_port
@@ -141,7 +141,7 @@ class SystemHost:
             dial=self._dial,
             rng=self._rng,
             snapshot_bytes_per_second=rate,
-            memory=self._memory,
+            memory=self.memory,
         )
         self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
@@ -175,7 +175,7 @@ class SystemHost:
             auth_thread_count=password_threads,
             rng=self._rng,
             clock=self._clock,
-            memory=self._memory,
+            memory=self.memory,
             scheduler=self._client_port.scheduler,
             volume=self.volume,
             is_connected=network.is_connected,

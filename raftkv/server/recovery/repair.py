@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 
 from raftkv import errors
+from raftkv.load.memory import MemoryBudget
 from raftkv.pb import peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConflictingHistories, InstallSnapshot, NodeId, SnapshotMetadata
@@ -92,6 +93,7 @@ class StoreRepair:
         call: CallUrl,
         thread: Blocking,
         volume: Volume | None,
+        memory: MemoryBudget,
     ) -> None:
         """Prepare the attempt. `run` makes it.
 
@@ -106,6 +108,7 @@ class StoreRepair:
             call: calls another member by its URL.
             thread: the thread for all disk access.
             volume: reports and frees disk space; None: space is not checked.
+            memory: counts the index of the new store.
         """
         self._damage = damage
         self._disk = disk
@@ -133,6 +136,7 @@ class StoreRepair:
             purpose=REPAIR,
             thread=thread,
             fail=self._refuse,
+            memory=memory,
             reconnect_seconds=RECONNECT_SECONDS,
         )
         self._replaced = False

@@ -97,7 +97,7 @@ class WatchHub(StreamHub):
         *,
         rng: random.Random,
         fragment_bytes: int = 2 << 20,
-        memory: MemoryBudget | None = None,
+        memory: MemoryBudget,
         on_unsynced: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = lambda: 0.0,
         is_catching_up: Callable[[], bool] = lambda: False,
@@ -114,7 +114,7 @@ class WatchHub(StreamHub):
             clock: returns seconds, to limit the duration of a history batch, and for `tick`.
             is_catching_up: returns whether the member has yet to apply what its leader has committed.
         """
-        super().__init__(WatchMemory(memory or MemoryBudget()))
+        super().__init__(WatchMemory(memory))
         self._max_event_bytes = self.memory.max_event_bytes
         self._store = store
         self._header = header

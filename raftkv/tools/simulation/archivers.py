@@ -11,6 +11,7 @@ from raftkv.backup.archive.names import PROBE
 from raftkv.backup.archive.verifying import Verification
 from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOptions, Archiver, Problem
 from raftkv.backup.archiver.status import ArchiveStatus, Checked
+from raftkv.load.memory import unlimited_budget
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import in_thread
 from raftkv.replica.state.changes import EntryChanges
@@ -148,6 +149,8 @@ class Archivers:
             monotonic=lambda: self._scheduler.now / SECOND - booted,
             verify=verify if self.verifies else None,
             rng=self._rng,
+            # Only `backlog_bytes` bounds the backlog, so that the checks know when a gap is excused.
+            memory=unlimited_budget(),
         )
         replica, source = process.replica, process.replica.components.archive_source
         bucket, status = MemberBucket(self.bucket, self._scheduler, self._fail), _ObservedStatus(self._fail)

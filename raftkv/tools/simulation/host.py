@@ -17,6 +17,7 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.system.clocks import BootTime
 from raftkv.system.disk import Disk
+from raftkv.system.resources import UNLIMITED
 from raftkv.tools.simulation.hardware import Hardware
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop
 from raftkv.tools.simulation.sockets import Server
@@ -31,7 +32,7 @@ RESERVE_BYTES = 2 << 20
 def _limits(small_reserve_bytes: int | None) -> Limits:
     """Return the limits of a process. Those on data follow from a smaller reserve, because stores are tiny."""
     if small_reserve_bytes is None:
-        return Limits()
+        return Limits(UNLIMITED)
     limits = Limits(BUDGET_BYTES, RESERVE_BYTES, limited=True)
     small = Limits(BUDGET_BYTES, small_reserve_bytes, limited=True)
     for name in (

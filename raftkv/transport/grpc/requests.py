@@ -8,6 +8,7 @@ from typing import Any, NoReturn, Self
 
 from raftkv.load.accounts import Account
 from raftkv.load.allocations import Allocation
+from raftkv.load.memory import unlimited_budget
 from raftkv.load.policy import MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES, UNCOUNTED_BYTES
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
@@ -43,7 +44,7 @@ class Requests:
     """Called when the client disconnects."""
     _calls: MethodCounters
     _direct: Stream | None = None
-    _allocation: Allocation = field(default_factory=lambda: Allocation(Account()))
+    _allocation: Allocation = field(default_factory=lambda: Allocation(Account(unlimited_budget())))
     """Counts the waiting messages as bytes in flight."""
     _scheduler: Scheduler = field(default_factory=Scheduler)
     merges_repeats: bool = False

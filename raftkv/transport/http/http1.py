@@ -11,6 +11,7 @@ import h11
 import wsproto.utilities
 
 from raftkv.load.accounts import Account
+from raftkv.load.memory import unlimited_budget
 from raftkv.load.policy import ITERATION_EVENTS, SMALL_BYTES
 from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
 from raftkv.transport.http.hpack import ENTRY_BYTES
@@ -59,7 +60,7 @@ class Http1(asyncio.Protocol):
             user: the name in the client's certificate.
             account: counts the connection's memory.
         """
-        self._account = account or Account()
+        self._account = account or Account(unlimited_budget())
         self._connection = connection_scope(transport, user, self._account)
         self._on_upgrade = on_upgrade
         self._loop = asyncio.get_running_loop()

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.load.accounts import Account, Trust
-from raftkv.load.memory import MemoryBudget
+from raftkv.load.memory import MemoryBudget, unlimited_budget
 from raftkv.load.scheduler import Group, Scheduler
 from raftkv.system import sockets
 from raftkv.transport.http.asgi import ACCOUNT, Scope
@@ -31,7 +31,7 @@ class ServerLoad:
     `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
     """
 
-    memory: MemoryBudget = field(default_factory=MemoryBudget)
+    memory: MemoryBudget = field(default_factory=unlimited_budget)
     trust: Trust = Trust.CLIENT
     """What a client certificate or other credentials prove at this port."""
     has_credentials: Callable[[Scope], bool] | None = None

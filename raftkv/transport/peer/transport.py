@@ -107,7 +107,7 @@ class PeerTransport:
         is_removed: Callable[[NodeId], bool] = lambda _: False,
         on_removed: Callable[[], None] = lambda: None,
         dial: Dialer | None = None,
-        memory: MemoryBudget | None = None,
+        memory: MemoryBudget,
     ) -> None:
         """Create a transport, which has no peers until `update`.
 
@@ -141,7 +141,7 @@ class PeerTransport:
         self._is_removed = is_removed
         self.on_removed = on_removed
         self.dial = dial or Dialer()
-        self.memory = memory or MemoryBudget()
+        self.memory = memory
         self._leaving: dict[_Stream, asyncio.TimerHandle] = {}
         self._incoming: dict[asyncio.Task[None], _Caller] = {}
         """Open streams from other members. Cancelling the task ends the stream."""

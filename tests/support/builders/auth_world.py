@@ -16,6 +16,7 @@ from raftkv.store.auth import Caller
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from tests.support.budgets import read_scheduler, unlimited_budget
 from tests.support.builders.store_steps import apply_put
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
@@ -26,8 +27,10 @@ class RestrictedUser:
 
     def __init__(self) -> None:
         store = Store(Backend())
-        pending = p.Proposals(None, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
-        self.state = ReplicatedState(store, Membership(store), Responder(pending, HeaderEncoder(1, 1)))
+        pending = p.Proposals(None, 1, random.Random(1), timeout_seconds=7.0, memory=unlimited_budget())  # type: ignore[arg-type]
+        self.state = ReplicatedState(
+            store, Membership(store), Responder(pending, HeaderEncoder(1, 1), scheduler=read_scheduler())
+        )
         self.auth, self.leases = self.state.auth, self.state.leases
         self.auth.user_add(pb.AuthUserAddRequest(name="root"), b"")
         self.auth.user_grant_role("root", "root")

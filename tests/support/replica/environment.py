@@ -4,8 +4,10 @@ import asyncio
 import random
 from typing import Any
 
+from raftkv.load.scheduler import Scheduler
 from raftkv.replica.environment import Environment
 from raftkv.transport.peer.client import PeerClient
+from tests.support.budgets import unlimited_budget
 
 THREADS = ("wal_thread", "flush_thread", "background_thread", "reclaim_thread", "read_threads", "auth_threads")
 
@@ -24,6 +26,8 @@ def make_environment(rng: random.Random, **given: Any) -> Environment:
             **dict.fromkeys(THREADS, lambda work, done: None),
             "rng": rng,
             "clock": asyncio.get_running_loop().time,
+            "memory": unlimited_budget(),
+            "scheduler": Scheduler(),
             **given,
         }
     )

@@ -43,6 +43,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.store.watch import WatchHub
 from raftkv.system.disk import OsDisk
+from tests.support.budgets import unlimited_budget, unlimited_holding
 from tests.support.replica.alone import new_node, new_state
 from tests.support.replica.conditions import poll_until
 from tests.support.replica.threads import Thread
@@ -63,7 +64,7 @@ class Follower:
         self.wakeup, self.jobs = Wakeup(self.fail_stop), BackgroundJobs(self.fail_stop)
         self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
         self.slow = SlowRequestLog(float, 1.0)
-        self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
+        self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS, memory=unlimited_budget())
         self.reads = LinearizableReads(
             self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS, self.wakeup.set, Scheduler()
         )
@@ -107,8 +108,9 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         jobs=one.jobs,
         thread=unexpected,
         fail_stop=one.fail_stop,
+        memory=unlimited_budget(),
     )
-    hub = WatchHub(store, lambda revision: b"", rng=random.Random(1))
+    hub = WatchHub(store, lambda revision: b"", rng=random.Random(1), memory=unlimited_budget())
     return Applier(
         one.node,
         one.state,
@@ -134,7 +136,7 @@ def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
     return LogWriter(
         one.node,
         Wal.create(OsDisk(), str(directory / "wal"), b""),
-        LogRetention(one.node, snapshot_count=10, catch_up_entries=5),
+        LogRetention(one.node, snapshot_count=10, catch_up_entries=5, memory=unlimited_holding()),
         send=lambda messages: None,
         jobs=one.jobs,
         thread=thread.run,

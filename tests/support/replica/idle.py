@@ -19,6 +19,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.budgets import unlimited_budget
 from tests.support.replica.environment import make_environment
 
 
@@ -26,7 +27,7 @@ def idle_proposals(member_id: int = 1) -> Proposals:
     """Return proposals whose event loop never runs. Their futures complete, but cannot be awaited."""
     loop = asyncio.new_event_loop()
     loop.close()
-    return Proposals(loop, member_id, random.Random(1), timeout_seconds=5.0)
+    return Proposals(loop, member_id, random.Random(1), timeout_seconds=5.0, memory=unlimited_budget())
 
 
 async def idle_replica(**options: Any) -> Replica:
@@ -60,7 +61,9 @@ async def leading_replica(directory: Path, store: Store, memory: MemoryBudget | 
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        environment=make_environment(rng, wal_thread=at_once, read_threads=at_once, memory=memory or MemoryBudget()),
+        environment=make_environment(
+            rng, wal_thread=at_once, read_threads=at_once, memory=memory or unlimited_budget()
+        ),
         options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
     )
     replica.start()

@@ -17,6 +17,7 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store
+from tests.support.budgets import read_scheduler
 from tests.support.replica.idle import idle_proposals
 
 SLACK = 1.0
@@ -31,7 +32,10 @@ class Member:
         self.lessor = Lessor(clock=lambda: self.time, slack_seconds=SLACK)
         self.proposals = proposals = idle_proposals(member_id)
         self.state = ReplicatedState(
-            self.store, Membership(self.store), Responder(proposals, HeaderEncoder(1, 1)), lease_observer=self.lessor
+            self.store,
+            Membership(self.store),
+            Responder(proposals, HeaderEncoder(1, 1), scheduler=read_scheduler()),
+            lease_observer=self.lessor,
         )
         self.leases = self.state.leases
 

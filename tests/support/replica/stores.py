@@ -15,6 +15,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from tests.support.budgets import read_scheduler
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.idle import idle_proposals
 
@@ -28,7 +29,7 @@ def make_store(directory: Path, entries: int, term: int) -> None:
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
     proposals = idle_proposals()
-    state = ReplicatedState(store, membership, Responder(proposals, HeaderEncoder(1, 1)))
+    state = ReplicatedState(store, membership, Responder(proposals, HeaderEncoder(1, 1), scheduler=read_scheduler()))
     grant = log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=9, TTL=60))
     puts = [
         log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % number, value=b"%d" % term, lease=9 * (number == 2)))

@@ -14,6 +14,7 @@ from raftkv.load.policy import EVICT_SECONDS, STREAM_BYTES, WAIT_SECONDS, Limits
 from raftkv.load.waiting import queue_of
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
+from tests.support.budgets import unlimited_account
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -187,7 +188,7 @@ async def test_only_a_response_without_a_reservation_is_refused_at_the_ceiling()
 
 
 async def test_a_shared_body_counts_once_until_its_last_user_has_left() -> None:
-    account = Account()
+    account = unlimited_account()
     body, *calls = (ResponseAllocation(account) for _ in range(3))
     body.share(1000)
     for one in calls:

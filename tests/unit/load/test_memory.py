@@ -4,6 +4,8 @@ from unittest.mock import Mock
 
 from raftkv.load.memory import MEASURED_BYTES, Holding, MemoryBudget
 from raftkv.load.policy import Limits
+from raftkv.system.resources import UNLIMITED
+from tests.support.budgets import unlimited_budget
 
 
 def test_caches_are_dropped_before_a_call_waits() -> None:
@@ -16,7 +18,7 @@ def test_caches_are_dropped_before_a_call_waits() -> None:
 
 
 def test_a_release_wakes_each_waiter_once() -> None:
-    budget, wake = MemoryBudget(), Mock()
+    budget, wake = unlimited_budget(), Mock()
     budget.reserve(2)
     for step in (lambda: budget.wake_on_release(wake), lambda: budget.release(1)):
         step()
@@ -51,7 +53,7 @@ def test_the_allowance_of_a_holding_shrinks_after_a_shortage() -> None:
 
 
 def test_the_process_is_measured_as_small_reservations_add_up() -> None:
-    budget = MemoryBudget(Limits(), fits=lambda size: False)
+    budget = MemoryBudget(Limits(UNLIMITED), fits=lambda size: False)
     assert budget.has_room()
     budget.reserve(MEASURED_BYTES)
     assert not budget.has_room()

@@ -17,9 +17,9 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from tests.support.budgets import read_scheduler
 from tests.support.builders.store_steps import apply_put
 
 pytestmark = pytest.mark.loop("virtual")
@@ -32,7 +32,7 @@ class SmallBudget:
 
     def __init__(self, fits: Callable[[int], bool] = lambda size: True) -> None:
         self.memory = MemoryBudget(Limits(7 * UNIT, UNIT, limited=True), fits=fits)
-        self.scheduler = ReadScheduler(10, memory=self.memory)
+        self.scheduler = read_scheduler(10, memory=self.memory)
         self.most = 0
 
     def read(self, *units: float, account: Account | None = None) -> asyncio.Future[None]:

@@ -26,6 +26,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.budgets import unlimited_budget
 from tests.support.builders.store_steps import apply_put, compact, open_backend
 from tests.support.replica.environment import make_environment
 from tests.support.replica.stores import OLD, contents, copy_of, generations, make_store, receive
@@ -223,6 +224,7 @@ async def test_a_snapshot_is_refused_while_another_one_arrives(directories: tupl
             purpose="snapshot",
             thread=Thread().run,
             fail=Mock(),
+            memory=unlimited_budget(),
         )
         first = transfers.begin(message)
         await first.write(part)

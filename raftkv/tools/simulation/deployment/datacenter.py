@@ -250,6 +250,7 @@ class Datacenter:
             now_us=self._clocks.true_us,
             monotonic=process.loop.time,
             rng=self.rng,
+            memory=process.memory,
         )
         status = self.backups[process.machine] = ArchiveStatus()
         source = process.replica.components.archive_source

@@ -14,6 +14,7 @@ from raftkv.replica.replica import Replica
 from raftkv.server.config.flags import parse
 from raftkv.server.member import MemberServer
 from raftkv.testing.addresses import Address, Ports
+from tests.support.budgets import unlimited_budget
 from tests.support.programs.processes import free_ports
 
 
@@ -90,7 +91,9 @@ async def test_a_stopped_member_rejects_requests(tmp_path: Path) -> None:
 
 
 async def test_expired_proposals_are_removed_from_the_queue() -> None:
-    proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=0.0)
+    proposals = Proposals(
+        asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=0.0, memory=unlimited_budget()
+    )
     waiting = [proposals.add(proposals.prepare("put", b"")) for _ in range(2_000)]
     proposals.expire(asyncio.get_running_loop().time() + 1, errors.Timeout)
     assert not proposals.queued

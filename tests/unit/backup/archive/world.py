@@ -25,6 +25,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.budgets import unlimited_budget
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.environment import THREADS, make_environment
 from tests.support.replica.threads import Thread
@@ -153,6 +154,7 @@ class ArchivedMember:
             monotonic=asyncio.get_running_loop().time,
             rng=self._rng,
             verify=self.verify,
+            memory=unlimited_budget(),
         )
         self.source = cast(ArchiveSource, _WithPeers(self.replica.components.archive_source, self.peers))
         self.context = ArchiveContext(self.source, self.bucket, self.encoder, self.options, own)

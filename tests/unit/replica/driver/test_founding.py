@@ -14,6 +14,7 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.peer.histories import same_history
+from tests.support.budgets import read_scheduler
 from tests.support.replica.idle import idle_proposals
 
 
@@ -26,7 +27,9 @@ def test_the_first_candidate_is_recorded_once_it_is_committed_and_before_it_is_a
     rng = random.Random(0)
     node = RaftNode(RaftConfig(id=1, random=rng), ConfState(voters=(1, 2)), HardState(), [])
     store = Store(Backend())
-    state = ReplicatedState(store, Membership(store), Responder(idle_proposals(), HeaderEncoder(1, 1)))
+    state = ReplicatedState(
+        store, Membership(store), Responder(idle_proposals(), HeaderEncoder(1, 1), scheduler=read_scheduler())
+    )
     founding = Founding(node, state, rng, "")
     node.step(AppendEntries(2, 1, 1, 0, 0, [candidate(1)], 0))
     assert not founding.take_identity_suffix()
@@ -41,7 +44,9 @@ def restored(*entries: Entry, commit: int = 0) -> Founding:
     rng = random.Random(0)
     node = RaftNode(RaftConfig(id=1, random=rng), ConfState(voters=(1, 2)), HardState(), [])
     store = Store(Backend())
-    state = ReplicatedState(store, Membership(store), Responder(idle_proposals(), HeaderEncoder(1, 1)))
+    state = ReplicatedState(
+        store, Membership(store), Responder(idle_proposals(), HeaderEncoder(1, 1), scheduler=read_scheduler())
+    )
     state.membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
     node.step(AppendEntries(2, 1, 9, 0, 0, entries, commit))
     return Founding(node, state, rng, "restored-0")

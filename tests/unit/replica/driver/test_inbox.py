@@ -6,6 +6,7 @@ from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Propose
 from raftkv.replica.driver.inbox import Inbox
+from tests.support.budgets import unlimited_budget
 from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
     HEARTBEAT,
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.loop("virtual")
 async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops() -> None:
     one, terms = Follower(), list[int]()
     one.wakeup.subscribe(lambda: terms.append(one.node.term))
-    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
+    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup, memory=unlimited_budget())
     inbox.receive(HEARTBEAT)
     await settle()
     one.fail_stop.close()
@@ -30,7 +31,7 @@ async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops
 
 async def test_a_snapshot_message_counts_only_with_its_store() -> None:
     one = Follower()
-    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
+    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup, memory=unlimited_budget())
     inbox.receive(SNAPSHOT)
     assert not one.node.installing
     assert inbox.offer_snapshot(SNAPSHOT)
@@ -39,7 +40,9 @@ async def test_a_snapshot_message_counts_only_with_its_store() -> None:
 @pytest.mark.parametrize(("committed", "accepted"), [(True, 3), (False, 10)])
 async def test_entries_are_dropped_while_too_many_committed_ones_wait(committed: bool, accepted: int) -> None:
     one = Follower()
-    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup, max_unapplied_bytes=250)
+    inbox = Inbox(
+        one.node, one.leadership, one.fail_stop, one.wakeup, max_unapplied_bytes=250, memory=unlimited_budget()
+    )
     log = one.node.log
     first = log.last_index
     for _ in range(10):

@@ -13,6 +13,7 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.budgets import unlimited_holding
 from tests.support.replica.alone import new_node, settle
 from tests.support.replica.threads import Thread
 
@@ -27,7 +28,7 @@ class Voter:
         self.writer = LogWriter(
             self.node,
             Wal.create(OsDisk(), str(directory / "wal"), b""),
-            LogRetention(self.node, snapshot_count=10, catch_up_entries=5),
+            LogRetention(self.node, snapshot_count=10, catch_up_entries=5, memory=unlimited_holding()),
             send=self.sent.extend,
             jobs=BackgroundJobs(self.fail_stop),
             thread=self.thread.run,

@@ -14,6 +14,7 @@ from raftkv.replica.driver.proposals import PROBE_SECONDS, Proposals
 from raftkv.replica.driver.ready_loop import BATCH_BYTES
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.server.config.memory import memory_budget
+from tests.support.budgets import unlimited_budget
 
 
 class Fixed:
@@ -32,7 +33,7 @@ async def test_a_request_that_could_not_be_decoded_from_the_log_is_not_proposed(
     """The request can be decoded by itself, but not inside an entry. Applying the entry would stop every member, again
     after each restart."""
     deepest = next(depth for depth in range(1, 1000) if not decodes(put(b"k", depth + 1)))
-    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0, memory=unlimited_budget())  # type: ignore[arg-type]
     assert proposals.prepare("put", put(b"a", 1)).request.key == b"a"
     with pytest.raises(StatusError) as refused:
         proposals.prepare("put", put(b"b", deepest))
@@ -42,7 +43,7 @@ async def test_a_request_that_could_not_be_decoded_from_the_log_is_not_proposed(
 
 
 async def test_only_the_same_entry_reuses_the_decoded_requests() -> None:
-    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0, memory=unlimited_budget())  # type: ignore[arg-type]
     own = proposals.prepare("put", put(b"own"))
     proposals.add(own)
     entries: list[bytes] = []
@@ -53,7 +54,7 @@ async def test_only_the_same_entry_reuses_the_decoded_requests() -> None:
 
 async def test_a_proposal_that_a_snapshot_may_contain_is_not_repeated() -> None:
     """The snapshot may contain the entry, so proposing it again might apply it twice."""
-    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0, memory=unlimited_budget())  # type: ignore[arg-type]
     submitted = proposals.add(proposals.prepare("put", put(b"a")))
     proposals.submit_batch(3, 1 << 20, lambda _: None)
     queued = proposals.add(proposals.prepare("put", put(b"b")))
@@ -78,7 +79,7 @@ def decodes(request: bytes) -> bool:
 
 async def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
     """After a time without a leader, most queued proposals may belong to clients that have given up."""
-    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+    proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0, memory=unlimited_budget())  # type: ignore[arg-type]
     lost = proposals.add(proposals.prepare("put", put(b"lost")))
     proposals.submit_batch(3, 1 << 20, lambda _: None)
     queued = [proposals.add(proposals.prepare("put", put(key))) for key in (b"a", b"b", b"c")]
@@ -124,7 +125,10 @@ async def test_the_leader_has_room_for_what_seven_members_submit(size: int) -> N
 
 @pytest.mark.loop("virtual")
 async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_submits() -> None:
-    proposals, sent = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0), list[bytes]()
+    proposals, sent = (
+        Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=5.0, memory=unlimited_budget()),
+        list[bytes](),
+    )
     for _ in range(20):
         proposals.add(proposals.prepare("put", put(bytes(1_000_000))))
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
@@ -133,7 +137,10 @@ async def test_the_smallest_leader_has_room_for_what_a_member_without_a_limit_su
 
 @pytest.mark.loop("virtual")
 async def test_lost_proposals_hold_up_later_ones_only_until_a_probe_is_applied() -> None:
-    proposals, sent = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=7.0), list[bytes]()
+    proposals, sent = (
+        Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=7.0, memory=unlimited_budget()),
+        list[bytes](),
+    )
     lost, probe, later = (proposals.prepare("put", put(key)) for key in (bytes(MAX_SUBMITTED_BYTES), b"a", b"b"))
     for proposal in (lost, probe, later):
         proposals.add(proposal)

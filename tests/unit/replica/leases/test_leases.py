@@ -19,7 +19,6 @@ from raftkv.replica.driver.responder import Responder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.leases.leases import EXPIRY_BATCH_KEYS, LeaseManager
 from raftkv.replica.leases.renewals import COLLECT_SECONDS, MAX_BATCHES, RenewalBatcher
-from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend
@@ -29,6 +28,7 @@ from raftkv.store.mvcc import Store
 from raftkv.transport.peer.client import PeerClient
 from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import virtual
+from tests.support.budgets import read_scheduler, unlimited_budget
 from tests.support.replica.conditions import poll_until
 from tests.support.steps import assert_grows_with_sum, count_loop_steps
 
@@ -58,15 +58,17 @@ class Member:
             clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
             slack_seconds=election_seconds,
         )
-        self.proposals = Proposals(asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0)
+        self.proposals = Proposals(
+            asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0, memory=unlimited_budget()
+        )
         self.state = ReplicatedState(
             self.store,
             Membership(self.store),
-            Responder(self.proposals, HeaderEncoder(1, member_id)),
+            Responder(self.proposals, HeaderEncoder(1, member_id), scheduler=read_scheduler()),
             lease_observer=self.lessor,
         )
         self.reads: list[asyncio.Future[None]] = []
-        self.scheduler = ReadScheduler()
+        self.scheduler = read_scheduler()
         self.leases = LeaseManager(
             self.node,
             self.state.leases,

@@ -17,6 +17,7 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.system import failpoints
 from raftkv.system.disk import OsDisk
+from tests.support.budgets import unlimited_holding
 from tests.support.builders.store_steps import apply_put, open_backend
 from tests.support.replica.stores import NEW, OLD, contents, copy_of, generations, make_store, receive
 
@@ -150,7 +151,7 @@ def point(retention: LogRetention, durable_index: int, *, disk_full: bool = Fals
 
 
 def retention_of(log: Log, snapshot_count: int) -> LogRetention:
-    return LogRetention(log, snapshot_count=snapshot_count, catch_up_entries=5)  # type: ignore[arg-type]
+    return LogRetention(log, snapshot_count=snapshot_count, catch_up_entries=5, memory=unlimited_holding())  # type: ignore[arg-type]
 
 
 def test_the_log_is_kept_for_slow_followers_and_during_a_snapshot_transfer() -> None:

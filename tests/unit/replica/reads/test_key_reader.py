@@ -9,8 +9,8 @@ from raftkv.raft import (
     ReadState,
 )
 from raftkv.replica.reads.key_reader import KeyReader
-from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import Timings
+from tests.support.budgets import read_scheduler
 from tests.support.replica.alone import apply, settle
 from tests.support.replica.follower import (
     PUT,
@@ -28,7 +28,7 @@ async def test_only_a_serializable_read_is_served_before_the_leader_confirms(ran
         one.state,
         new_consensus(one),
         new_status(one),
-        ReadScheduler(),
+        read_scheduler(),
         timings=Timings(),
         slow_requests=one.slow,
         clock=float,

@@ -11,16 +11,15 @@ from hypothesis import strategies as st
 from raftkv import errors
 from raftkv.load.accounts import Account
 from raftkv.load.allocations import ResponseAllocation
-from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import SENT_BYTES_PER_UNIT, SHARED_RANGES, Limits
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.shared import SharedMessage
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.reads import shared_ranges
 from raftkv.replica.reads.shared_ranges import IDLE_SECONDS, RangeCall, SharedRanges
-from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from tests.support.budgets import read_scheduler, unlimited_budget
 from tests.support.builders.store_steps import apply_delete, apply_put
 
 pytestmark = pytest.mark.loop("virtual")
@@ -40,9 +39,9 @@ class SlowStore:
 
     def __init__(self, keys: int = 20, value: bytes = b"v") -> None:
         self.store, headers = filled(keys, value), HeaderEncoder(1, 1)
-        self.memory = MemoryBudget()
+        self.memory = unlimited_budget()
         self.shared = SharedRanges(
-            self.store, ReadScheduler(30, memory=self.memory), lambda: headers.encode(self.store.revision, 1), float
+            self.store, read_scheduler(30, memory=self.memory), lambda: headers.encode(self.store.revision, 1), float
         )
 
     def call(

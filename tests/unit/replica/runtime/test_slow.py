@@ -13,6 +13,7 @@ from raftkv.replica.driver import proposals as p
 from raftkv.replica.runtime.timings import SlowRequestLog, describe
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.system.logs import JsonFormatter, TextFormatter
+from tests.support.budgets import unlimited_budget
 
 SECRET = b"hunter2"
 
@@ -38,7 +39,7 @@ async def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(capl
     with caplog.at_level(logging.WARNING):
         clock = Clock()
         slow = SlowRequestLog(clock.time, 0.1)
-        proposals = p.Proposals(clock, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
+        proposals = p.Proposals(clock, 1, random.Random(1), timeout_seconds=7.0, memory=unlimited_budget())  # type: ignore[arg-type]
         batches: list[bytes] = []
         for key in (b"first", b"second"):
             proposals.add(proposals.prepare("put", rpc_pb2.PutRequest(key=key, value=SECRET).SerializeToString()))

@@ -23,6 +23,7 @@ from raftkv.store.auth import MEMBER, Caller
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
+from tests.support.budgets import unlimited_budget
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.alone import new_state, settle
 from tests.support.replica.controlled import FixedVolume
@@ -149,6 +150,7 @@ class Member:
             jobs=BackgroundJobs(fail_stop),
             thread=self.thread.run,
             fail_stop=fail_stop,
+            memory=unlimited_budget(),
         )
         # A member raises the alarm only after it has accepted an entry, here the first one of its term.
         node.campaign()

@@ -4,20 +4,20 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
-from raftkv.load.accounts import Account
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.method import Bidi, Context
 from raftkv.transport.grpc.responses import forward
 from raftkv.transport.grpc.sink import AsgiSink
 from raftkv.transport.grpc.stream_responses import StreamResponses
+from tests.support.budgets import unlimited_account
 
 
 async def writes_of(handler: Bidi, requests: Any, agent: str = "", **context: Any) -> AsyncIterator[bytes]:
     """Serve a call in a task, and yield each of its writes. `context` has further arguments of `Context`."""
     events: asyncio.Queue[Any] = asyncio.Queue()
     responses = StreamResponses(
-        events.put, 1 << 20, MethodCounters(), ResponseAllocation(Account()), AsgiSink(events.put)
+        events.put, 1 << 20, MethodCounters(), ResponseAllocation(unlimited_account()), AsgiSink(events.put)
     )
     headers = [(b"user-agent", agent.encode())]
     call = handler(requests, Context(headers, None, None, responses=responses, **context))

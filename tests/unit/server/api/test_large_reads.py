@@ -12,12 +12,12 @@ from raftkv.load.policy import MAX_LARGE_READS
 from raftkv.load.tasks import LARGE, Task
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.replica import Replica
-from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
+from tests.support.budgets import read_scheduler
 from tests.support.builders.store_steps import apply_delete, apply_put
 from tests.support.replica.idle import leading_replica
 
@@ -192,7 +192,7 @@ async def test_the_number_of_large_responses_in_progress_is_limited() -> None:
         yield from [10] * 5
         collecting -= 1
 
-    scheduler = ReadScheduler(10)
+    scheduler = read_scheduler(10)
     await asyncio.gather(*[scheduler.run(read) for _ in range(20)])
     assert most == MAX_LARGE_READS
 

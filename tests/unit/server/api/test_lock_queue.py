@@ -21,7 +21,6 @@ from raftkv.replica.auth.proposal_check import ProposalCheck
 from raftkv.replica.driver import proposals as p
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.responder import Responder
-from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.api import lock_queue
@@ -36,6 +35,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub, WatchStream
 from raftkv.system.resources import UNLIMITED
 from raftkv.transport.grpc import Context
+from tests.support.budgets import read_scheduler, unlimited_budget
 from tests.support.builders.store_steps import apply_put
 
 BOUND_SECONDS = 90.0
@@ -52,7 +52,7 @@ class Member:
         self.headers = HeaderEncoder(1, 1)
         self.rng = random.Random(1)
         loop = asyncio.get_running_loop()
-        self.proposals = p.Proposals(loop, 1, random.Random(1), timeout_seconds=7.0)
+        self.proposals = p.Proposals(loop, 1, random.Random(1), timeout_seconds=7.0, memory=unlimited_budget())
         self.store = Store(Backend())
         self.hub = WatchHub(
             self.store,
@@ -60,10 +60,12 @@ class Member:
             rng=random.Random(7),
             memory=MemoryBudget(Limits(max_watch_bytes)),
         )
-        self.state = ReplicatedState(self.store, Membership(self.store), Responder(self.proposals, self.headers))
+        self.state = ReplicatedState(
+            self.store, Membership(self.store), Responder(self.proposals, self.headers, scheduler=read_scheduler())
+        )
         self.proposed = asyncio.Event()
         self.quota_bytes = 1 << 30
-        self.scheduler = ReadScheduler()
+        self.scheduler = read_scheduler()
         self.leases = SimpleNamespace(min_ttl_seconds=2, unused_id=lambda: 1)
         self.consensus = self.status = self.quota = self
         self.prepare = self.proposals.prepare

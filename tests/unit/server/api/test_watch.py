@@ -19,6 +19,7 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.server.api.watch import WatchService
 from raftkv.store.watch.stream import TOO_MANY
 from raftkv.transport.grpc.framing import PREFIX_BYTES
+from tests.support.budgets import unlimited_account
 from tests.support.replica.controlled import follower
 from tests.unit.server.api.streams import writes_of
 
@@ -101,7 +102,7 @@ async def test_a_watcher_that_the_server_cancels_no_longer_counts_against_its_co
         await asyncio.Event().wait()
 
     async with follower(tmp_path) as member:
-        account, source = Account(), cast(Any, requests())
+        account, source = unlimited_account(), cast(Any, requests())
         call: Any = writes_of(
             WatchService(member.api, progress_seconds=60).watch, source, allocation=ResponseAllocation(account)
         )
@@ -148,12 +149,12 @@ async def test_each_connection_may_abandon_a_limited_number_of_streams(tmp_path:
         return end
 
     async with follower(tmp_path) as member:
-        service, account = WatchService(member.api, progress_seconds=60), Account()
+        service, account = WatchService(member.api, progress_seconds=60), unlimited_account()
         async with AsyncExitStack() as opened:
             ends = [await abandon(account) for _ in range(MAX_ABANDONED_STREAMS)]
             assert not any(end.done() for end in ends)
             assert isinstance((await abandon(account)).exception(), Overloaded)
-            assert not (await abandon(Account())).done()
+            assert not (await abandon(unlimited_account())).done()
             ends[0].cancel()
             await asyncio.wait(ends[:1])
             assert not (await abandon(account)).done()

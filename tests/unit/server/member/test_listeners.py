@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from raftkv.load.connections import ConnectionBudget
-from raftkv.load.memory import MemoryBudget
 from raftkv.server.config import Config
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.member_tls import MemberTls
+from tests.support.budgets import unlimited_budget
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, tell_user
 
@@ -22,7 +22,7 @@ async def test_the_next_server_keeps_a_certificate_whose_files_cannot_be_read(tm
     certificate, key = authority.issue("server")
     config = Config(listen_client_urls=("https://127.0.0.1:0",), cert_file=str(certificate), key_file=str(key))
     async with contextlib.AsyncExitStack() as closing, asyncio.timeout(WAIT_SECONDS):
-        budget = ConnectionBudget(MemoryBudget())
+        budget = ConnectionBudget(unlimited_budget())
         listeners = Listeners(config, "listen-client-urls", "client", budget, closing, tls=MemberTls(config))
         closing.push_async_callback(listeners.stop)
         await listeners.serve(tell_user)

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from raftkv.load.connections import ConnectionBudget
-from raftkv.load.memory import MemoryBudget
 from raftkv.protocol.tls_report import describe_pem
 from raftkv.server.config import Config
 from raftkv.server.member import member_tls
 from raftkv.server.member.listeners import Listeners
+from tests.support.budgets import unlimited_budget
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, tell_user
 
@@ -36,7 +36,7 @@ async def test_both_lists_are_recorded_before_the_next_check(
     tls.start()
     async with contextlib.AsyncExitStack() as closing, asyncio.timeout(WAIT_SECONDS):
         closing.callback(tls.stop)
-        budget = ConnectionBudget(MemoryBudget())
+        budget = ConnectionBudget(unlimited_budget())
         listeners = Listeners(config, "listen-client-urls", "client", budget, closing, tls=tls)
         closing.push_async_callback(listeners.stop)
         await listeners.serve(tell_user)

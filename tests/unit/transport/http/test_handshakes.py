@@ -9,11 +9,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftkv.load.accounts import Account
 from raftkv.load.scheduler import Step
 from raftkv.transport.http import Tls
 from raftkv.transport.http.handshakes import MAX_WAITING_BYTES, Handshake, Handshakes
 from raftkv.transport.http.tls import ListenerTls
+from tests.support.budgets import unlimited_account
 from tests.support.certificates import Authority, trusting
 from tests.unit.transport.http.memory import Transport
 
@@ -31,7 +31,11 @@ class Dial(asyncio.Protocol):
         self.jobs: deque[Step] = deque()
         group = Mock(run=self.jobs.append)
         handshakes = Handshakes(ListenerTls(Tls(certificate=certificate, key=key)), group, "", lambda: TIMEOUT_SECONDS)
-        self.socket, self.handshake, self.connected = Transport(), Handshake(handshakes, self, Account()), False
+        self.socket, self.handshake, self.connected = (
+            Transport(),
+            Handshake(handshakes, self, unlimited_account()),
+            False,
+        )
         self.socket.set_protocol(self.handshake)
         self.handshake.connection_made(self.socket)
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()

@@ -5,7 +5,6 @@ import socket
 
 import pytest
 
-from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import CALL_BYTES, FRAMES_PER_WORK, MAX_OUTPUT_BYTES, READ_SECONDS, Limits
 from raftkv.server.config import Config
@@ -16,6 +15,7 @@ from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.http2 import MAX_BLOCK_FRAMES
 from raftkv.transport.http.requests import MAX_CACHE_BYTES
+from tests.support.budgets import unlimited_account
 from tests.unit.transport.http.memory import GET, App, Client, Transport, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (
     HANDSHAKE,
@@ -333,7 +333,7 @@ async def test_a_ping_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.deadline(60)
 async def test_a_pipelined_request_waits_until_the_socket_has_taken_the_previous_response() -> None:
-    transport, account = Transport(), Account()
+    transport, account = Transport(), unlimited_account()
     transport.stuck = True
     transport.protocol = Http1(App(plain(bytes(300_000))), transport, lambda _: None, lambda _: None, "", account)
     transport.protocol.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 2)

@@ -12,6 +12,7 @@ from raftkv.transport.http import HttpServer
 from raftkv.transport.peer import PeerAuthenticator, PeerTransport
 from raftkv.transport.peer.addresses import AddressBook
 from raftkv.transport.peer.paths import MESSAGES
+from tests.support.budgets import unlimited_budget
 
 CLUSTER = 0xC1
 
@@ -42,6 +43,7 @@ class Host:
             on_down=self._down,
             admit=self._admit,
             rng=random.Random(self.member_id),
+            memory=unlimited_budget(),
         )
         self.transport.update(AddressBook(peers))
         methods = {MESSAGES: Method.client_stream(self.transport.receive)}
