@@ -16,7 +16,7 @@ from typing import Final
 from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import Loan
 from raftkv.load.policy import IDLE_BYTES, SMALL_BYTES, STREAM_BYTES, UNRESERVED_BYTES, Priority
-from raftkv.load.waiting import Wait, WaitQueue, queue_of
+from raftkv.load.waiting import Outcome, Wait, WaitQueue, queue_of
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 
@@ -218,8 +218,8 @@ class ResponseAllocation(Allocation):
             raise StatusError(Code.UNAVAILABLE, "raftkv: the response would exceed the limit of bytes in flight")
         self.resize(size)
 
-    def reserve(self, more: int, then: Callable[[StatusError | None], None], *, required: bool = False) -> bool:
-        """Add `more` bytes for a read. Return False if it waits; `then` later gets None, or the refusal.
+    def reserve(self, more: int, then: Callable[[Exception | None], None], *, required: bool = False) -> bool:
+        """Add `more` bytes for a read. Return False if it waits; `then` later gets None, or an error.
 
         The response to an applied write is `required`, and never refused.
 
@@ -252,9 +252,12 @@ class ResponseAllocation(Allocation):
             queue.remove(wait)
             self.account.memory.growing.discard(self)
 
-    def _wait_ended(self, then: Callable[[StatusError | None], None], success: bool) -> None:
+    def _wait_ended(self, then: Callable[[Exception | None], None], outcome: Outcome) -> None:
         self.stop_waiting()
-        then(None if success else self._refusal())
+        if isinstance(outcome, Exception):
+            then(outcome)
+        else:
+            then(None if outcome else self._refusal())
 
     def _attempt(self, size: int, patient: bool) -> bool:
         memory = self.account.memory

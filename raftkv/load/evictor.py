@@ -3,6 +3,8 @@
 A proxy's connection carries many clients, so one that has healthy streams loses its stalled streams first.
 gRPC reports such a reset as INTERNAL, and other evictions as UNAVAILABLE. Members are never evicted.
 An authenticated client is never evicted for unary calls that wait for the member.
+
+An exception in ending a victim is logged, and the search goes on. Any other one fails the call that began the search.
 """
 
 import asyncio
@@ -79,11 +81,13 @@ class Evictor:
                 self._take_buffers(grown, "memory is short, and its buffers grow")
         else:
             self._overflowed = True
-            if unauthenticated_bytes:
-                self.shrink_unauthenticated(memory.unauthenticated_cap() * SHRUNK_EIGHTHS // 8)
-            elif not self.shrink_unauthenticated(self._limits.min_unauthenticated_bytes):
-                self._shrink_buffers()
-            asyncio.get_running_loop().call_soon(setattr, self, "_overflowed", False)
+            try:
+                if unauthenticated_bytes:
+                    self.shrink_unauthenticated(memory.unauthenticated_cap() * SHRUNK_EIGHTHS // 8)
+                elif not self.shrink_unauthenticated(self._limits.min_unauthenticated_bytes):
+                    self._shrink_buffers()
+            finally:
+                asyncio.get_running_loop().call_soon(setattr, self, "_overflowed", False)
 
     def shrink_unauthenticated(self, target_bytes: int, min_bytes: int = 1) -> bool:
         """Close the largest unauthenticated connections, of at least `min_bytes`. Return whether there were any."""
@@ -167,18 +171,30 @@ class Evictor:
         name, close = entry
         kind = f"{holder.trust.value} connection" if isinstance(holder, Account) else "watch stream"
         self._record(f"closing the {kind} from {name}", reason)
-        close()
+        try:
+            close()
+        except Exception as error:
+            _report(name, error)
 
     def _reset(self, holder: Holder, streams: Iterable[HeldStream]) -> None:
         if (entry := self._memory.holders.get(holder)) is not None:
             for stream in streams:
                 self._record(f"resetting a stream from {entry[0]}", "memory is short, and it does not read")
-                stream.evict()
+                try:
+                    stream.evict()
+                except Exception as error:
+                    _report(entry[0], error)
+                    self.evict(holder, "one of its streams cannot be reset")
+                    return
 
     def _record(self, action: str, reason: str) -> None:
         if is_logged(self.evictions):
             logger.warning("%s: %s. If that affects your clients, %s", action, reason, resources.MORE_CONNECTIONS)
         self.evictions += 1
+
+
+def _report(name: str, error: Exception) -> None:
+    asyncio.get_running_loop().call_exception_handler({"message": f"error in evicting {name}", "exception": error})
 
 
 def _victims(sizes: Mapping[Holder, int], excess: int, blame: Callable[[Holder], Any] | None) -> Iterator[Holder]:

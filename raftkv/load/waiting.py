@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
+from functools import partial
 
 from raftkv.load.fair_queue import FairQueue
 from raftkv.load.memory import MemoryBudget
@@ -16,6 +17,9 @@ _ATTEMPT_SECONDS = 0.000_05
 _ROUND_CALLS = ENDINGS.cost // END_COST
 """Maximum number of calls that one round serves. Their tasks all run in the next iteration."""
 
+Outcome = bool | Exception
+"""How a wait has ended: whether an attempt has succeeded, or the error that an attempt or an eviction has raised."""
+
 
 @dataclass(eq=False, repr=False, slots=True)
 class Wait:
@@ -27,8 +31,8 @@ class Wait:
     """Tries to get the memory."""
     evict: Callable[[], None]
     """Called after every `EVICT_SECONDS`."""
-    then: Callable[[bool], None] = lambda _: None
-    """Called at the end of the wait, with whether an attempt has succeeded. It may only schedule work."""
+    then: Callable[[Outcome], None] = lambda _: None
+    """Called at the end of the wait. It may only schedule work."""
     uncounted_bytes: int = 0
     """Memory that the call holds without an allocation. Only such calls fill the queue, and can be dropped from it."""
     patient: bool = False
@@ -39,7 +43,10 @@ class Wait:
 
 
 class WaitQueue:
-    """Lanes take turns. A lane whose first call does not fit is skipped, unless that call blocks the queue."""
+    """Lanes take turns. A lane whose first call does not fit is skipped, unless that call blocks the queue.
+
+    An exception in a callback of a `Wait` ends only that wait.
+    """
 
     def __init__(self, memory: MemoryBudget) -> None:
         self._memory = memory
@@ -76,9 +83,9 @@ class WaitQueue:
             self._schedule()
 
     async def until_served(self, wait: Wait) -> bool:
-        """Let a task wait, in place of `Wait.then`. Return whether an attempt has succeeded."""
+        """Let a task wait, in place of `Wait.then`. Return whether an attempt has succeeded, or raise its error."""
         served: asyncio.Future[bool] = self._loop.create_future()
-        wait.then = lambda success: None if served.done() else served.set_result(success)
+        wait.then = partial(_settle, served)
         # A cancelled task leaves the queue an iteration later, when its allocation may have been released already.
         attempt = wait.attempt
         wait.attempt = lambda: served.cancelled() or attempt()
@@ -95,9 +102,22 @@ class WaitQueue:
         if not self._lane_bytes[lane]:
             del self._lane_bytes[lane]
 
-    def _end(self, wait: Wait, success: bool) -> None:
+    def _end(self, wait: Wait, outcome: Outcome) -> None:
         self.remove(wait)
-        wait.then(success)
+        try:
+            wait.then(outcome)
+        except Exception as error:
+            self._report(error)
+
+    def _fail(self, wait: Wait, error: Exception) -> None:
+        if wait in self._waits:
+            self._end(wait, error)
+        else:
+            # The callback has withdrawn its own call, for example by resetting its stream.
+            self._report(error)
+
+    def _report(self, error: Exception) -> None:
+        self._loop.call_exception_handler({"message": "error in a call that has waited for memory", "exception": error})
 
     def _start_timer(self, wait: Wait) -> None:
         due = self._loop.time() + EVICT_SECONDS
@@ -110,7 +130,10 @@ class WaitQueue:
             return
         wait.overdue |= expires
         self._start_timer(wait)
-        wait.evict()
+        try:
+            wait.evict()
+        except Exception as error:
+            self._fail(wait, error)
         # The process may have shrunk without any release.
         self._schedule()
 
@@ -125,15 +148,34 @@ class WaitQueue:
         while lanes and not self.blocked and before - len(self) < _ROUND_CALLS:
             lane = lanes.popleft()
             attempts += 1
-            if lane and (wait := next(iter(lane))).attempt():
-                self._waits.end_turn(wait)
-                self._end(wait, True)
+            if lane and self._take_turn(next(iter(lane))):
                 lanes.append(lane)
         self._attempts, self._scheduled = attempts, False
         if len(self) < before:
             self._schedule()
         elif self._waits:
             self._memory.wake_on_release(self._schedule)
+
+    def _take_turn(self, wait: Wait) -> bool:
+        """Make one attempt, and return whether the call has left the queue."""
+        try:
+            if not wait.attempt():
+                return False
+            self._waits.end_turn(wait)
+        except Exception as error:
+            self._fail(wait, error)
+        else:
+            self._end(wait, True)
+        return True
+
+
+def _settle(served: asyncio.Future[bool], outcome: Outcome) -> None:
+    if isinstance(outcome, Exception):
+        if served.done():
+            raise outcome
+        served.set_exception(outcome)
+    elif not served.done():
+        served.set_result(outcome)
 
 
 def queue_of(memory: MemoryBudget, priority: Priority) -> WaitQueue:
