@@ -420,3 +420,49 @@ ITERATION_EVENTS = 256
 """Maximum h11 events of an HTTP/1 connection in one iteration: two for each of `ITERATION_WORK` requests."""
 ITERATION_BYTES = 512 << 10
 """Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""
+
+# The relations on which the promises depend. They are checked at import, so no test passes after a change breaks one.
+
+assert EVICT_SECONDS + STALLED_SECONDS + EVICT_SECONDS < WAIT_SECONDS, "a call must outlast a client that reads nothing"
+assert WAIT_SECONDS < BODY_SECONDS, "a request must have time left after it has waited for memory"
+assert STALLED_SECONDS < READ_SECONDS, "a shortage must end a stall sooner than its deadline does"
+assert SMALL_PROPOSAL_BYTES <= SMALL_BYTES, "a proposal that is never refused must be able to use the reserve"
+assert UNRESERVED_BYTES <= SMALL_BYTES, "one response without an allocation must not get its connection evicted"
+assert UNCOUNTED_BYTES < READ_AHEAD_BYTES, "the requests of a stream must count before it stops reading"
+assert RESUME_BYTES < QUEUE_BYTES <= DEEP_QUEUE_BYTES, "a watch stream that resumes must have room in its queue"
+assert MAX_SUBMITTED_BYTES < MAX_PROPOSED_BYTES, "proposals must wait for the leader before they are refused"
+assert RESERVED_LOGINS < MAX_WAITING_LOGINS // 4, "a flood of logins must leave places to other hosts"
+assert set(URGENT_CALLS).isdisjoint(LOCK_CALLS), "calls that may never end must not take the urgent part"
+
+assert 2 * ADMITTED_EIGHTHS <= CALL_EIGHTHS, "large requests must leave room for logins, although they count twice"
+assert WAITING_EIGHTHS < CALL_EIGHTHS, "calls that wait for the member must leave room for probes"
+assert ADMITTED_EIGHTHS < BUFFERED_EIGHTHS < CALL_EIGHTHS < 8, "calls must be refused before connections are closed"
+assert SHRUNK_EIGHTHS < CONNECTED_EIGHTHS < CALL_EIGHTHS, "closing connections must make room for new ones and calls"
+
+assert ENDINGS.cost >= END_COST, "each round of a wait queue must serve a call"
+assert BATCH_WORK > 0, "a connection that floods must make progress in its turn"
+assert FIRST_READ_WORK < ITERATION_WORK, "a new connection must not get more work done than an open one"
+assert INPUT.cost >= 2 * ITERATION_WORK * REQUEST_COST, "one connection must leave half of the input to others"
+assert SIGNATURES.cost // SIGNATURE_COST >= STREAMS.cost // STREAM_COST, "signing must keep pace with logins"
+
+
+def check_limits(limit_bytes: int) -> None:
+    """Assert the relations among the limits for a memory limit of at least `MIN_LIMIT_BYTES`, or for none (0)."""
+    limits, small_call = limits_for(limit_bytes), STREAM_BYTES + SMALL_BYTES
+    if limits.limited:
+        assert BASE_BYTES + limits.ceiling_bytes + limits.log_bytes <= limit_bytes, "the member must fit into its limit"
+        assert 2 * limits.max_index_bytes <= limits.max_bytes, "the index of a snapshot must fit beside the old one"
+        assert limits.all_early_bytes + limits.max_index_bytes <= limits.max_bytes, "the index must be able to load"
+    essential = [priority for priority in Priority if priority is not Priority.BULK]
+    assert min([limits.share_bytes(one) for one in essential]) >= small_call, "a connection must get a loan for a call"
+    assert limits.waiting_bytes >= small_call, "a small call must fit into an empty queue"
+    bulk, small, urgent = [limits.cap_bytes(one) for one in (Priority.BULK, Priority.SMALL, Priority.URGENT)]
+    assert bulk + small_call <= small <= urgent - small_call, "a connection's calls must not block more urgent ones"
+    assert urgent + limits.others_bytes <= limits.max_bytes, "one connection must leave memory to the others"
+    assert limits.min_unauthenticated_bytes * CALL_EIGHTHS // 8 >= small_call, "a full member must answer a login"
+    assert 2 * limits.one_unauthenticated_bytes <= limits.all_unauthenticated_bytes, "a probe must fit beside a flood"
+    assert 2 * limits.max_unauthenticated_bytes <= limits.max_bytes, "a flood must leave half to clients"
+
+
+check_limits(0)
+check_limits(MIN_LIMIT_BYTES)

@@ -118,6 +118,7 @@ class Scheduler:
         self.streams = self._add(policy.STREAMS)
         self.handshakes = self._add(policy.HANDSHAKES)
         self._arrivals = [self.urgent_streams, self.streams, self.handshakes, self.signatures]
+        assert policy.CONFIRMED_READS.cost <= policy.SLICE_COST // len(self._groups), "renewals must never be cut"
 
     def _add(self, share: policy.Share) -> Group:
         self._groups.append(Group(share, self))
