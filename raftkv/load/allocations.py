@@ -263,8 +263,10 @@ class ResponseAllocation(Allocation):
         memory = self.account.memory
         # Others may be waiting for a read that has begun, so it does not wait for them.
         if not self._find_room(size, in_turn=not self.bytes):
-            if patient and memory.overdraft is None and self._waiting is not None and self._waiting[1].overdue:
-                memory.overdraft = self
+            if patient and memory.overdraft is None and self._waiting is not None:
+                _, wait = self._waiting
+                if wait.overdue:
+                    memory.overdraft = self
             if not patient or memory.overdraft is not self:
                 return False
         self.resize(size)

@@ -74,7 +74,8 @@ class ConnectionBudget:
         crowd = self._largest_crowd()
         oldest = self._open[next(iter(crowd))]
         grace_seconds = min((len(self._open) - len(self._clients)) / REPLACED_PER_SECOND, MAX_GRACE_SECONDS)
-        return oldest.origin[0] != listener or _now() - oldest.accepted_at >= grace_seconds
+        crowded_listener, _ = oldest.origin
+        return crowded_listener != listener or _now() - oldest.accepted_at >= grace_seconds
 
     def open(self, origin: Origin, abort: Callable[[], None]) -> Account:
         """Return the account of a new connection, which `abort` closes. Evict an unauthenticated one if necessary."""
@@ -90,7 +91,8 @@ class ConnectionBudget:
         account.count_fixed(CONNECTION_BYTES)
         account.on_close = self._forget
         self._open[account] = _Entry(origin, _now())
-        self.memory.holders[account] = f"{origin[1]} to {origin[0]}", partial(self._close, account, abort)
+        listener, host = origin
+        self.memory.holders[account] = f"{host} to {listener}", partial(self._close, account, abort)
         self._unauthenticated.setdefault(origin, {})[account] = None
         return account
 

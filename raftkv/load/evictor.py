@@ -178,12 +178,13 @@ class Evictor:
 
     def _reset(self, holder: Holder, streams: Iterable[HeldStream]) -> None:
         if (entry := self._memory.holders.get(holder)) is not None:
+            name, _ = entry
             for stream in streams:
-                self._record(f"resetting a stream from {entry[0]}", "memory is short, and it does not read")
+                self._record(f"resetting a stream from {name}", "memory is short, and it does not read")
                 try:
                     stream.evict()
                 except Exception as error:
-                    _report(entry[0], error)
+                    _report(name, error)
                     self.evict(holder, "one of its streams cannot be reset")
                     return
 

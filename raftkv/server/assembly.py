@@ -94,7 +94,7 @@ def assemble(
         [Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found.entries],
         snapshot_index=snapshot_index,
         snapshot_term=snapshot_term,
-        applied=applied_position(store.backend)[0],
+        applied=applied_position(store.backend).index,
         added_voter=added_voter,
     )
     for index, conf_state in membership.points:

@@ -107,7 +107,7 @@ def damage_manifest(machine: Machine) -> None:
 def fail_with_damage(machine: Machine) -> None:
     """Stop a running replica for a repair, even without a quorum."""
     replica = machine.process.replica
-    (segment,) = replica.state.store.backend.durable[1]
+    (segment,) = replica.state.store.backend.durable.segments
     machine.disk.damaged.add(segment.file.path)
     damage_manifest(machine)
     machine.process.loop.run_in(replica.fail_stop.fail, segment.file.damaged("fails a checksum"))

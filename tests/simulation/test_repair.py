@@ -74,7 +74,7 @@ def running(machine: Machine) -> Process:
 
 
 def flip_value(machine: Machine) -> None:
-    (segment,) = running(machine).replica.state.store.backend.durable[1]
+    (segment,) = running(machine).replica.state.store.backend.durable.segments
     assert segment.file is not None
     machine.disk.flip(segment.file.path, 100, 0)
     machine.disk.damaged.add(segment.file.path)
@@ -84,7 +84,7 @@ def flip_value(machine: Machine) -> None:
 def report_damage(machine: Machine) -> None:
     """Damage a value, and let the member notice it at once."""
     flip_value(machine)
-    (segment,) = running(machine).replica.state.store.backend.durable[1]
+    (segment,) = running(machine).replica.state.store.backend.durable.segments
     assert segment.file is not None
     segment.file.damaged("fails a checksum")
 
@@ -389,7 +389,7 @@ def test_a_store_that_is_older_than_the_log_is_refused(
 
     def further_ahead(self: StoreRepair) -> None:
         check_history(self)
-        self._contents = replace(self._contents, hard_state=(*self._contents.hard_state[:2], 1000))
+        self._contents = replace(self._contents, hard_state=self._contents.hard_state._replace(commit=1000))
 
     monkeypatch.setattr(StoreRepair, "_check_history", further_ahead)
     machine, files = cluster.machines[0], restart_damaged(cluster)

@@ -66,7 +66,7 @@ def compact_log(cluster: SimulatedCluster, leader: Machine) -> None:
 
 def damage(machine: Machine) -> None:
     file = max(
-        (one.file for one in replica(machine).state.store.backend.durable[1] if one.file),
+        (one.file for one in replica(machine).state.store.backend.durable.segments if one.file),
         key=lambda file: file.values_bytes,
     )
     machine.disk.flip(file.path, 100, 0)

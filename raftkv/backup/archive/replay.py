@@ -91,7 +91,7 @@ class Replay:
         """Remarks and warnings for the operator."""
         self.store = self._unpack(base, Unpacker(disk, directory, 1))
         self._importer = Importer(self.store.backend, self.store.index)
-        self._term = applied_position(self.store.backend)[1]
+        self._term = applied_position(self.store.backend).term
         self._digests: dict[int, bytes] = {}
         """Digests of the entries that several objects hold, by index, to detect objects that disagree."""
         self._own_hashes: dict[int, tuple[RestorePoint, StateHash]] = {}

@@ -140,7 +140,8 @@ class Verification:
             self._done.notes.append(f"the cluster will not learn of this verification: {error}")
 
     def _verify_span(self, span: Span, bases: list[BaseBackup]) -> None:
-        reached: tuple[RestorePoint, StateHash] | None = None
+        reached: RestorePoint | None = None
+        reached_hash: StateHash | None = None
         for base, end in zip(bases, [*(base.point for base in bases[1:]), span.last], strict=True):
             self._base = base.point.index
             place = os.path.join(self._directory, base.stem)
@@ -149,15 +150,15 @@ class Verification:
                 replay = Replay(self._bucket, self._decoder, base, self._disk, place, self._progress)
             except Unusable as error:
                 if reached is not None:
-                    raise _failure(error, nearest(reached[0])) from error
+                    raise _failure(error, nearest(reached)) from error
                 target = Target(index=base.point.index)
                 advice = other_base_backup(self._bucket, self._decoder, self._timeline, span, target)
                 raise _failure(error, advice) from error
             with contextlib.closing(replay):
-                if reached is not None and replay.hash() != reached[1]:
+                if reached is not None and replay.hash() != reached_hash:
                     raise Damaged(f"the base backup {base.stem} differs from the changes that lead to it")
                 self._replay(replay, end.index)
-                reached = replay.point, replay.hash()
+                reached, reached_hash = replay.point, replay.hash()
                 replay.store.backend.remove()
 
     def _replay(self, replay: Replay, end: int) -> None:

@@ -10,6 +10,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError, Damaged
@@ -27,7 +28,13 @@ ASK_SECONDS = 2.0
 """Time that the other voters have to tell their recipients, before the archive is created."""
 HUNG_SECONDS = 20.0
 """Duration of a proof at which the archive is reported. A call to a hard NFS mount never fails, but waits for ever."""
-Refusal = tuple[Problem, str]
+
+
+class Refusal(NamedTuple):
+    """Why this member must not write to the archive."""
+
+    kind: Problem
+    text: str
 
 
 class ArchiveAccess:
@@ -89,7 +96,7 @@ class ArchiveAccess:
             refusal = self._other_url(marker)
         self._decide(refusal, exists=True)
         if refusal is not None:
-            raise Refused(refusal[1])
+            raise Refused(refusal.text)
 
     async def _prove_or_report(self, *, probe: bool) -> None:
         """Run a proof, and report if it hangs. It is not given up, because the next one would only queue behind it."""
@@ -126,7 +133,7 @@ class ArchiveAccess:
     def _decide(self, refusal: Refusal | None, *, exists: bool) -> None:
         self._granted = exists and refusal is None
         for kind in (Problem.MISSING, Problem.URL, Problem.RECIPIENTS):
-            self._context.status.report(kind, refusal[1] if refusal and refusal[0] is kind else None)
+            self._context.status.report(kind, refusal.text if refusal and refusal.kind is kind else None)
         if refusal is not None:
             self.on_refusal()
 
@@ -145,9 +152,10 @@ class ArchiveAccess:
         answers = await asyncio.gather(*(context.source.ask(voter, ASK_SECONDS) for voter in voters))
         for voter, answer in zip(voters, answers, strict=True):
             if answer is not None and list(answer.recipients) != own:
-                return Problem.RECIPIENTS, (
+                return Refusal(
+                    Problem.RECIPIENTS,
                     f"the archive is not created, because this member has {_named(own)} and member {voter:x} has "
-                    f"{_named(answer.recipients)}: give all members the same --backup-recipient"
+                    f"{_named(answer.recipients)}: give all members the same --backup-recipient",
                 )
         # Silence is no agreement: this member may be the only one that lacks --backup-recipient.
         if 2 * (1 + sum(answer is not None for answer in answers)) <= 1 + len(voters):
@@ -178,7 +186,7 @@ class ArchiveAccess:
             f"this member uploads nothing, because it has {_named(own)} and {bucket.url} has "
             f"{_named(label.recipients)}. Correct --backup-recipient, or {change} with `{self._init} --force`"
         )
-        return (Problem.RECIPIENTS, problem), True
+        return Refusal(Problem.RECIPIENTS, problem), True
 
     def _is_foreign(self, marker: TimelineMarker) -> bool:
         timelines = Catalog.read(self._context.bucket).timelines
@@ -201,15 +209,17 @@ class ArchiveAccess:
         return f"raftctl backup init {self._context.bucket.url}" + (f" --recipient {recipients}" if recipients else "")
 
     def _missing(self, what: str) -> Refusal:
-        return Problem.MISSING, (
+        return Refusal(
+            Problem.MISSING,
             f"this member uploads nothing, because the archive {self._context.bucket.url} {what}. Check that all "
-            f"members see the same storage. If they do, create the archive again with `{self._init}`"
+            f"members see the same storage. If they do, create the archive again with `{self._init}`",
         )
 
     def _other_url(self, marker: TimelineMarker) -> Refusal:
-        return Problem.URL, (
+        return Refusal(
+            Problem.URL,
             f"this member has --backup-url {self._context.bucket.url}, but the cluster archives to {marker.url}. Give "
-            f"all members the same URL. To move to a new archive, also run `{self._init}`"
+            f"all members the same URL. To move to a new archive, also run `{self._init}`",
         )
 
 

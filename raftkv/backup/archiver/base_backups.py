@@ -48,7 +48,7 @@ class BaseBackups:
         packer = await context.source.pack_store()
         tables = await context.source.read(context.environment.store_thread, packer.meta)
         now, parts = self._now(), -(-packer.size_bytes // part_bytes)
-        point = RestorePoint(applied_position(tables)[0], stored_revision(tables), now.time_us)
+        point = RestorePoint(applied_position(tables).index, stored_revision(tables), now.time_us)
         base = BaseBackup(timeline, point, parts, context.source.keys, now.elapsed_ms, context.encoder.fingerprint)
         self._attempted = base
         for number, name in enumerate(base.names):

@@ -11,6 +11,7 @@ import itertools
 import math
 import time
 from collections import deque
+from typing import NamedTuple
 
 from raftkv.client import rpcs
 from raftkv.client._sync.connections import Connections
@@ -30,6 +31,11 @@ MAX_ROUNDS = 3
 """Maximum number of extensions of the renewal timeout. It grows whenever all endpoints in turn have timed out."""
 EXPIRED = "it was not renewed in time"
 GONE = "it has expired or was revoked"
+
+
+class _Renewal(NamedTuple):
+    lease: "Validity"
+    sent_at: float
 
 
 class Validity:
@@ -81,8 +87,8 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
         self._schedule: list[tuple[float, int, Validity]] = []
         """Heap of the next renewals. Leases that were removed are skipped when they are due."""
         self._order = itertools.count()
-        self._unanswered: deque[tuple[Validity, float]] = deque()
-        """The renewals on the stream, in order, and the times at which they were sent."""
+        self._unanswered: deque[_Renewal] = deque()
+        """The renewals on the stream, in order."""
         self._answered_at = 0.0
         self._renewal_timeout = MAX_RENEWAL_TIMEOUT_SECONDS
         """Seconds for which the shortest lease in `_unanswered` can wait."""
@@ -112,7 +118,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
     def _remove(self, lease: Validity) -> None:
         self._leases.discard(lease)
         if len(self._schedule) > 2 * len(self._leases):
-            self._schedule = sorted(entry for entry in self._schedule if entry[2] in self._leases)
+            self._schedule = sorted((at, order, one) for at, order, one in self._schedule if one in self._leases)
 
     def _plan(self, lease: Validity, due: float) -> None:
         if lease.loss():
@@ -130,7 +136,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
             return due
         # Send one renewal until the stream works: grpcio loses the server's error if it arrives during a write. But
         # that renewal may be waiting for a stalled disk, which the others do not need.
-        return max(due, self._unanswered[0][1] + FIRST_RESPONSE_SECONDS)
+        return max(due, self._unanswered[0].sent_at + FIRST_RESPONSE_SECONDS)
 
     def _due(self) -> float:
         return min(self._send_at(), self._give_up_at())
@@ -141,7 +147,9 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
             return math.inf
         # If every member times out, the cluster is slow rather than frozen, so wait longer in each round.
         rounds = self._timeouts // len(self.connections.rotation.targets)
-        return max(self._unanswered[0][1], self._answered_at) + self._renewal_timeout * (1 + min(rounds, MAX_ROUNDS))
+        return max(self._unanswered[0].sent_at, self._answered_at) + self._renewal_timeout * (
+            1 + min(rounds, MAX_ROUNDS)
+        )
 
     def _work(self, stream: BidiStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
         now = time.monotonic()
@@ -156,7 +164,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
             elif lease in self._leases:
                 longest = self._renewal_timeout if self._unanswered else MAX_RENEWAL_TIMEOUT_SECONDS
                 self._renewal_timeout = min(max(lease.ttl / 3, MIN_RENEWAL_TIMEOUT_SECONDS), longest)
-                self._unanswered.append((lease, now))
+                self._unanswered.append(_Renewal(lease, now))
                 stream.send(LeaseKeepAliveRequest(ID=lease.id))
 
     def _received(self, response: LeaseKeepAliveResponse) -> None:

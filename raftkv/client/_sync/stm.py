@@ -7,7 +7,7 @@ the function runs again. Committed transactions are therefore serializable: each
 its commit. A transaction without writes needs no commit.
 """
 
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, NamedTuple, TypeVar, overload
 
 from raftkv import errors
 from raftkv.client import rpcs
@@ -21,6 +21,11 @@ from raftkv.pb import kv_pb2, rpc_pb2
 
 T = TypeVar("T")
 V = TypeVar("V")
+
+
+class _Written(NamedTuple):
+    encoded: bytes
+    lease: int
 
 
 class Transaction(Generic[V]):
@@ -37,8 +42,8 @@ class Transaction(Generic[V]):
         """Revision of all reads; 0 before the first one."""
         self._read: dict[bytes, kv_pb2.KeyValue | None] = {}
         """The keys that were read, by their stored names."""
-        self._writes: dict[bytes, tuple[bytes, int] | None] = {}
-        """The encoded value and the lease ID of each written key, by its stored name; None: it is deleted."""
+        self._writes: dict[bytes, _Written | None] = {}
+        """Each written key, by its stored name; None: it is deleted."""
         self._finished = False
         self.compacted = False
         """Whether a read has failed because the revision of this run was compacted."""
@@ -70,7 +75,7 @@ class Transaction(Generic[V]):
         scope, name = self._locate(key)
         if name in self._writes:
             written = self._writes[name]
-            return None if written is None else scope.decode(scope.name(name), written[0])
+            return None if written is None else scope.decode(scope.name(name), written.encoded)
         while name not in self._read:
             self._fetch(name)
         kv = self._read[name]
@@ -97,7 +102,7 @@ class Transaction(Generic[V]):
             print(client.namespace("accounts/", codec=codecs.INTEGER).stm(deposit))  # 30
         """
         scope, name = self._locate(key)
-        self._writes[scope.key_to_write(scope.name(name))] = scope.encode(value), lease_id(lease)
+        self._writes[scope.key_to_write(scope.name(name))] = _Written(scope.encode(value), lease_id(lease))
 
     def delete(self, key: AnyKey | BoundKey[Any]) -> None:
         """Delete a key when the transaction commits.
@@ -119,7 +124,9 @@ class Transaction(Generic[V]):
         """End the run, and return its commit with stored keys and values; None: it has no writes. `stm` calls this."""
         self._finished = True
         unchanged = [Key(key).revision == (0 if kv is None else kv.mod_revision) for key, kv in self._read.items()]
-        writes = [Delete(key) if put is None else Put(key, put[0], lease=put[1]) for key, put in self._writes.items()]
+        writes = [
+            Delete(key) if put is None else Put(key, put.encoded, lease=put.lease) for key, put in self._writes.items()
+        ]
         return Txn(when=unchanged, then=writes) if writes else None
 
     def _locate(self, key: AnyKey | BoundKey[Any]) -> tuple[Scope[Any], bytes]:

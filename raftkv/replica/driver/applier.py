@@ -97,7 +97,7 @@ class Applier:
         self._committed: deque[Entry] = deque()
         """Committed entries that are not applied yet."""
         self._task: Task[None] | None = None
-        self._backlog = (0, 0.0)
+        self._sampled_index, self._sampled_at = 0, 0.0
         """A sample that measures the apply lag: the index of the newest queued entry, and the time (seconds)."""
         self._continuing = False
         """Whether a later event loop iteration will apply more."""
@@ -202,6 +202,6 @@ class Applier:
 
         The other members keep committing, so a growing lag would delay the writes of this member's clients.
         """
-        if self._state.index >= self._backlog[0]:
-            self._backlog = (self._committed[-1].index if self._committed else 0, now)
-        return now - self._backlog[1] > OVERLOADED_SECONDS
+        if self._state.index >= self._sampled_index:
+            self._sampled_index, self._sampled_at = self._committed[-1].index if self._committed else 0, now
+        return now - self._sampled_at > OVERLOADED_SECONDS

@@ -6,6 +6,7 @@ the member.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.load.memory import Holding, MemoryBudget
@@ -14,6 +15,11 @@ from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.system.resources import UNLIMITED
+
+
+class _Delayed(NamedTuple):
+    dropped_at_tick: int
+    message: Propose
 
 
 class Inbox:
@@ -43,8 +49,8 @@ class Inbox:
             memory: counts the forwarded proposals that wait for room in the log.
         """
         self._memory = memory
-        self._delayed: deque[tuple[int, Propose]] = deque()
-        """Forwarded proposals that wait for room in the log, each with the tick at which it is dropped."""
+        self._delayed: deque[_Delayed] = deque()
+        """Forwarded proposals that wait for room in the log."""
         self._ticks = 0
         self._max_delay_ticks = max_delay_ticks
         self._delayed_memory = Holding(self._memory)
@@ -62,7 +68,7 @@ class Inbox:
 
     def _step(self, messages: Sequence[Message]) -> None:
         # A leader needs no other trigger: the proposer answers its entries and heartbeats.
-        while self._delayed and self._has_room(self._delayed[0][1]):
+        while self._delayed and self._has_room(self._delayed[0].message):
             self._node.step(self._take_delayed())
         for message in messages:
             # Skip InstallSnapshot: `offer_snapshot` processes it once the snapshot's data has arrived.
@@ -78,18 +84,18 @@ class Inbox:
         """Keep a forwarded proposal if memory allows, because it is sent only once."""
         size, held = sum(map(len, message.data)), self._delayed_memory.size_bytes
         if held < self._max_unapplied_bytes or self._memory.has_room(size):
-            self._delayed.append((self._ticks + self._max_delay_ticks, message))
+            self._delayed.append(_Delayed(self._ticks + self._max_delay_ticks, message))
             self._delayed_memory.resize(held + size)
 
     def _take_delayed(self) -> Propose:
-        _, oldest = self._delayed.popleft()
+        oldest = self._delayed.popleft().message
         self._delayed_memory.resize(self._delayed_memory.size_bytes - sum(map(len, oldest.data)))
         return oldest
 
     def tick(self) -> None:
         """Drop the forwarded proposals whose calls have timed out. They would only delay those that can succeed."""
         self._ticks += 1
-        while self._delayed and self._delayed[0][0] <= self._ticks:
+        while self._delayed and self._delayed[0].dropped_at_tick <= self._ticks:
             self._take_delayed()
 
     def _has_room(self, message: Message) -> bool:

@@ -7,7 +7,7 @@ that fsync. The log's thread sees only the encoded records, which it owns.
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv.raft import Message, RaftNode, Ready, SnapshotMetadata
 from raftkv.replica.driver.log_retention import LogRetention
@@ -27,6 +27,11 @@ every ReadIndex round, so a stalled log would otherwise keep a response for each
 
 Unsynced = tuple[Ready | SnapshotMetadata, RecordGroup | None]
 """A Ready, or a point up to which the log will be compacted, and its records if it has any."""
+
+
+class _Installation(NamedTuple):
+    move_into_place: Work
+    then: Callable[[], None]
 
 
 class LogWriter:
@@ -90,7 +95,7 @@ class LogWriter:
         self._on_retired = on_retired
         self._take_identity_suffix = take_identity_suffix
         self._unsynced: list[Unsynced] = []
-        self._installation: tuple[Work, Callable[[], None]] | None = None
+        self._installation: _Installation | None = None
         self._started_at = 0.0
         self._waiting: list[tuple[int, Callable[[], None]]] = []
         """The calls of `when_durable` that wait."""
@@ -112,7 +117,7 @@ class LogWriter:
         Once the log has recorded it, `move_into_place` runs in the log's thread. `then` runs in the event loop before
         the Ready is advanced.
         """
-        self._installation = move_into_place, then
+        self._installation = _Installation(move_into_place, then)
 
     def compact(self, durable_index: int, *, disk_full: bool, sending: bool) -> None:
         """Compact the log if it has grown enough. The arguments are those of `LogRetention.point`."""
@@ -139,7 +144,7 @@ class LogWriter:
         self._timer.begin()
         self._started_at = self._clock()
         installs = any(isinstance(ready, Ready) and ready.snapshot is not None for ready, _ in batch)
-        move = self._installation[0] if installs and self._installation is not None else None
+        move = self._installation.move_into_place if installs and self._installation is not None else None
         self._jobs.run(self._wal_thread, partial(self._write, groups, move), partial(self._written, batch))
         return False
 
@@ -208,7 +213,7 @@ class LogWriter:
                 continue
             if ready.snapshot is not None:
                 assert self._installation is not None
-                then = self._installation[1]
+                then = self._installation.then
                 self._installation = None
                 then()
             self._node.advance(ready)

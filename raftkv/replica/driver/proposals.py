@@ -222,7 +222,12 @@ class Proposals:
 
     def take_decoded(self, data: bytes) -> list[Proposal] | None:
         """Return the proposals of a log entry if this member has recently submitted it."""
-        return self._submitted.popleft()[1] if self._submitted and self._submitted[0][0] == data else None
+        if self._submitted:
+            submitted, proposals = self._submitted[0]
+            if submitted == data:
+                self._submitted.popleft()
+                return proposals
+        return None
 
     def term_applied(self, term: int) -> None:
         """Requeue the proposals that were submitted to leaders before `term`.

@@ -168,7 +168,7 @@ class LinearizableReads:
         """Complete as many reads as the group has room for, and queue again if more are ready. Return the cost."""
         left = room = max(1, self._group.left // CONFIRM_COST)
         while left and self._has_ready():
-            waiters = self._applying[0][1]
+            _, waiters = self._applying[0]
             released = waiters[:left]
             del waiters[:left]
             if not waiters:
@@ -210,7 +210,8 @@ class LinearizableReads:
 
     def _release(self, waiters: list[Waiter]) -> None:
         if waiters:
-            self._slow.confirmed(len(waiters), waiters[0][0] - self._timeout)
+            first_deadline, _ = waiters[0]
+            self._slow.confirmed(len(waiters), first_deadline - self._timeout)
         for _, future in waiters:
             if not future.done():
                 future.set_result(None)
@@ -223,4 +224,4 @@ class LinearizableReads:
                 self.failed += 1
                 self._timings.requests["range", False].observe(self._timeout)
                 future.set_exception(errors.Timeout())
-        return [waiter for waiter in waiters if waiter[0] > now]
+        return [(deadline, future) for deadline, future in waiters if deadline > now]

@@ -146,7 +146,7 @@ def current_manifest(disk: Disk, directory: str, recorded_index: int) -> str:
     """Return the name of the manifest that `open_backend` opens. Errors are those of `read_meta`."""
 
     def applied(name: str) -> int:
-        return applied_position(read_meta(disk, os.path.join(directory, name)))[0]
+        return applied_position(read_meta(disk, os.path.join(directory, name))).index
 
     both = {MANIFEST, RECEIVED} <= set(disk.list(directory))
     recorded = both and applied(MANIFEST) < recorded_index == applied(RECEIVED)

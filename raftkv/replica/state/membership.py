@@ -7,6 +7,7 @@ alike.
 from collections.abc import Iterable, Sequence
 from copy import deepcopy
 from dataclasses import asdict
+from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
@@ -88,6 +89,13 @@ def _in_order(members: Iterable[rpc_pb2.Member]) -> list[rpc_pb2.Member]:
     return copies
 
 
+class ConfPoint(NamedTuple):
+    """A configuration, and the index of the entry from which it is in force."""
+
+    index: int  # type: ignore[assignment]
+    conf_state: ConfState
+
+
 class Membership:
     """The current members and Raft's configuration.
 
@@ -109,8 +117,8 @@ class Membership:
         """IDs of all members that have been removed; they are never used again."""
         self.lineages: dict[NodeId, log_pb2.Lineage] = {}
         """The members that have replaced others, by ID. This tells a replacement from a removal by an operator."""
-        self.points: list[tuple[int, ConfState]] = []
-        """The configurations since the start of the log, each with the index from which it is in force."""
+        self.points: list[ConfPoint] = []
+        """The configurations since the start of the log."""
         self.changed_at = 0
         """Log index of the last membership change."""
         self._listed_at: dict[str, int] = {}
@@ -139,7 +147,7 @@ class Membership:
         self._listed_at = {one.url: one.index for one in history.listed}
         self.history = history.history
         self._forced_alone, self.former_urls = history.forced_alone, tuple(history.former_urls)
-        self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
+        self.points = [ConfPoint(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
         self.versions.load(self._members)
 
     def bootstrap(self, initial_members: Iterable[rpc_pb2.Member], introduced: Iterable[rpc_pb2.Member] = ()) -> None:
@@ -158,7 +166,7 @@ class Membership:
         self._listed_at = {}
         self.history = ""
         self._forced_alone, self.former_urls = False, ()
-        self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
+        self.points = [ConfPoint(0, ConfState(voters=tuple(sorted(self._members))))]
         self.versions.set_members(self._members, anew=True)
         self._save()
 
@@ -234,7 +242,7 @@ class Membership:
     @property
     def conf_state(self) -> ConfState:
         """The current configuration of Raft."""
-        return self.points[-1][1] if self.points else ConfState(voters=())
+        return self.points[-1].conf_state if self.points else ConfState(voters=())
 
     def get(self, member: NodeId) -> rpc_pb2.Member:
         """Return the member with this ID.
@@ -303,7 +311,7 @@ class Membership:
 
     def compact(self, index: int) -> None:
         """Drop the configurations that were superseded by `index`, up to which the log has been compacted."""
-        while len(self.points) > 1 and self.points[1][0] <= index:
+        while len(self.points) > 1 and self.points[1].index <= index:
             del self.points[0]
 
     def apply(self, change: log_pb2.ConfChange, index: int) -> None:
@@ -318,7 +326,7 @@ class Membership:
         except ChangeRefused as error:
             raise errors.Unhealthy from error
         if conf_state != self.conf_state:
-            self.points.append((index, conf_state))
+            self.points.append(ConfPoint(index, conf_state))
         self.changed_at = index
         self._listed_at = {url: since for url in self.listed_at if (since := before.get(url, index))}
         self.history = change.history or self.history

@@ -42,13 +42,20 @@ _APPLIED: Final = b"applied"
 _APPLIED_FORMAT: Final = struct.Struct(">QQ")
 
 
-def applied_position(tables: Tables) -> tuple[int, int]:
-    """Return index and term of the last entry whose effects the store holds."""
+class LogPosition(NamedTuple):
+    """The index and the term of a log entry."""
+
+    index: int  # type: ignore[assignment]
+    term: int
+
+
+def applied_position(tables: Tables) -> LogPosition:
+    """Return the position of the last entry whose effects the store holds."""
     encoded = tables.get(META, _APPLIED)
     if encoded is None:
-        return 0, 0
+        return LogPosition(index=0, term=0)
     index, term = _APPLIED_FORMAT.unpack(encoded)
-    return index, term
+    return LogPosition(index, term)
 
 
 def set_applied_position(store: Store, index: int, term: int) -> None:

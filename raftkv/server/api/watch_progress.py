@@ -30,7 +30,8 @@ class ProgressTimers:
         slot = math.ceil(loop.time() / self._slot_seconds + SLOTS * (1 + 0.08 * self._jitter))
         if slot not in self._slots:
             self._slots[slot] = loop.call_at(slot * self._slot_seconds, self._notify, slot), {}
-        self._slots[slot][1][stream] = None
+        _, streams = self._slots[slot]
+        streams[stream] = None
         self._slot_of[stream] = slot
 
     def remove(self, stream: WatchStream) -> None:
@@ -44,7 +45,8 @@ class ProgressTimers:
                 del self._slots[slot]
 
     def _notify(self, slot: int) -> None:
-        for stream in self._slots.pop(slot)[1]:
+        _, streams = self._slots.pop(slot)
+        for stream in streams:
             del self._slot_of[stream]
             self.add(stream)
             stream.periodic_progress()

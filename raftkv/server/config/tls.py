@@ -32,11 +32,11 @@ def listener_tls(config: Config, port: Port, url: str) -> Tls | None:
     """Return the TLS rules of a listener, or None for an http URL."""
     if not is_https(url):
         return None
-    own = own_files(config, port)
+    own_certificate, own_key = own_files(config, port)
     if port == "client":
         return Tls(
-            certificate=Path(config.cert_file or own[0]),
-            key=Path(config.key_file or own[1]),
+            certificate=Path(config.cert_file or own_certificate),
+            key=Path(config.key_file or own_key),
             client_ca=_path(config.trusted_ca_file),
             client_certificates=config.client_cert_auth,
             revoked=_path(config.client_crl_file),
@@ -46,8 +46,8 @@ def listener_tls(config: Config, port: Port, url: str) -> Tls | None:
             **_protocol(config),
         )
     return Tls(
-        certificate=Path(config.peer_cert_file or own[0]),
-        key=Path(config.peer_key_file or own[1]),
+        certificate=Path(config.peer_cert_file or own_certificate),
+        key=Path(config.peer_key_file or own_key),
         client_ca=_path(config.peer_trusted_ca_file),
         client_certificates=config.peer_client_cert_auth,
         revoked=_path(config.peer_crl_file),

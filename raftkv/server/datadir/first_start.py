@@ -25,7 +25,7 @@ from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
-from raftkv.store.wal import RefusedLog, Wal, WalContents, votes
+from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, RefusedLog, Wal, WalContents, votes
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, with_retries
 from raftkv.transport.peer.histories import FORCED, agreed_id, history_id, is_agreed
@@ -118,7 +118,7 @@ def open_store(
     try:
         if contents is not None:
             check_store_exists(disk, data_dir)
-        index = 0 if contents is None else contents.snapshot[0]
+        index = 0 if contents is None else contents.snapshot.index
         backend = with_retries(disk, lambda: open_backend(disk, data_dir.store, index, max_index_bytes))
     except UnsupportedFormat as error:
         raise StartError(str(error)) from error
@@ -172,20 +172,20 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
     if _log_leads_to(contents, index, term):
         return
     own_term, _, commit = contents.hard_state
-    contradicts = index <= commit and any(entry[1] == index and entry[0] != term for entry in contents.entries)
+    contradicts = index <= commit and any(entry.index == index and entry.term != term for entry in contents.entries)
     if contents.recovering and term <= own_term and not contradicts:
         return
-    last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
+    last = contents.entries[-1].index if contents.entries else contents.snapshot.index
     problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs"
     raise DataLost(problem, f"{problem}: {_REPLACE}")
 
 
 def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:
     """Whether a log continues its snapshot point without a gap, and includes this position."""
-    entries, start = contents.entries, contents.snapshot[0]
-    if entries and entries[0][1] != start + 1:
+    entries, start = contents.entries, contents.snapshot.index
+    if entries and entries[0].index != start + 1:
         return False
-    return index == start or (start < index <= start + len(entries) and entries[index - start - 1][0] == term)
+    return index == start or (start < index <= start + len(entries) and entries[index - start - 1].term == term)
 
 
 def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
@@ -202,11 +202,11 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
         return
     # Keep the entries after `index` only if they continue the store's history. They do if the next one is committed, or
     # if the entry at or right after `index` has the store's term: one leader wrote all entries of a term.
-    matches = contents.hard_state[2] > index or any(
-        entry[0] == term and entry[1] in (index, index + 1) for entry in contents.entries
+    matches = contents.hard_state.commit > index or any(
+        entry.term == term and entry.index in (index, index + 1) for entry in contents.entries
     )
-    contents.entries = [entry for entry in contents.entries if matches and entry[1] > index]
-    contents.snapshot = index, term, encode_conf_state(stored_conf_state(store.backend))
+    contents.entries = [entry for entry in contents.entries if matches and entry.index > index]
+    contents.snapshot = LoggedSnapshot(index, term, encode_conf_state(stored_conf_state(store.backend)))
     wal.write([wal.encode(None, (), snapshot=contents.snapshot, restored=not matches)])
     logger.warning("the log continues from the store, which has applied the entries up to %d", index)
 
@@ -240,12 +240,12 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     member, history = Identity.decode(contents.identity).member_id, history_id(FORCED, rng.randbytes(8))
     parent = _agreed_history(contents)
     term, voted_for, _ = contents.hard_state
-    last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
+    last = contents.entries[-1].index if contents.entries else contents.snapshot.index
     own = rpc_pb2.Member(ID=member, peerURLs=config.initial_advertise_peer_urls)
     data = log_pb2.ConfChange(sole=own, history=history).SerializeToString()
     entry = Entry(term, last + 1, EntryKind.CONF_CHANGE, data)
-    contents.hard_state = (term, voted_for, last + 1)
-    contents.entries.append((term, last + 1, EntryKind.CONF_CHANGE, data))
+    contents.hard_state = LoggedState(term, voted_for, commit=last + 1)
+    contents.entries.append(LoggedEntry(term, last + 1, EntryKind.CONF_CHANGE, data))
     # In protobuf, the last value of a field wins, and those of a repeated field add up.
     suffix = log_pb2.Identity(history=history, ancestors=[parent] if parent else []).SerializeToString()
     contents.identity += suffix

@@ -47,7 +47,7 @@ def write_known_peers(disk: Disk, directory: str, members: Iterable[NodeId]) -> 
 def _added(contents: WalContents) -> set[NodeId]:
     """Return the members that are added by the entries of a log."""
     changes = [
-        log_pb2.ConfChange.FromString(entry[3]) for entry in contents.entries if entry[2] == EntryKind.CONF_CHANGE
+        log_pb2.ConfChange.FromString(entry.data) for entry in contents.entries if entry.kind == EntryKind.CONF_CHANGE
     ]
     return {change.add.ID or change.replace.new for change in changes} - {0}
 
@@ -100,7 +100,7 @@ class KnownPeers:
         """
         if not self._problem:
             return
-        if contents.hard_state[0] or self._problem != "missing":
+        if contents.hard_state.term or self._problem != "missing":
             logger.warning("%s is %s: rewriting it with all known members", self._path, self._problem)
             # Use `peers`: unlike `members`, it includes the member list that this member received when it joined.
             self._noted.update(membership.peers)

@@ -66,7 +66,7 @@ def accept_loss(path: str) -> int | None:
                 wal.write([wal.encode(contents.hard_state, (), recovered=True)])
         except (RefusedLog, WalError) as error:
             raise OfflineError(str(error)) from error
-        return contents.snapshot[0] + len(contents.entries)
+        return contents.snapshot.index + len(contents.entries)
 
 
 def _compacted(backend: Backend) -> Store:

@@ -89,7 +89,8 @@ class MemberServer:
     @property
     def _lifecycle(self) -> MemberLifecycle:
         assert self._running is not None, "call start() first"
-        return self._running[0]
+        lifecycle, _ = self._running
+        return lifecycle
 
     @property
     def state(self) -> State:
@@ -103,7 +104,7 @@ class MemberServer:
 
     def activity(self) -> str:
         """Return one line that says what this member is doing or waiting for."""
-        lifecycle = self._running[0] if self._running else None
+        lifecycle = self._lifecycle if self._running else None
         if lifecycle and lifecycle.removed.is_set():
             return "removed from the cluster"
         if self.state is State.STOPPED:

@@ -26,7 +26,7 @@ from raftkv.raft import (
 )
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.datadir.identity import Identity
-from raftkv.store.wal import Log, WalContents
+from raftkv.store.wal import Log, LoggedState, WalContents
 from raftkv.system.timeouts import VOTE_CALL_SECONDS
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
@@ -71,9 +71,9 @@ class LogVoter:
     @property
     def empty(self) -> bool:
         """Whether this member has neither a term nor a log, and so has never voted or acknowledged anything."""
-        return not (self._hard_state[0] or self._contents.snapshot[0] or self._contents.entries)
+        return not (self._hard_state.term or self._contents.snapshot.index or self._contents.entries)
 
-    def retire(self) -> tuple[int, int, int]:
+    def retire(self) -> LoggedState:
         """Stop voting, and return term, vote and commit index. Call it in the thread, before any other write."""
         self._retired = True
         return self._hard_state
@@ -124,7 +124,7 @@ class LogVoter:
         node.step(request)
         ready = node.ready()
         if (state := ready.hard_state) is not None:
-            self._record((state.term, state.voted_for, state.commit))
+            self._record(LoggedState(state.term, state.voted_for, state.commit))
         node.advance(ready)
         return ready.messages_after_persist
 
@@ -134,9 +134,9 @@ class LogVoter:
         if not request.pre_vote or last >= log.last_index or log.term(last) != term:
             return None
         entries = log.slice(last + 1, log.last_index + 1, node.config.max_message_bytes)
-        return AppendEntries(node.id, request.sender, node.term, last, term, entries, log.commit, True)
+        return AppendEntries(node.id, request.sender, node.term, last, term, entries, log.commit, silent=True)
 
-    def _record(self, hard_state: tuple[int, int, int]) -> None:
+    def _record(self, hard_state: LoggedState) -> None:
         self._wal.write([self._wal.encode(hard_state, ())])
         self._hard_state = hard_state
 
@@ -145,7 +145,7 @@ class LogVoter:
         (term, voted_for, commit), start = found.hard_state, found.compacted()
         # If the record of a compaction is lost, only the store knows the term at `start`. With entries, a vote depends
         # on the last one alone. Without any, the term of the previous record is the best lower bound.
-        start_term = 0 if found.entries and start > found.snapshot[0] else found.snapshot[1]
+        start_term = 0 if found.entries and start > found.snapshot.index else found.snapshot.term
         return RaftNode(
             RaftConfig(id=self._identity.member_id, random=Random(0)),
             # Only a candidate needs the configuration, which is in the store.

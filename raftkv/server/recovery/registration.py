@@ -23,7 +23,8 @@ ASK_SECONDS = 2.0
 """Timeout of a call to another member that may simply be repeated."""
 PAUSE_SECONDS = (0.05, 1.0)
 """Shortest and longest pause before a member is asked again."""
-LOG_SECONDS = (3.0, 10.0)
+FIRST_LOG_SECONDS = 3.0
+LOG_SECONDS = 10.0
 """Time before the first log line about missing answers, and between later ones."""
 
 
@@ -86,7 +87,7 @@ class Registration:
     async def run(self) -> None:
         """Ask the other members until enough voters have recorded this one, however long it takes."""
         loop = asyncio.get_running_loop()
-        log_at = loop.time() + LOG_SECONDS[0]
+        log_at = loop.time() + FIRST_LOG_SECONDS
         try:
             while not are_enough(self._others, self._found):
                 peers = {*self._urls, *self._announced()} - {self._member_id}
@@ -95,7 +96,7 @@ class Registration:
                 await self._asked.wait()
                 self._asked.clear()
                 if loop.time() >= log_at and not are_enough(self._others, self._found):
-                    log_at = loop.time() + LOG_SECONDS[1]
+                    log_at = loop.time() + LOG_SECONDS
                     missing = ", ".join(f"{voter:x}" for voter in sorted(self._others - self._found))
                     logger.warning("waiting for a majority to record this new member: no answer from %s", missing)
         finally:

@@ -210,7 +210,8 @@ class StoreRepair:
         )
         if not self.space.problem(REPAIR):
             log = self._contents
-            term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.compacted())
+            last = log.entries[-1] if log.entries else None
+            term, index = (log.snapshot.term, log.compacted()) if last is None else (last.term, last.index)
             logger.error(_WITHOUT_MAJORITY, term, index)
         return False
 
@@ -323,7 +324,7 @@ class StoreRepair:
         if (found.version, found.digest) != (confirmed.version, confirmed.digest):
             logger.error("the received store does not have the hash that a majority has confirmed")
             return False
-        committed = max(self._contents.hard_state[2], self._contents.compacted())
+        committed = max(self._contents.hard_state.commit, self._contents.compacted())
         if metadata.index <= committed:
             self._failure = ConflictingHistories(
                 f"the others are at entry {metadata.index}, but {committed} is committed here"

@@ -177,13 +177,13 @@ def _read_members(found: Directory, config: Config, files: Files, tables: Tables
     changes = {
         at: ConfChange.FromString(data) for _, at, kind, data in contents.entries if kind == EntryKind.CONF_CHANGE
     }
-    changed_at, applied = max(changes, default=0), 0 if tables is None else applied_position(tables)[0]
+    changed_at, applied = max(changes, default=0), 0 if tables is None else applied_position(tables).index
     found.logged = [one for at, change in changes.items() if at > applied for one in (change.add, change.update)]
     if changes and own == changes[changed_at].sole.ID:
         # The store may not have applied this forced start yet.
         found.alone, found.removed = True, False
     elif tables is None:
-        logged = {*decode_conf_state(contents.snapshot[2]).members()} - {own}
+        logged = {*decode_conf_state(contents.snapshot.conf_state).members()} - {own}
         found.alone = not (changed_at or logged or dict(config.initial_cluster).keys() - {config.name})
     else:
         found.alone = changed_at <= applied and all(own == one.ID for one in found.members)

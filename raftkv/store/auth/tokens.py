@@ -98,12 +98,14 @@ class SimpleTokens:
     def user(self, token: str) -> str | None:
         """Return the user of a token and extend its lifetime, or return None if the token is unknown or expired."""
         self._forget_expired()
-        found = self._tokens.get(token)
-        if found is None or found[1] <= self._clock():
+        if (found := self._tokens.get(token)) is None:
+            return None
+        user, expires_at = found
+        if expires_at <= self._clock():
             return None
         self._tokens.move_to_end(token)
-        self._tokens[token] = found[0], self._clock() + self._ttl
-        return found[0]
+        self._tokens[token] = user, self._clock() + self._ttl
+        return user
 
     def revoke(self, user: str | None) -> None:
         """Revoke the tokens of a user, or all tokens if `user` is None."""

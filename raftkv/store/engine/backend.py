@@ -177,6 +177,13 @@ class Flush:
         self.obsolete += [files.delta_path(part.serial) for part in old.parts if part.serial not in named]
 
 
+class DurableFiles(NamedTuple):
+    """The encoded manifest that is on the disk, and the segments that it names."""
+
+    manifest: bytes
+    segments: Sequence[Segment]
+
+
 class Backend(Tables):
     """The contents of one store. Only one thread may call its methods.
 
@@ -231,7 +238,7 @@ class Backend(Tables):
         except BaseException:
             self.files.close()
             raise
-        self.durable: tuple[bytes, Sequence[Segment]] = data, self._stored()
+        self.durable = DurableFiles(data, self._stored())
         self._journal: Journal | None = None
         self._journal_first = 0
         """Number of the journal's first record."""
@@ -260,7 +267,7 @@ class Backend(Tables):
 
     def durable_paths(self) -> set[str]:
         """Return the paths of the segments and delta files that the last committed manifest names."""
-        segments = {segment.file.path for segment in self.durable[1] if segment.file is not None}
+        segments = {segment.file.path for segment in self.durable.segments if segment.file is not None}
         return segments | {self.files.delta_path(part.serial) for part in self.deltas.parts}
 
     def install(self, previous: "Backend | None" = None) -> None:
@@ -289,7 +296,7 @@ class Backend(Tables):
         if self._received:
             self.files.remove(self.files.path(RECEIVED))
         self.history.segments.clear()
-        self.durable = b"", ()
+        self.durable = DurableFiles(b"", ())
         self.files.remove_all()
 
     def close(self) -> None:
@@ -387,14 +394,14 @@ class Backend(Tables):
         self._drop_dead_segments()
         progress = history.end, history.swept, history.live_bytes
         if not self._touched and not self._obsolete and progress == self._flushed_progress:
-            return Flush(self.files, self.durable[0], self.deltas, None)
+            return Flush(self.files, self.durable.manifest, self.deltas, None)
         self._flushed_progress = progress
         history.seal()
         stored = self._stored()
         manifest = storage_pb2.Manifest(
             generation=self.files.generation, end=history.end, swept=history.swept, segments=map(entry_of, stored)
         )
-        flush = Flush(self.files, self.durable[0], self.deltas, manifest)
+        flush = Flush(self.files, self.durable.manifest, self.deltas, manifest)
         flush.segments = stored
         flush.pending = [self._copy([segment]) for segment in history.segments[len(stored) : -1]]
         flush.tables, self._changes = {META: dict(self._tables[META]), **self._changes}, {}
@@ -403,7 +410,7 @@ class Backend(Tables):
             flush.kept_deltas = 0
         flush.obsolete, self._obsolete = self._obsolete, []
         # Only the thread finds out how many delta files it merges, so assume all.
-        flush.size_bytes = self.pending_bytes + len(self.durable[0]) + self.deltas.size_bytes
+        flush.size_bytes = self.pending_bytes + len(self.durable.manifest) + self.deltas.size_bytes
         history.pending_bytes = self._changes_bytes = 0
         self._touched = self._verify_deltas = self._merge_deltas = False
         self._flushing = True
@@ -413,7 +420,7 @@ class Backend(Tables):
         """Complete a flush: switch to its new segment files, which frees their values from memory."""
         if flush.committed:
             written = [pending.written for pending in flush.pending if pending.written is not None]
-            self.durable = flush.committed, [*flush.segments, *written]
+            self.durable = DurableFiles(flush.committed, [*flush.segments, *written])
             self.deltas, self._flushing = flush.deltas, False
             for pending in flush.pending:
                 self.history.replace(pending.sources, pending.written)

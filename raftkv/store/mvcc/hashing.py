@@ -29,14 +29,15 @@ def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
     kept = _kept_by_etcd(view)
-    return _etcd_items(_with_bump(view, (one for one in view.records() if not one[3] or kept(*one[:3]))))
+    records = ((main, sub, key, value) for main, sub, key, value in view.records() if not value or kept(main, sub, key))
+    return _etcd_items(_with_bump(view, records))
 
 
 def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
     """Iterate like `etcd_history` without reading the disk: each value is a placeholder of the right length."""
     bump = [(main, sub, key, len(value)) for main, sub, key, value in _with_bump(view, iter(()))]
     kept = _kept_by_etcd(view)
-    sizes = (one for one in view.sizes() if not one[3] or kept(*one[:3]))
+    sizes = ((main, sub, key, size) for main, sub, key, size in view.sizes() if not size or kept(main, sub, key))
     for main, sub, key, size in merge(sizes, bump):
         if size:
             # etcd's value lacks our tag and length prefix. The prefix is a varint, so search for the body size that
@@ -130,9 +131,9 @@ def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Recor
     if not stored_bump(view) and not any(exists.values()) and all(key in exists for key in current_then):
         exists.clear()
     kept = (
-        record
-        for record in view.records(0, compacted + 1)
-        if record[3] and record[2] not in exists and is_current_then(*record[:3])
+        (main, sub, key, value)
+        for main, sub, key, value in view.records(0, compacted + 1)
+        if value and key not in exists and is_current_then(main, sub, key)
     )
     return _with_bump(view, kept)
 

@@ -14,7 +14,16 @@ Modules, in reading order:
 """
 
 from raftkv.store.wal.cursor import Cursor, EntriesUnavailable
-from raftkv.store.wal.format import CorruptLog, LostVote, RefusedLog, UnsupportedLog, WalError
+from raftkv.store.wal.format import (
+    CorruptLog,
+    LoggedEntry,
+    LoggedSnapshot,
+    LoggedState,
+    LostVote,
+    RefusedLog,
+    UnsupportedLog,
+    WalError,
+)
 from raftkv.store.wal.log import Log, RecordGroup, Wal, WalContents
 
 __all__ = [
@@ -22,6 +31,9 @@ __all__ = [
     "Cursor",
     "EntriesUnavailable",
     "Log",
+    "LoggedEntry",
+    "LoggedSnapshot",
+    "LoggedState",
     "LostVote",
     "RecordGroup",
     "RefusedLog",

@@ -68,12 +68,12 @@ class Cursor:
         self._committed = 0
         self._scanned = self._find(first)
 
-    def read(self, first: int, last: int, max_bytes: int) -> list[tuple[int, int, int, bytes]]:
+    def read(self, first: int, last: int, max_bytes: int) -> list[fmt.LoggedEntry]:
         """Return term, index, kind and data of the entries from `first` to `last`, which must be compacted.
 
         After the first two, entries are added only while the records after `first` fit into `max_bytes`.
         """
-        entries: list[tuple[int, int, int, bytes]] = []
+        entries: list[fmt.LoggedEntry] = []
         size = 0
         while (index := first + len(entries)) <= last:
             for record in self._read_span(index, last):
@@ -101,7 +101,7 @@ class Cursor:
         records = []
         with self._reader(span.start.sequence) as reader:
             for record in fmt.read_records(reader, span.start.offset, span.start.chain):
-                if record.type is RecordType.ENTRY and (index := fmt.decode_entry(record)[1]) >= first:
+                if record.type is RecordType.ENTRY and (index := fmt.decode_entry(record).index) >= first:
                     records.append(record)
                     if index == last:
                         return records
@@ -138,13 +138,13 @@ class Cursor:
     def _replay(self, record: LogRecord, position: _Position) -> int:
         """Apply a record to the spans. Return the index that it shows to be committed, or 0."""
         if record.type is RecordType.ENTRY:
-            self._add(fmt.decode_entry(record)[1], position)
+            self._add(fmt.decode_entry(record).index, position)
         elif record.type is RecordType.STATE:
             return int(fmt.STATE.unpack(record.fields)[2])
         elif record.type in (RecordType.SNAPSHOT, RecordType.RESTORE):
             if record.type is RecordType.RESTORE:
                 self._spans.clear()
-            return fmt.decode_snapshot(record)[0]
+            return fmt.decode_snapshot(record).index
         return 0
 
     def _add(self, index: int, position: _Position) -> None:
@@ -171,7 +171,7 @@ class Cursor:
                 header, offset = self._header(sequence, reader)
                 records = fmt.read_records(reader, offset, header.chain)
                 entry = next((record for record in records if record.type is RecordType.ENTRY), None)
-            if entry is not None and fmt.decode_entry(entry)[1] <= index:
+            if entry is not None and fmt.decode_entry(entry).index <= index:
                 return _Position(sequence, offset, header.chain)
         raise EntriesUnavailable(f"the log on disk lacks entry {index}")
 

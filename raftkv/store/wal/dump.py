@@ -58,7 +58,7 @@ def _dump_segment(name: str, reader: Reader, contents: WalContents, out: TextIO,
     term, vote, commit = header.hard_state
     out.write(
         f"{name} segment {header.sequence} chain={header.chain:08x} term={term} vote={vote:x} commit={commit} "
-        f"snapshot={header.snapshot[0]} identity={header.identity.hex()}\n"
+        f"snapshot={header.snapshot.index} identity={header.identity.hex()}\n"
     )
     group_start = offset
     for record in fmt.read_records(reader, offset, header.chain):

@@ -118,14 +118,39 @@ class LogRecord(NamedTuple):
     crc: int
 
 
+class LoggedEntry(NamedTuple):
+    """An entry as the log holds it. `kind` is the value of an `EntryKind`."""
+
+    term: int
+    index: int  # type: ignore[assignment]
+    kind: int
+    data: bytes
+
+
+class LoggedState(NamedTuple):
+    """The hard state as the log holds it. `voted_for` is 0 without a vote in `term`."""
+
+    term: int
+    voted_for: int
+    commit: int
+
+
+class LoggedSnapshot(NamedTuple):
+    """The entry up to which the log is compacted, and the encoded configuration there."""
+
+    index: int  # type: ignore[assignment]
+    term: int
+    conf_state: bytes
+
+
 class SegmentHeader(NamedTuple):
     """State at the start of a segment, so that it can be read without earlier segments."""
 
     sequence: int
     chain: int
     salt: int
-    hard_state: tuple[int, int, int]
-    snapshot: tuple[int, int, bytes]
+    hard_state: LoggedState
+    snapshot: LoggedSnapshot
     identity: bytes
 
 
@@ -154,16 +179,16 @@ def encode_record(kind: RecordType, payload: bytes, chain: int) -> tuple[bytes, 
     return b"".join((_HEADER.pack(length, kind, crc), payload, bytes(-(HEADER_BYTES + length) % 8))), crc
 
 
-def decode_entry(record: LogRecord) -> tuple[int, int, int, bytes]:
-    """Return the term, index, kind and data of an entry."""
+def decode_entry(record: LogRecord) -> LoggedEntry:
+    """Return the entry in an ENTRY record."""
     term, index, kind = ENTRY.unpack(record.fields)
-    return term, index, kind, record.data
+    return LoggedEntry(term, index, kind, record.data)
 
 
-def decode_snapshot(record: LogRecord) -> tuple[int, int, bytes]:
-    """Return the index, term and conf state of a snapshot."""
+def decode_snapshot(record: LogRecord) -> LoggedSnapshot:
+    """Return the snapshot in a SNAPSHOT or RESTORE record."""
     index, term = SNAPSHOT.unpack(record.fields)
-    return index, term, record.data
+    return LoggedSnapshot(index, term, record.data)
 
 
 def encode_marker(offset: int, group_start: int, chain: int, salt: int) -> bytes:
@@ -206,8 +231,8 @@ def decode_header(path: str, reader: Reader) -> tuple[SegmentHeader, int]:
         raise CorruptLog(path, 0, "the segment header is damaged")
     sequence, chain, salt, term, vote, commit, index, snapshot_term, size = _SEGMENT.unpack_from(record.data)
     rest = record.data[_SEGMENT.size :]
-    snapshot = index, snapshot_term, rest[:size]
-    return SegmentHeader(sequence, chain, salt, (term, vote, commit), snapshot, rest[size:]), record.end
+    hard_state, snapshot = LoggedState(term, vote, commit), LoggedSnapshot(index, snapshot_term, rest[:size])
+    return SegmentHeader(sequence, chain, salt, hard_state, snapshot, rest[size:]), record.end
 
 
 def read_records(reader: Reader, offset: int, chain: int) -> Iterator[LogRecord]:

@@ -27,7 +27,16 @@ from typing import Protocol
 from raftkv.store.wal import extent, votes
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.cursor import Cursor
-from raftkv.store.wal.format import CorruptLog, LogRecord, RecordType, SegmentHeader, WalError
+from raftkv.store.wal.format import (
+    CorruptLog,
+    LoggedEntry,
+    LoggedSnapshot,
+    LoggedState,
+    LogRecord,
+    RecordType,
+    SegmentHeader,
+    WalError,
+)
 from raftkv.store.wal.reader import Reader
 from raftkv.store.wal.retired import delete_retired, retire
 from raftkv.system.disk import Disk, File
@@ -75,19 +84,22 @@ class RecordGroup:
     identity: bytes = b""
 
 
+_NO_STATE = LoggedState(term=0, voted_for=0, commit=0)
+_NO_SNAPSHOT = LoggedSnapshot(index=0, term=0, conf_state=b"")
+
+
 @dataclass(slots=True)
 class WalContents:
     """Contents of an opened log.
 
-    `entries` are (term, index, kind, data). `hard_state` is (term, vote, commit), `snapshot` (index, term, conf state).
     `repaired` describes what `Wal.repair` will repair, if anything: the end of the log, or a copy of the vote. `losses`
     and `recovering` are those of `votes.Vote` after that.
     """
 
     identity: bytes
-    hard_state: tuple[int, int, int] = (0, 0, 0)
-    entries: list[tuple[int, int, int, bytes]] = field(default_factory=list)
-    snapshot: tuple[int, int, bytes] = (0, 0, b"")
+    hard_state: LoggedState = _NO_STATE
+    entries: list[LoggedEntry] = field(default_factory=list)
+    snapshot: LoggedSnapshot = _NO_SNAPSHOT
     repaired: str | None = None
     losses: int = 0
     recovering: bool = False
@@ -98,20 +110,20 @@ class WalContents:
         An entry replaces all entries with the same or a higher index. A snapshot removes the entries that it covers.
         """
         if record.type is RecordType.STATE:
-            self.hard_state = fmt.STATE.unpack(record.fields)
+            self.hard_state = LoggedState(*fmt.STATE.unpack(record.fields))
         elif record.type is RecordType.SNAPSHOT:
             self.snapshot = fmt.decode_snapshot(record)
             if self.entries:
-                del self.entries[: max(0, self.snapshot[0] + 1 - self.entries[0][1])]
+                del self.entries[: max(0, self.snapshot.index + 1 - self.entries[0].index)]
         elif record.type is RecordType.RESTORE:
             self.snapshot = fmt.decode_snapshot(record)
             self.entries.clear()
         elif record.type is RecordType.ENTRY:
             entry = fmt.decode_entry(record)
-            if self.entries and entry[1] <= self.entries[-1][1]:
-                del self.entries[max(0, entry[1] - self.entries[0][1]) :]
+            if self.entries and entry.index <= self.entries[-1].index:
+                del self.entries[max(0, entry.index - self.entries[0].index) :]
             self.entries.append(entry)
-            return entry[1]
+            return entry.index
         elif record.type is RecordType.IDENTITY:
             self.identity += record.data
         return 0
@@ -123,12 +135,12 @@ class WalContents:
         segments that it covered may already be deleted. The first remaining entry then shows how far the log was
         compacted, or the commit index if no entry is left.
         """
-        return self.entries[0][1] - 1 if self.entries else max(self.snapshot[0], self.hard_state[2])
+        return self.entries[0].index - 1 if self.entries else max(self.snapshot.index, self.hard_state.commit)
 
     def latest_vote(self) -> tuple[int, int]:
         """Return the highest term of the hard state, the snapshot and the entries, and the vote in it or 0."""
-        term = max(self.snapshot[1], self.entries[-1][0] if self.entries else 0)
-        return (term, 0) if term > self.hard_state[0] else (self.hard_state[0], self.hard_state[1])
+        term = max(self.snapshot.term, self.entries[-1].term if self.entries else 0)
+        return (term, 0) if term > self.hard_state.term else (self.hard_state.term, self.hard_state.voted_for)
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -453,7 +465,9 @@ class Wal:
         sequence = self._segments[-1].sequence + 1 if self._segments else 0
         last, salt = self._written, self._disk.salt()
         header = fmt.encode_header(
-            SegmentHeader(sequence, last.chain, salt, last.hard_state, last.snapshot, last.identity)
+            SegmentHeader(
+                sequence, last.chain, salt, LoggedState(*last.hard_state), LoggedSnapshot(*last.snapshot), last.identity
+            )
         )
         path = f"{self._directory}/{segment_name(sequence)}"
         file, size = self._allocate(path + ".tmp", len(header) + needed)
@@ -508,7 +522,7 @@ class Wal:
         copies = votes.read_copies(self._disk, self._directory)
         vote = votes.newest(copies, contents.identity, contents.latest_vote())
         self._votes = votes.VoteFiles(self._disk, copies, vote)
-        contents.hard_state = vote.term, vote.voted_for, contents.hard_state[2]
+        contents.hard_state = LoggedState(vote.term, vote.voted_for, contents.hard_state.commit)
         contents.losses = vote.losses + int(self._lost_end)
         contents.recovering = vote.recovering or self._lost_end
         torn = [] if contents.repaired is None else [contents.repaired]
@@ -528,7 +542,7 @@ class Wal:
         first, last = self._segments[0], self._segments[-1]
         if last.sequence < known.last:
             raise CorruptLog(last.path, self._position, f"segment {known.last} is missing after this one")
-        complete = bool(contents.entries) and contents.entries[0][1] <= contents.snapshot[0] + 1
+        complete = bool(contents.entries) and contents.entries[0].index <= contents.snapshot.index + 1
         if first.sequence > known.first and not complete:
             raise CorruptLog(first.path, 0, f"segment {known.first} is missing before this one")
         if last.sequence > known.last:

@@ -215,14 +215,14 @@ def check_fenced(history: History, model: Model) -> None:
     Raises:
         Violation: a token was used after a greater one.
     """
-    newest = 0, 0
+    last_token = used_at = 0
     for revision, version in model.versions.get(GUARDED, ()):
         assert version is not None
         request = history.operations[int(version.value) - 1].request
         assert isinstance(request, rpc_pb2.TxnRequest)
         token = request.compare[0].create_revision
-        if token < newest[0]:
+        if token < last_token:
             raise Violation(
-                f"I18: token {token} was used at revision {revision}, after token {newest[0]} at revision {newest[1]}"
+                f"I18: token {token} was used at revision {revision}, after token {last_token} at revision {used_at}"
             )
-        newest = token, revision
+        last_token, used_at = token, revision

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from raftkv.client import Client, ClientError, Member, rpcs
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
+from raftkv.store.wal import LoggedEntry
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.log import Wal, WalContents
 from raftkv.store.wal.reader import Reader
@@ -28,7 +29,6 @@ from raftkv.testing.workload.recorder import WRITES, Recorder
 
 _NORMAL = 0
 _EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
-Entry = tuple[int, int, int, bytes]
 """A log entry: term, index, kind and data."""
 
 
@@ -212,7 +212,7 @@ def check(
     recorder: Recorder,
     settled: Settled,
     summary: WorkloadSummary,
-    compacted: Mapping[int, Entry] | None = None,
+    compacted: Mapping[int, LoggedEntry] | None = None,
 ) -> None:
     """Check the recorded responses and the members' final keys against the committed log.
 
@@ -261,7 +261,9 @@ def check(
             raise Violation(f"I11: the accesses to {key!r} are not linearizable")
 
 
-def common_log(cluster: CheckedCluster, index: int, compacted: Mapping[int, Entry] | None = None) -> list[Entry]:
+def common_log(
+    cluster: CheckedCluster, index: int, compacted: Mapping[int, LoggedEntry] | None = None
+) -> list[LoggedEntry]:
     """Return all committed entries. Up to `index`, members must have the same ones (I3). Later ones need a majority.
 
     A member may have replaced its first entries with a snapshot. Each such entry must still be in the log files of
@@ -270,13 +272,15 @@ def common_log(cluster: CheckedCluster, index: int, compacted: Mapping[int, Entr
     Raises:
         Violation: an entry up to `index` differs between members, or is missing everywhere.
     """
-    logs: list[dict[int, Entry]] = []
+    logs: list[dict[int, LoggedEntry]] = []
     for member in cluster.members:
         directory = log_directory(member.data)
         wal, contents = Wal.open(OsDisk(), str(directory))
         wal.close()
-        logs.append(_compacted_entries(directory, contents.snapshot[0]) | {one[1]: one for one in contents.entries})
-    common: list[Entry] = []
+        logs.append(
+            _compacted_entries(directory, contents.snapshot.index) | {one.index: one for one in contents.entries}
+        )
+    common: list[LoggedEntry] = []
     while True:
         found = [log.get(len(common) + 1) for log in logs]
         there = {*found, (compacted or {}).get(len(common) + 1)} - {None}
@@ -288,12 +292,12 @@ def common_log(cluster: CheckedCluster, index: int, compacted: Mapping[int, Entr
         common.append(entry)
 
 
-def _compacted_entries(directory: Path, last: int) -> dict[int, Entry]:
+def _compacted_entries(directory: Path, last: int) -> dict[int, LoggedEntry]:
     """Return the committed entries up to an index that are still in the segments of a log, by index.
 
     A member that falls behind loses the start of its log to a snapshot, whatever its own --snapshot-count is.
     """
-    found: dict[int, Entry] = {}
+    found: dict[int, LoggedEntry] = {}
     log = WalContents(b"")
     for path in sorted(directory.glob("*.wal")) if last else ():
         with contextlib.closing(OsDisk().open(str(path), writable=False)) as file:
@@ -302,9 +306,9 @@ def _compacted_entries(directory: Path, last: int) -> dict[int, Entry]:
             for record in fmt.read_records(reader, offset, header.chain):
                 if record.type is fmt.RecordType.MARKER:
                     # A commit index precedes the entries of its group, so it counts only at the group's end.
-                    commit = log.hard_state[2]
-                    found.update((one[1], one) for one in log.entries if one[1] <= min(commit, last))
-                    log.entries = [one for one in log.entries if one[1] > commit]
+                    commit = log.hard_state.commit
+                    found.update((one.index, one) for one in log.entries if one.index <= min(commit, last))
+                    log.entries = [one for one in log.entries if one.index > commit]
                 elif record.type is not fmt.RecordType.SNAPSHOT:
                     log.add(record)
     return found

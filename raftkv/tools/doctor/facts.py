@@ -188,8 +188,10 @@ class Observation:
     @property
     def published_version(self) -> str:
         """The version of raftkv that the member has published, with its cluster version; empty if it is unknown."""
-        found = published_release(self.after, self.id)
-        return f"raftkv {found[0]}, which supports cluster version {found[1]:g}" if found else ""
+        if not (found := published_release(self.after, self.id)):
+            return ""
+        release, cluster_version = found
+        return f"raftkv {release}, which supports cluster version {cluster_version:g}"
 
     @property
     def is_raftkv(self) -> bool:

@@ -187,5 +187,5 @@ class LabCluster(Cluster):
         link = envelope.sender.name, envelope.receiver.name
         delays = sum(fault.kind == "delay" and link in self._links_of.get(fault, ()) for fault in self.faults)
         seconds = LINK_SECONDS + delays * DELAY_SECONDS
-        way = {"from": link[0], "to": link[1], "fate": envelope.fate, "seconds": seconds}
+        way = {"from": envelope.sender.name, "to": envelope.receiver.name, "fate": envelope.fate, "seconds": seconds}
         self.event_log.add("message", way | describe_message(envelope.message))

@@ -133,8 +133,8 @@ class ReadableLog:
             if item is None:
                 runs.append(Run(after_damage=True))
             elif isinstance(item, SegmentHeader):
-                self.identity, self.snapshot_index = item.identity, item.snapshot[0]
-                runs[-1].commit = max(runs[-1].commit, item.hard_state[2], self.snapshot_index)
+                self.identity, self.snapshot_index = item.identity, item.snapshot.index
+                runs[-1].commit = max(runs[-1].commit, item.hard_state.commit, self.snapshot_index)
             else:
                 self._add(item, runs)
         ends_in_damage = runs[-1].after_damage and not runs[-1].entries
@@ -158,7 +158,7 @@ class ReadableLog:
         if record.type is RecordType.STATE:
             commit = fmt.STATE.unpack(record.fields)[2]
         else:
-            commit = self.snapshot_index = fmt.decode_snapshot(record)[0]
+            commit = self.snapshot_index = fmt.decode_snapshot(record).index
         if record.type is RecordType.RESTORE:
             # The commit index that precedes this record is about the received store, not about the replaced entries.
             runs[-1:] = [Run(commit=runs[-1].commit)]

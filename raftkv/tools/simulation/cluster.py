@@ -87,10 +87,10 @@ class SimulatedCluster:
             for number, config in enumerate(configs)
         }
         """Machine number of each member."""
-        self._listed: tuple[int, dict[NodeId, tuple[str, ...]]] = (
-            0,
-            {member: configs[number].initial_advertise_peer_urls for member, number in self.members.items()},
-        )
+        self._listed_at = 0
+        self._listed_urls = {
+            member: configs[number].initial_advertise_peer_urls for member, number in self.members.items()
+        }
         """The newest member list that any member has applied: its log index, and the URLs of each member."""
         self.replaced: set[NodeId] = set()
         """Members that have been replaced. The new member has the same machine."""
@@ -126,7 +126,7 @@ class SimulatedCluster:
 
         An old list may name a removed member whose URL now belongs to another. Two machines cannot have one address.
         """
-        is_reused = any(urls == tuple(member.peerURLs) for one, urls in self._listed[1].items() if one != member.ID)
+        is_reused = any(urls == tuple(member.peerURLs) for one, urls in self._listed_urls.items() if one != member.ID)
         return self.awaits_machine(member.ID) and not (is_reused and member.ID in self.invariants.removed)
 
     def join(self, member: NodeId, known: peer_pb2.KnownMembers) -> int:
@@ -153,9 +153,9 @@ class SimulatedCluster:
             # With --auto-rejoin, the cluster recognizes a member without data by its URL, which must then be current.
             outdated = config.auto_rejoin and machine.url not in config.initial_advertise_peer_urls
             first_start = not (machine.starts or outdated)
-            if first_start or not self.invariants.elections or (remembered and not self._listed[0]):
+            if first_start or not self.invariants.elections or (remembered and not self._listed_at):
                 return config
-        listed = {f"m{self.members.get(one, one)}": urls for one, urls in self._listed[1].items()}
+        listed = {f"m{self.members.get(one, one)}": urls for one, urls in self._listed_urls.items()}
         return replace(
             config,
             initial_advertise_peer_urls=(machine.url,),
@@ -424,8 +424,9 @@ class SimulatedCluster:
             self.scheduler.after(0.0, self._stop_all)
             return
         membership = process.replica.state.membership
-        if membership.changed_at > self._listed[0]:
-            self._listed = membership.changed_at, {one.ID: tuple(one.peerURLs) for one in membership.members}
+        if membership.changed_at > self._listed_at:
+            self._listed_at = membership.changed_at
+            self._listed_urls = {one.ID: tuple(one.peerURLs) for one in membership.members}
         try:
             if process in self.audits:
                 self.audits[process]()

@@ -16,9 +16,10 @@ from raftkv.tools.simulation.machine import Machine
 def read_log(disk: FaultyDisk, directory: str) -> WalContents | None:
     """Return the contents of a log, or None if it is missing or refused. `disk` should be a copy."""
     try:
-        return Wal.open(disk, directory)[1]
+        _, contents = Wal.open(disk, directory)
     except (RefusedLog, FileNotFoundError):
         return None
+    return contents
 
 
 def holds(machine: Machine, index: int, term: int) -> bool:
@@ -29,7 +30,9 @@ def holds(machine: Machine, index: int, term: int) -> bool:
 
 def log_holds(log: WalContents | None, index: int, term: int) -> bool:
     """Return whether a result of `read_log` holds an entry, or a snapshot of its index."""
-    return log is not None and (index <= log.snapshot[0] or any(one[:2] == (term, index) for one in log.entries))
+    return log is not None and (
+        index <= log.snapshot.index or any((one.term, one.index) == (term, index) for one in log.entries)
+    )
 
 
 def lost_change(leader: RaftNode, invariants: Invariants, machine_of: Callable[[NodeId], Machine | None]) -> int:

@@ -35,7 +35,7 @@ class DurabilityChecks:
         durable, term = node.log.durable, node.log.term(node.log.durable)
         if term is not None and not process.wal.holds(durable, term):
             raise Violation(f"I9: {node.id:x} takes entry {durable} of term {term} for durable, but its disk lacks it")
-        manifest = process.replica.state.store.backend.durable[0]
+        manifest = process.replica.state.store.backend.durable.manifest
         if manifest and manifest is not self._manifests.get(node.id):
             self._manifests[node.id] = manifest
             index, term = applied_position(meta_of(decode_manifest(MANIFEST, manifest)))

@@ -108,13 +108,16 @@ class Invariants:
         disk, node = process.machine.disk, process.replica.node
         before = self._last_start.get(node.id)
         self._last_start[node.id] = disk, disk.mishaps, node.losses
-        if before is not None and before[0] is not disk and node.id not in self._took_part:
+        if before is None:
+            return
+        old_disk, mishaps, losses = before
+        if old_disk is not disk and node.id not in self._took_part:
             # Forget what the member sent with its earlier volume. No other member received its term, so none can tell
             # this start from a first one.
             self._terms.pop(node.id, None)
             self._acknowledged.pop(node.id, None)
-            self._votes = {key: vote for key, vote in self._votes.items() if key[0] != node.id}
-        if before is not None and before[:2] == (disk, disk.mishaps) and node.losses > before[2]:
+            self._votes = {(voter, term): vote for (voter, term), vote in self._votes.items() if voter != node.id}
+        if old_disk is disk and mishaps == disk.mishaps and node.losses > losses:
             raise Violation(f"I42: {node.id:x} is recovering, although only its process has crashed")
 
     def sent(self, message: Message) -> None:
@@ -254,7 +257,8 @@ class Invariants:
         leader = self._leaders.setdefault(node.term, node.id)
         if leader != node.id:
             raise Violation(f"I1 election safety: {leader:x} and {node.id:x} lead term {node.term}")
-        if self._leading.get(node.id) is not replica or self._led.get(node.id, (0, 0))[0] != node.term:
+        led_term, _ = self._led.get(node.id, (0, 0))
+        if self._leading.get(node.id) is not replica or led_term != node.term:
             self.elections += 1
             self.on_leader.fire(process.number)
         self._leading[node.id] = replica
@@ -290,7 +294,8 @@ class Invariants:
             if found is None:
                 self._entries[index, entry.term] = entry, previous or 0
                 continue
-            if found[1] != previous or (found[0] is not entry and found[0].data != entry.data):
+            known, known_previous = found
+            if known_previous != previous or (known is not entry and known.data != entry.data):
                 raise Violation(
                     f"I3 log matching: {node.id:x} has a different entry {index} of term {entry.term}, or before it"
                 )

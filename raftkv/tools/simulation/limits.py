@@ -49,11 +49,12 @@ These constants must not be `Final`, or compiled modules would ignore the replac
 @contextmanager
 def limited(limits: dict[str, float]) -> Iterator[None]:
     """Override constants named in `LIMITS` in the whole Python process, until the context ends."""
-    real = {name: getattr(LIMITS[name][0], name) for name in limits}
+    modules = {name: module for name, (module, _) in LIMITS.items()}
+    real = {name: getattr(modules[name], name) for name in limits}
     try:
         for name, value in limits.items():
-            setattr(LIMITS[name][0], name, value)
+            setattr(modules[name], name, value)
         yield
     finally:
         for name, value in real.items():
-            setattr(LIMITS[name][0], name, value)
+            setattr(modules[name], name, value)

@@ -122,7 +122,7 @@ class LogFaults(StoreFaults):
             if process is None or process.replica.node.role is not Role.LEADER:
                 return
             points = process.replica.state.membership.points
-            if len(points) > 1 and points[-2][1].voters == before != points[-1][1].voters:
+            if len(points) > 1 and points[-2].conf_state.voters == before != points[-1].conf_state.voters:
                 end()
                 self._forget_change(rng, process, before)
 
@@ -221,7 +221,8 @@ class LogFaults(StoreFaults):
     def _held_elsewhere(self, machine: Machine, log: WalContents) -> bool:
         """Whether the log of another voter durably holds all entries of this one."""
         cluster = self._cluster
-        term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.snapshot[0])
+        last = log.entries[-1] if log.entries else log.snapshot
+        term, index = last.term, last.index
         # Ignore machines with a substitute volume, whose entries vanish when the original volume is mounted again.
         others = [one for one in map(cluster.machine_of, cluster.invariants.voters) if one and one.unmounted is None]
         return any(other is not machine and other.flipped is None and holds(other, index, term) for other in others)

@@ -423,19 +423,22 @@ class Process(SimulatedHost):
     def _check_known_peers(self, membership: Membership, contents: WalContents) -> None:
         """Check that the file `known-peers` has every current member whose messages were ever accepted (I37)."""
         machine, member = self.machine, self.identity.member_id
-        if contents.hard_state[0] and not machine.rolled_back:
+        if contents.hard_state.term and not machine.rolled_back:
             known = KnownPeers(machine.disk.copy(machine.data_dir.path), machine.data_dir.path)
             for peer in sorted(machine.known_peers.get(member, set()) & membership.peers.keys()):
                 if peer not in known:
                     self._owner.fail(f"I37: {member:x} has forgotten its known peer {peer:x}")
 
     def _check_repair(self) -> None:
-        """Check the files, if a repair has replaced the store since the last call (I34)."""
+        """Check that no repair since the last call has lost an applied entry, a term or a vote (I34)."""
         repairing, self._repairing, machine = self._repairing, None, self.machine
-        if repairing is not None and repairing[0] != self._repairs.repairs:
-            member = Identity.decode(repairing[1].identity).member_id
+        if repairing is None:
+            return
+        repairs, log = repairing
+        if repairs != self._repairs.repairs:
+            member = Identity.decode(log.identity).member_id
             try:
-                self._owner.repair_checks.repaired(member, machine.disk, machine.data_dir, repairing[1])
+                self._owner.repair_checks.repaired(member, machine.disk, machine.data_dir, log)
             except Violation as violation:
                 self._owner.fail(str(violation))
 

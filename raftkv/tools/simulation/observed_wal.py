@@ -15,12 +15,12 @@ class ObservedWal:
         self._wal = wal
         self._encoded: deque[tuple[int, list[tuple[int, int]]]] = deque()
         """For each group that waits: the index of its snapshot or 0, and the index and term of its entries."""
-        self._snapshot_index = 0 if contents is None else contents.snapshot[0]
+        self._snapshot_index = 0 if contents is None else contents.snapshot.index
         self._terms = {index: term for term, index, _, _ in contents.entries} if contents is not None else {}
         self._last = max(self._terms, default=0)
         self.written = set(self._terms.items())
         """Index and term of every entry that has been durable, even if it was replaced later."""
-        self._point = contents.snapshot[0] if contents is not None else 0
+        self._point = contents.snapshot.index if contents is not None else 0
 
     def encode(
         self, hard_state: tuple[int, int, int] | None, entries: Iterable[EntryLike], **options: Any

@@ -8,7 +8,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable
 
-from raftkv.raft import ConfState, NodeId
+from raftkv.raft import NOBODY, ConfState, NodeId
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import CORRUPT
 from raftkv.replica.state.state_machine import applied_position
@@ -35,11 +35,14 @@ def is_intact(disk: FaultyDisk, data_dir: DataDir, backend: Backend) -> bool:
         list(found.view().records())
     except StoreDamaged:
         return False
-    return found.durable[0] == backend.durable[0] and backend.damage is None
+    return found.durable.manifest == backend.durable.manifest and backend.damage is None
 
 
 class RepairChecks:
-    """The checks of all repairs in one cluster (I34 to I36). A check that fails raises `Violation`."""
+    """The checks of all repairs in one cluster. A check that fails raises `Violation`.
+
+    A repair loses nothing (I34), is made only where a member differs (I35), and leaves a majority running (I36).
+    """
 
     def __init__(self) -> None:
         self.repairs = self.differences = 0
@@ -108,7 +111,7 @@ class RepairChecks:
             raise Violation(f"I36: {member:x} leaves for a repair, but the remaining voters are no majority")
 
     def repaired(self, member: NodeId, disk: FaultyDisk, data_dir: DataDir, before: WalContents) -> None:
-        """Check the files after a repair (I34).
+        """Check that a repair has installed the majority's store, and kept the term and the vote (I34).
 
         Args:
             member: the ID of the repaired member.
@@ -128,9 +131,11 @@ class RepairChecks:
         if mark and not self.is_contested(mark):
             raise Violation(f"I34: {member:x} has installed a store that no majority has")
         self._note(member, mark)
-        old, new = before.hard_state[:2], Wal.open(disk.copy(data_dir.wal), data_dir.wal)[1].hard_state[:2]
+        _, after = Wal.open(disk.copy(data_dir.wal), data_dir.wal)
+        old, new = before.hard_state, after.hard_state
         # A member that has not voted in its term may do so during the repair.
-        if new[0] < old[0] or (new[0] == old[0] and old[1] not in (0, new[1])):
+        vote_changed = new.term == old.term and old.voted_for not in (NOBODY, new.voted_for)
+        if new.term < old.term or vote_changed:
             raise Violation(f"I34: the repair has changed term and vote of {member:x} from {old} to {new}")
         if len(differed := self._directories(disk, data_dir)) > 1:
             raise Violation(f"I34: {member:x} is repaired although it has differed again: {differed}")
@@ -167,7 +172,7 @@ class RepairChecks:
         if len(directories) < 2:
             return False
         self.check_quarantined()
-        self._differed = [one for one in self._differed if one[0] is not disk]
+        self._differed = [(owner, directory, files) for owner, directory, files in self._differed if owner is not disk]
         for directory in directories:
             for name in disk.list(directory):
                 disk.lose(os.path.join(directory, name))

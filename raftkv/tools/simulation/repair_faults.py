@@ -77,7 +77,7 @@ class RepairFaults(RejoinFaults):
             cluster.start(number)
 
         if (process := self._victim(number)) is not None:
-            image = process.replica.state.store.backend.durable[0]
+            image = process.replica.state.store.backend.durable.manifest
             self._later(2 * seconds, put_back, machine.disk, process.identity.member_id, image)
         return number
 
@@ -87,7 +87,7 @@ class RepairFaults(RejoinFaults):
         numbers = rng.sample(self._cluster.in_service, min(2, len(self._cluster.in_service)))
         for process in list(filter(None, map(self._victim, numbers))):
             disk = process.machine.disk
-            segments = process.replica.state.store.backend.durable[1]
+            segments = process.replica.state.store.backend.durable.segments
             files = [segment.file for segment in segments if segment.file and segment.file.values_bytes]
             if files and (file := rng.choice(files)).path in disk.synced_files(process.machine.data_dir.store):
                 disk.flip(file.path, rng.randrange(file.values_bytes), rng.randrange(8))

@@ -27,7 +27,7 @@ class StoredData(NamedTuple):
     @property
     def applied_index(self) -> int:
         """The index of the last entry in the store; 0 without one."""
-        return 0 if self.store is None else applied_position(self.store.backend)[0]
+        return 0 if self.store is None else applied_position(self.store.backend).index
 
     def put_keys(self) -> set[bytes]:
         """Return the keys in the store, and those that the log puts. Deletions and transactions are ignored."""
@@ -48,7 +48,9 @@ def read_data(machine: Machine) -> StoredData:
     if log is None:
         return StoredData(None, None)
     try:
-        return StoredData(log, Store(open_backend(disk.copy(paths.store, durable=True), paths.store, log.snapshot[0])))
+        return StoredData(
+            log, Store(open_backend(disk.copy(paths.store, durable=True), paths.store, log.snapshot.index))
+        )
     except StoreDamaged:
         return StoredData(log, None)
 
@@ -85,7 +87,7 @@ def _check_member(cluster: SimulatedCluster, member: NodeId, data: StoredData) -
     if log is None:
         return
     for term, index, _, payload in log.entries:
-        known = committed[index - 1] if index <= min(log.hard_state[2], len(committed)) else None
+        known = committed[index - 1] if index <= min(log.hard_state.commit, len(committed)) else None
         if known is not None and (known.term, known.data) != (term, payload):
             raise Violation(f"I5: the disk of member {machine.number} has another entry {index} than was committed")
     if data.applied_index < log.compacted() and not (lost_tail or machine.needs_repair or _differs(cluster, member)):

@@ -28,7 +28,7 @@ class Trace(logging.Handler):
     def run(self) -> Result:
         """Run the simulation."""
         logger = logging.getLogger("raftkv")
-        before = logger.level, logger.propagate
+        level, propagate = logger.level, logger.propagate
         logger.addHandler(self)
         logger.setLevel(logging.INFO)
         logger.propagate = False
@@ -38,8 +38,8 @@ class Trace(logging.Handler):
             # Disable logging, because killed processes still log when their tasks are freed.
             logging.disable(logging.CRITICAL)
             logger.removeHandler(self)
-            logger.setLevel(before[0])
-            logger.propagate = before[1]
+            logger.setLevel(level)
+            logger.propagate = propagate
 
     def lines(self) -> list[str]:
         """Return the trace in order of time."""

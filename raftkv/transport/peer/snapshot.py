@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
 from google.protobuf.message import DecodeError
@@ -127,6 +127,21 @@ async def send_snapshot(
     await _Sender(connect, head, read, bytes_per_second).run()
 
 
+class _Chunk(NamedTuple):
+    offset: int
+    data: bytes
+
+    @property
+    def end(self) -> int:
+        return self.offset + len(self.data)
+
+
+class _Transfer(NamedTuple):
+    id: int
+    size_bytes: int
+    message: InstallSnapshot
+
+
 class _Sender:
     """The sending side of one transfer.
 
@@ -140,8 +155,8 @@ class _Sender:
         self._read = read
         self._bytes_per_second = bytes_per_second
         self._clock = asyncio.get_running_loop().time
-        self._kept: deque[tuple[int, bytes]] = deque()
-        """The offset and the data of recent reads."""
+        self._kept: deque[_Chunk] = deque()
+        """Recent reads."""
         self._acknowledged = self._read_bytes = self._checksum = 0
         self._connected = False
         """Whether the connection of the current call has opened."""
@@ -208,7 +223,7 @@ class _Sender:
         self._acknowledged = max(self._acknowledged, min(offset, self._read_bytes))
         if self._began_at < 0:
             self._began_at = self._acknowledged
-        while self._kept and self._kept[0][0] + len(self._kept[0][1]) <= self._acknowledged:
+        while self._kept and self._kept[0].end <= self._acknowledged:
             self._kept.popleft()
         self._changed.set()
 
@@ -259,10 +274,10 @@ class _Sender:
     async def _data_at(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes, which are read from the store unless an earlier call has sent them."""
         if offset < self._read_bytes:
-            start, data = next(kept for kept in self._kept if offset < kept[0] + len(kept[1]))
+            start, data = next(kept for kept in self._kept if offset < kept.end)
             return data[offset - start : offset - start + length]
         data = await self._read(offset, length)
-        self._kept.append((offset, data))
+        self._kept.append(_Chunk(offset, data))
         self._read_bytes += len(data)
         self._checksum = crc32c(data, self._checksum)
         return data
@@ -338,14 +353,14 @@ class SnapshotService:
             transfer.count_calls(-1)
 
     async def _transfer_of(self, head: peer_pb2.SnapshotPart, message: InstallSnapshot) -> "_Receiver":
-        latest, identity = self._latest, (head.transfer_id, head.size, message)
+        latest, identity = self._latest, _Transfer(head.transfer_id, head.size, message)
         if latest is not None and latest.identity == identity:
             return latest
         if head.offset:
             raise StatusError(Code.NOT_FOUND, "raftkv: this member no longer has the beginning of the snapshot")
         # A term has one leader, which sends one snapshot at a time. So the older transfer will not continue, although
         # its connection may still seem open.
-        if latest is not None and not latest.complete and message.term >= latest.identity[2].term:
+        if latest is not None and not latest.complete and message.term >= latest.identity.message.term:
             latest.abandon(Code.ABORTED, "raftkv: a newer snapshot has replaced this one")
             await self._wait_idle()
             if self._latest is not latest:
@@ -373,11 +388,8 @@ class _Receiver:
     2. The sink works in a task of its own, so that no error is lost with a cancelled call.
     """
 
-    def __init__(
-        self, identity: tuple[int, int, InstallSnapshot], index_bytes: int, sink: Sink, reconnect_seconds: float
-    ) -> None:
+    def __init__(self, identity: _Transfer, index_bytes: int, sink: Sink, reconnect_seconds: float) -> None:
         self.identity = identity
-        """The ID of the transfer, the size of its store, and its message."""
         self.received_bytes = self._checksum = self._calls = 0
         self.complete = False
         """Whether the store has arrived, and was passed to `Sink.finish`."""
@@ -388,7 +400,7 @@ class _Receiver:
         self._failure: tuple[Code, str] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._progress_at = self._loop.time()
-        self._work = self._loop.create_task(self._run(partial(sink.reserve, identity[1], index_bytes)))
+        self._work = self._loop.create_task(self._run(partial(sink.reserve, identity.size_bytes, index_bytes)))
 
     def count_calls(self, change: int) -> None:
         """Record that a call of this transfer has begun (1) or ended (-1)."""
@@ -405,7 +417,7 @@ class _Receiver:
     async def take(self, part: peer_pb2.SnapshotPart) -> None:
         """Write what is new in a part, or install the store if the part is its hash. Errors are those of `settle`."""
         await self.settle()
-        sink, size = self._sink, self.identity[1]
+        sink, size = self._sink, self.identity.size_bytes
         if sink is None:
             return
         if part.offset > self.received_bytes or part.offset + len(part.data) > size:

@@ -5,11 +5,10 @@ import threading
 from collections.abc import Sequence
 from typing import Self
 
-from raftkv.store.wal import RefusedLog, Wal
+from raftkv.store.wal import LoggedEntry, RefusedLog, Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import MemberProcess
 from raftkv.testing.checkers.violation import Violation
-from raftkv.testing.workload.verdict import Entry
 
 READ_SECONDS = 1.0
 
@@ -18,7 +17,7 @@ class Archive:
     """Reads the logs of all members regularly, inside its `with` block."""
 
     def __init__(self, members: Sequence[MemberProcess]) -> None:
-        self.entries: dict[int, Entry] = {}
+        self.entries: dict[int, LoggedEntry] = {}
         self._members = members
         self._conflicts: list[str] = []
         self._stopping = threading.Event()
@@ -45,5 +44,8 @@ class Archive:
         wal, contents = Wal.open(OsDisk(), str(member.data / "member/wal"))
         wal.close()
         for entry in contents.entries:
-            if entry[1] <= contents.hard_state[2] and (known := self.entries.setdefault(entry[1], entry)) != entry:
+            if (
+                entry.index <= contents.hard_state.commit
+                and (known := self.entries.setdefault(entry.index, entry)) != entry
+            ):
                 self._conflicts.append(f"I3: {member} has committed {entry}, and another member {known}")

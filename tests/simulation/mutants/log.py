@@ -30,7 +30,7 @@ def acknowledges_before_fsync(original: Any) -> Any:
         batch, self._unsynced = self._unsynced, []
         groups = [group for _, group in batch if group is not None]
         if groups:
-            move = None if self._installation is None else self._installation[0]
+            move = None if self._installation is None else self._installation.move_into_place
             self._jobs.run(self._wal_thread, partial(self._write, groups, move), lambda: None)
         self._persisted(batch)
         return bool(batch)

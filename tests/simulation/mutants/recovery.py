@@ -27,7 +27,7 @@ from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.repair import StoreRepair
 from raftkv.store.engine.files import SegmentFile
-from raftkv.store.wal import WalContents
+from raftkv.store.wal import LoggedState, WalContents
 from tests.simulation.mutants.registry import replaces, searched, staged
 
 # Starting
@@ -149,7 +149,7 @@ def repairs_forget_votes(original: Any) -> Any:
     """A repair takes the term of the new store, without a vote."""
 
     def without_vote(self: StoreRepair, metadata: Any, loaded: Any) -> None:
-        self._voter._hard_state = (0, 0, 0)
+        self._voter._hard_state = LoggedState(term=0, voted_for=0, commit=0)
         original(self, metadata, loaded)
 
     return without_vote

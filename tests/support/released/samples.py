@@ -121,7 +121,7 @@ def record(file: Path) -> None:
         assert seen == _run_member(scratch / "b", sample / "encrypted", "--backup-recipient", str(identity.to_public()))
         store = Path(shutil.move(scratch / "a/m0", sample / "data"), "member/store")
         with closing(Backend(str(store))) as backend:
-            hashed = hash_state(Store(backend).view(), applied_position(backend)[0])
+            hashed = hash_state(Store(backend).view(), applied_position(backend).index)
         shutil.rmtree(store)
         shutil.move(scratch / "a/first", store)
         expected = {"seen": seen, "index": hashed.applied_index, "hash": [hashed.version, hashed.digest.hex()]}

@@ -11,7 +11,7 @@ from raftkv.backup.snapshot import EtcdFile, OfflineError
 from raftkv.backup.snapshot.bbolt.pages import META, META_BYTES, fnv1a
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryKind
-from raftkv.store.wal import RefusedLog, Wal, votes
+from raftkv.store.wal import LoggedEntry, RefusedLog, Wal, votes
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.dump import dump
 from raftkv.tools.simulation.disk import FaultyDisk
@@ -76,13 +76,13 @@ def wal(data: bytes) -> None:
     except RefusedLog:
         return
     log.repair()
-    last = contents.entries[-1] if contents.entries else (1, contents.snapshot[0], 0, b"")
-    if last[1] + 1 < 1 << 63:
-        log.write([log.encode(contents.hard_state, [Entry(last[0], last[1] + 1, EntryKind.NORMAL, b"added")])])
+    last = contents.entries[-1] if contents.entries else LoggedEntry(1, contents.snapshot.index, EntryKind.NORMAL, b"")
+    if last.index + 1 < 1 << 63:
+        log.write([log.encode(contents.hard_state, [Entry(last.term, last.index + 1, EntryKind.NORMAL, b"added")])])
         log.close()
         _, again = Wal.open(disk, "wal", SEGMENT_BYTES)
         assert again.repaired is None
-        assert again.entries[-1][3] == b"added"
+        assert again.entries[-1].data == b"added"
         assert again.entries[:-1] == contents.entries
 
 
@@ -101,7 +101,7 @@ def wal_vote(data: bytes) -> None:
         assert copy[8:12] == struct.pack("<I", fmt.checksum(0, copy[12:])), "damage to one copy must be survived"
         return
     log.repair()
-    assert contents.hard_state[0] > 4 or contents.hard_state == (4, 7, 4)
+    assert contents.hard_state.term > 4 or contents.hard_state == (4, 7, 4)
     assert disk.read("wal/vote.0") == disk.read("wal/vote.1")
 
 

@@ -336,6 +336,6 @@ def durable(backend: Backend, directory: Path) -> tuple[int, int, int]:
     shutil.copytree(backend.files.directory, directory)
     copy = open_backend(directory)
     store = Store(copy)
-    found = applied_position(copy)[0], store.revision, store.count((b"", None))
+    found = applied_position(copy).index, store.revision, store.count((b"", None))
     copy.close()
     return found

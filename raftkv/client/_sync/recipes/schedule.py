@@ -51,8 +51,9 @@ class Run(Attempt[V]):
 
     def _tend(self) -> None:
         super()._tend()
-        if self._next[0] <= self._spec.now():
-            log.warning("%s is still running, and delays the run for %s", self._spec.describe(self.id), self._next[1])
+        due, due_text = self._next
+        if due <= self._spec.now():
+            log.warning("%s is still running, and delays the run for %s", self._spec.describe(self.id), due_text)
             self._next = math.inf, ""
 
 

@@ -392,7 +392,7 @@ def _fingerprint(machine: Machine) -> object:
     """Return the last index of a member's log, and the names in its quarantine."""
     disk, data_dir = machine.disk, machine.data_dir
     _, contents = Wal.open(disk.copy(data_dir.wal), data_dir.wal)
-    last_index = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
+    last_index = contents.entries[-1].index if contents.entries else contents.snapshot.index
     return last_index, disk.list(os.path.join(data_dir.path, quarantine.DIRECTORY))
 
 

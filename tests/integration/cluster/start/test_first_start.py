@@ -25,7 +25,7 @@ from raftkv.server.datadir.identity import first_members
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.store.wal import WalContents
+from raftkv.store.wal import LoggedEntry, LoggedState, WalContents
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
 from tests.support.builders.restoring import raftctl
@@ -168,7 +168,11 @@ def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: py
     # It has joined, and has not applied the addition of member 4 yet.
     membership.bootstrap([rpc_pb2.Member(ID=3)], [rpc_pb2.Member(ID=3), rpc_pb2.Member(ID=4)])
     added = log_pb2.ConfChange(add=rpc_pb2.Member(ID=5)).SerializeToString()
-    contents = WalContents(b"", (1, 0, 0), [(1, 1, EntryKind.CONF_CHANGE, added)])
+    contents = WalContents(
+        b"",
+        LoggedState(term=1, voted_for=0, commit=0),
+        [LoggedEntry(term=1, index=1, kind=EntryKind.CONF_CHANGE, data=added)],
+    )
 
     def known_peers(contents: WalContents) -> list[int]:
         KnownPeers(OsDisk(), str(tmp_path)).repair(membership, contents)
@@ -186,7 +190,9 @@ def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: py
     assert known_peers(contents) == [3, 4, 5]
     assert f"{path} is missing" in caplog.text
     path.write_bytes(b"nonsense")
-    assert known_peers(WalContents(b"", (0, 0, 0), [])) == [3, 4], "a member without a term may have been a registrar"
+    assert known_peers(WalContents(b"", LoggedState(term=0, voted_for=0, commit=0), [])) == [3, 4], (
+        "a member without a term may have been a registrar"
+    )
 
 
 def test_a_member_that_an_older_copy_of_the_known_peers_lacks_is_recorded_again(three: Cluster) -> None:

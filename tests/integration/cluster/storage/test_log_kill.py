@@ -35,7 +35,7 @@ def check(directory: Path, acknowledged: int) -> int:
     wal.repair()
     wal.close()
     assert contents.losses == 0, "a kill has begun a recovery"
-    last = contents.entries[-1][1]
+    last = contents.entries[-1].index
     assert acknowledged <= last <= acknowledged + 4
     assert contents.entries == [(1, index, 0, value(index)) for index in range(1, last + 1)]
     return last

@@ -55,14 +55,14 @@ async def pause_within(member: Follower, deletion: log_pb2.Proposal) -> None:
 
 async def state_hash(member: Follower) -> StateHash:
     view = await member.api.maintenance.settled_view()
-    return hash_state(view, applied_position(view)[0])
+    return hash_state(view, applied_position(view).index)
 
 
 def on_disk(member: Follower) -> tuple[int, int, int]:
     """Return applied index, revision and number of keys, as a start would find them."""
     with closing(Backend(str(member.directory))) as backend:
         store = Store(backend)
-        return applied_position(backend)[0], store.revision, len(all_keys(store))
+        return applied_position(backend).index, store.revision, len(all_keys(store))
 
 
 @deletions
@@ -279,7 +279,7 @@ async def test_damage_stops_the_member_and_is_never_the_result_of_a_write(
             await (await member.propose(proposal))
         assert isinstance(member.replica.fail_stop.failed.result(), StoreDamaged)
         assert member.store.revision == (3 if proposal in NEEDS_VALUE.values() else 4)
-    assert applied_position(read_meta(OsDisk(), str(member.directory / MANIFEST)))[0] == 1
+    assert applied_position(read_meta(OsDisk(), str(member.directory / MANIFEST))).index == 1
 
 
 async def test_damage_in_a_read_is_data_loss_and_the_member_continues(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from raftkv.server.datadir.first_start import check_store_follows, continue_from
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc import Store
-from raftkv.store.wal import Wal, WalContents, WalError
+from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, Wal, WalContents, WalError
 from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
 
@@ -45,22 +45,31 @@ def test_committed_entries_stay_if_the_store_ends_with_a_removed_segment_and_wit
 
 
 def test_a_recovery_does_not_excuse_a_store_that_contradicts_a_committed_entry(tmp_path: Path) -> None:
-    entries = [(1, index, 0, b"") for index in (1, 2, 3)]
+    entries = [LoggedEntry(term=1, index=index, kind=0, data=b"") for index in (1, 2, 3)]
     contents = WalContents(
-        Identity(cluster_id=1, member_id=2, cluster_token="token").encode(), (2, 0, 1), entries, recovering=True
+        Identity(cluster_id=1, member_id=2, cluster_token="token").encode(),
+        LoggedState(term=2, voted_for=0, commit=1),
+        entries,
+        recovering=True,
     )
     with contextlib.closing(Backend(str(tmp_path))) as backend:
         store = Store(backend)
         set_applied_position(store, 2, 2)
         check_store_follows(DataDir(str(tmp_path)), store, contents)
-        contents.hard_state = (2, 0, 2)
+        contents.hard_state = LoggedState(term=2, voted_for=0, commit=2)
         with pytest.raises(DataLost, match="contains entry 2 of term 2"):
             check_store_follows(DataDir(str(tmp_path)), store, contents)
 
 
 @pytest.mark.parametrize("recovering", [False, True])
 def test_an_older_store_that_ends_before_the_log_begins_is_damaged(tmp_path: Path, recovering: bool) -> None:
-    contents = WalContents(b"", (1, 0, 6), [(1, 6, 0, b"")], snapshot=(5, 1, b""), recovering=recovering)
+    contents = WalContents(
+        b"",
+        LoggedState(term=1, voted_for=0, commit=6),
+        [LoggedEntry(term=1, index=6, kind=0, data=b"")],
+        snapshot=LoggedSnapshot(index=5, term=1, conf_state=b""),
+        recovering=recovering,
+    )
     with contextlib.closing(Backend(str(tmp_path))) as backend:
         store = Store(backend)
         set_applied_position(store, 5, 1)
@@ -74,7 +83,12 @@ def test_an_older_store_that_ends_before_the_log_begins_is_damaged(tmp_path: Pat
 def test_an_older_store_is_damaged_if_only_the_commit_index_shows_what_the_log_has_released(
     tmp_path: Path, applied: int
 ) -> None:
-    contents = WalContents(b"", (1, 0, 8), snapshot=(5, 1, b""), recovering=True)
+    contents = WalContents(
+        b"",
+        LoggedState(term=1, voted_for=0, commit=8),
+        snapshot=LoggedSnapshot(index=5, term=1, conf_state=b""),
+        recovering=True,
+    )
     with contextlib.closing(Backend(str(tmp_path))) as backend:
         store = Store(backend)
         set_applied_position(store, 8, 1)

@@ -9,7 +9,7 @@ import pytest
 from raftkv.raft import RequestVote, RequestVoteResponse
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.recovery.log_voter import LogVoter
-from raftkv.store.wal import Wal, WalContents, WalError
+from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, Wal, WalContents, WalError
 from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
 
@@ -19,7 +19,12 @@ def test_it_votes_although_the_record_of_its_last_compaction_is_lost(
     tmp_path: Path, last_index: int, granted: bool
 ) -> None:
     identity = Identity(cluster_id=1, member_id=2, cluster_token="token").encode()
-    contents = WalContents(identity, (2, 0, 9), [(2, 10, 0, b"")], recovering=True)
+    contents = WalContents(
+        identity,
+        LoggedState(term=2, voted_for=0, commit=9),
+        [LoggedEntry(term=2, index=10, kind=0, data=b"")],
+        recovering=True,
+    )
     with contextlib.closing(Wal.create(OsDisk(), str(tmp_path / "wal"), identity)) as wal:
         voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
         answers = voter._answer(RequestVote(1, 2, 3, last_index, 2, False, False))
@@ -34,7 +39,12 @@ def test_it_requires_the_committed_entries_if_all_entries_are_lost_with_that_rec
 ) -> None:
     """What remains is the header of the last segment, with an earlier snapshot and the commit index of its time."""
     identity = Identity(cluster_id=1, member_id=2, cluster_token="token").encode()
-    contents = WalContents(identity, (3, 0, 9), snapshot=(5, 2, b""), recovering=True)
+    contents = WalContents(
+        identity,
+        LoggedState(term=3, voted_for=0, commit=9),
+        snapshot=LoggedSnapshot(index=5, term=2, conf_state=b""),
+        recovering=True,
+    )
     with contextlib.closing(Wal.create(FaultyDisk("log"), "/wal", identity, 4096)) as wal:
         voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
         answers = voter._answer(RequestVote(1, 2, 4, last_index, last_term, False, False))
@@ -48,7 +58,9 @@ def test_it_requires_the_committed_entries_if_all_entries_are_lost_with_that_rec
 )
 def test_it_answers_nothing_after_a_vote_could_not_be_written(waiting: RequestVote) -> None:
     identity, disk = Identity(cluster_id=1, member_id=2, cluster_token="token").encode(), FaultyDisk("log")
-    contents = WalContents(identity, (2, 0, 0), [(2, 1, 0, b"")])
+    contents = WalContents(
+        identity, LoggedState(term=2, voted_for=0, commit=0), [LoggedEntry(term=2, index=1, kind=0, data=b"")]
+    )
     with contextlib.closing(Wal.create(disk, "/wal", identity, 4096)) as wal:
         voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
         disk.fail("sync", errno.EIO)

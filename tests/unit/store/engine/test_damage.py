@@ -17,7 +17,7 @@ from raftkv.server.datadir import first_start
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, deltas, manifest
 from raftkv.store.mvcc import Events, Store, hash_as_etcd
-from raftkv.store.wal import WalContents
+from raftkv.store.wal import LoggedState, WalContents
 from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from tests.support.builders.store_steps import compact
 from tests.support.faults.recording_disk import RecordingDisk
@@ -296,7 +296,7 @@ def test_a_lasting_read_error_at_a_start_is_reported_as_damage(
         monkeypatch.setattr(disk, "read", disk.copy(data_dir.store).read)
     disk.outage = DiskOutage(data_dir.store, ("read",), errno.EIO, 1.0)
     with pytest.raises(StoreDamaged, match="cannot be read"):
-        first_start.open_store(disk, data_dir, WalContents(b"", (1, 0, 0)))
+        first_start.open_store(disk, data_dir, WalContents(b"", LoggedState(term=1, voted_for=0, commit=0)))
 
 
 @pytest.mark.parametrize("version", [1, 3])

@@ -167,7 +167,7 @@ def test_a_segment_that_is_already_deleted_can_be_released() -> None:
     disk.remove(FIRST)
     wal.write([wal.encode(None, (), snapshot=(1, 1, b""))])
     wal.release(1)
-    assert [entry[1] for entry in start(disk)[1].entries] == [2, 3]
+    assert [entry.index for entry in start(disk)[1].entries] == [2, 3]
 
 
 def torn() -> Files:

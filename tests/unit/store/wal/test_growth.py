@@ -49,7 +49,7 @@ def test_a_new_log_takes_4_mib_and_grows_to_a_full_segment(tmp_path: Path) -> No
     assert [path.stat().st_size for path in tmp_path.glob("*.wal")] == [log.SEGMENT_BYTES]
     wal, contents = Wal.open(OsDisk(), str(tmp_path))
     wal.close()
-    assert ([len(entry[3]) for entry in contents.entries], contents.repaired) == ([3 << 20] * 2, None)
+    assert ([len(entry.data) for entry in contents.entries], contents.repaired) == ([3 << 20] * 2, None)
 
 
 @pytest.mark.parametrize("end", [FaultyDisk.crash, FaultyDisk.kill])

@@ -265,7 +265,7 @@ def test_a_crash_while_segments_are_removed_leaves_no_gap(seed: int) -> None:
         wal.release(5)
     disk.crash()
     _, contents = Wal.open(disk, DIRECTORY, SEGMENT)
-    assert contents.entries[-1][1] == 6
+    assert contents.entries[-1].index == 6
 
 
 def test_segment_headers_keep_the_snapshot_of_removed_segments() -> None:
@@ -280,7 +280,7 @@ def test_segment_headers_keep_the_snapshot_of_removed_segments() -> None:
     disk.kill()
     wal, contents = Wal.open(disk, DIRECTORY, SEGMENT)
     assert contents.snapshot == (3, 1, b"members")
-    assert [entry[1] for entry in contents.entries] == [4]
+    assert [entry.index for entry in contents.entries] == [4]
     assert not_written.snapshot == (4, 1, b"later")
 
 
@@ -309,7 +309,7 @@ def test_a_small_write_torn_between_two_sectors_is_removed(size: int) -> None:
             wal.write([wal.encode(None, [Entry(1, 2, EntryKind.NORMAL, b"y" * 100)])])
         disk.crash()
         _, contents = Wal.open(disk, DIRECTORY, SEGMENT)
-        assert [entry[1] for entry in contents.entries] in ([1], [1, 2])
+        assert [entry.index for entry in contents.entries] in ([1], [1, 2])
 
 
 LIMITS = settings(

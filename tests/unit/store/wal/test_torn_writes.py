@@ -235,7 +235,7 @@ def test_a_write_without_its_shared_first_sector_is_removed(size: int, tmp_path:
     image[start:edge] = bytes(edge - start)
     path.write_bytes(image)
     entries, state, repaired = read(tmp_path)
-    assert [entry[1] for entry in entries] == [1]
+    assert [entry.index for entry in entries] == [1]
     assert (state, bool(repaired)) == ((2, 7, 1), True)
 
 
@@ -253,7 +253,7 @@ def test_stale_records_after_a_torn_write_are_never_read(tmp_path: Path) -> None
     wal, contents = Wal.open(OsDisk(), str(tmp_path), SEGMENT)
     wal.repair()
     assert contents.repaired
-    assert [entry[1] for entry in contents.entries] == [1]
+    assert [entry.index for entry in contents.entries] == [1]
     wal.close()
     assert not path.read_bytes()[contents_end(path) : end].strip(b"\0")
 
@@ -381,8 +381,8 @@ def test_only_released_segments_are_removed(tmp_path: Path) -> None:
     wal, contents = Wal.open(OsDisk(), str(tmp_path), SEGMENT)
     wal.repair()
     wal.close()
-    assert contents.entries[0][1] <= 6
-    assert contents.entries[-1][1] == 11
+    assert contents.entries[0].index <= 6
+    assert contents.entries[-1].index == 11
     assert contents.hard_state == (1, 1, 11)
 
 
@@ -396,7 +396,7 @@ def test_an_entry_larger_than_the_rest_of_its_segment_is_read_back(tmp_path: Pat
     wal, contents = Wal.open(OsDisk(), str(tmp_path), SEGMENT)
     wal.repair()
     wal.close()
-    assert [(entry[1], len(entry[3])) for entry in contents.entries] == list(enumerate(sizes, 1))
+    assert [(entry.index, len(entry.data)) for entry in contents.entries] == list(enumerate(sizes, 1))
 
 
 class NearlyFull(WrappedDisk):
@@ -440,7 +440,7 @@ def test_segments_are_smaller_on_a_nearly_full_disk(tmp_path: Path) -> None:
     wal, contents = Wal.open(OsDisk(), str(tmp_path), SEGMENT)
     wal.repair()
     wal.close()
-    assert [entry[1] for entry in contents.entries] == list(range(1, last + 1))
+    assert [entry.index for entry in contents.entries] == list(range(1, last + 1))
     assert 11 <= last < 30
 
 

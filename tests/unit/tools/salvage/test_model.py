@@ -136,7 +136,7 @@ def damage(rng: random.Random, source: Source) -> None:
             re.sub(rb"value ", lambda found: b"VALUE " if rng.random() < 0.3 else found[0], path.read_bytes())
         )
     for file, chance in (("segment", 0.3), ("log", 0.2)):
-        if rng.random() < chance and (file == "log" or source.state.store.backend.durable[1]):
+        if rng.random() < chance and (file == "log" or source.state.store.backend.durable.segments):
             damage_file(source.root, file, rng.choice(("flip", "flip", *FAULTS)), rng)
 
 
