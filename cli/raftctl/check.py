@@ -46,10 +46,10 @@ class Size(NamedTuple):
 
 
 SIZES = {
-    "s": Size(150, 50, 10_000, 50),
-    "m": Size(1_000, 200, 100_000, 200),
-    "l": Size(8_000, 500, 1_000_000, 500),
-    "xl": Size(15_000, 1_000, 3_000_000, 1_000),
+    "s": Size(rate=150, rate_clients=50, pairs=10_000, pair_clients=50),
+    "m": Size(rate=1_000, rate_clients=200, pairs=100_000, pair_clients=200),
+    "l": Size(rate=8_000, rate_clients=500, pairs=1_000_000, pair_clients=500),
+    "xl": Size(rate=15_000, rate_clients=1_000, pairs=3_000_000, pair_clients=1_000),
 }
 NAMES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 

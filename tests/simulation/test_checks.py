@@ -13,7 +13,7 @@ from raftkv.backup.archive.names import BaseBackup, RestorePoint
 from raftkv.backup.archiver.status import Checked, Problem
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.raft import AppendEntriesResponse, Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
+from raftkv.raft import Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
 from raftkv.store.engine import AUTH, StoreDamaged
 from raftkv.testing.checkers.history import ClientOperation
 from raftkv.testing.checkers.linearizability import Access
@@ -29,6 +29,7 @@ from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
 from raftkv.tools.simulation.run import Simulation
 from raftkv.tools.simulation.stalls import StallTrial
 from tests.simulation.calls import PUT, begin, call, put
+from tests.support.builders.raft_messages import accepted
 from tests.support.builders.store_steps import apply_put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
@@ -282,7 +283,11 @@ def cancel_watcher(simulation: Simulation, reason: str) -> None:
 
 def report_data_loss(simulation: Simulation, message: str) -> None:
     error = StatusError(Code.DATA_LOSS, message)
-    simulation.history.operations.append(ClientOperation(1, 0, 0, "range", rpc_pb2.RangeRequest(), 0, error=error))
+    simulation.history.operations.append(
+        ClientOperation(
+            number=1, client=0, member=0, kind="range", request=rpc_pb2.RangeRequest(), invoked=0, error=error
+        )
+    )
 
 
 def stray_file(simulation: Simulation) -> None:
@@ -464,11 +469,15 @@ def second_timeline(simulation: Simulation) -> None:
 
 
 def invented_verification(simulation: Simulation) -> None:
-    archivers(simulation).members[follower(simulation).replica].archiver.status.verified = Checked(1, 1, 1)
+    archivers(simulation).members[follower(simulation).replica].archiver.status.verified = Checked(
+        entry=1, revision=1, time_us=1
+    )
 
 
 def invented_check(simulation: Simulation) -> None:
-    archivers(simulation).members[follower(simulation).replica].archiver.status.intact = Checked(1, 1, 1)
+    archivers(simulation).members[follower(simulation).replica].archiver.status.intact = Checked(
+        entry=1, revision=1, time_us=1
+    )
 
 
 def invented_problem(simulation: Simulation) -> None:
@@ -530,7 +539,9 @@ def unexpected_error(simulation: Simulation) -> None:
 
 def changes_never_uploaded(simulation: Simulation) -> None:
     """The record of all uploads gets a later timeline, which has a base backup but no changes."""
-    archivers(simulation).bucket.stored.update(BaseBackup("f" * 16, RestorePoint(1, 1, 1), parts=1).names)
+    archivers(simulation).bucket.stored.update(
+        BaseBackup("f" * 16, RestorePoint(index=1, revision=1, time_us=1), parts=1).names
+    )
 
 
 @pytest.mark.slow
@@ -622,7 +633,7 @@ def test_only_a_response_since_the_last_loss_of_entries_ends_a_silence(simulatio
     simulation.cluster.run_for(10.0)
     respond_and_replace(losses=1)
     # The response to an append reports a loss, but does not end the silence.
-    check.received(AppendEntriesResponse(old, node.id, node.term, False, 0, 0, 0, losses=3))
+    check.received(accepted(sender=old, to=node.id, term=node.term, index=0, losses=3))
     respond_and_replace(losses=2)
     with pytest.raises(Violation, match=r"I33: .* after 0 ticks of silence"):
         respond_and_replace(losses=3)

@@ -248,4 +248,4 @@ def test_a_plan_shrinks_to_the_faults_that_matter() -> None:
 
 
 def test_a_plan_that_fails_without_faults_shrinks_to_nothing() -> None:
-    assert fewest([Fault(1.0, "crash", 1.0, 0)], lambda left: True) == []
+    assert fewest([Fault(at=1.0, kind="crash", seconds=1.0, number=0)], lambda left: True) == []

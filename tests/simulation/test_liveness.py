@@ -128,7 +128,18 @@ def test_a_cluster_with_a_valid_alarm_passes_the_checks_of_safety(busy: Simulati
 
 def lost_write(simulation: Simulation) -> None:
     now, response = simulation.cluster.scheduler.now, rpc_pb2.PutResponse(header=rpc_pb2.ResponseHeader(revision=2))
-    simulation.history.operations.append(ClientOperation(99, 0, 0, "put", rpc_pb2.PutRequest(), now, now, response))
+    simulation.history.operations.append(
+        ClientOperation(
+            number=99,
+            client=0,
+            member=0,
+            kind="put",
+            request=rpc_pb2.PutRequest(),
+            invoked=now,
+            returned=now,
+            response=response,
+        )
+    )
 
 
 def stale_read(simulation: Simulation) -> None:

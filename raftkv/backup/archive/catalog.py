@@ -79,7 +79,7 @@ class Timeline:
     def end(self) -> RestorePoint:
         """The newest point that a base backup or a log segment names, whether or not it can be restored."""
         points = [base.point for base in (*self.base_backups, *self.partial)] + [one.last for one in self.changes]
-        return max(points, default=RestorePoint(0, 0, 0))
+        return max(points, default=RestorePoint(index=0, revision=0, time_us=0))
 
     def spans(self) -> list[Span]:
         """Return what can be restored, oldest first."""

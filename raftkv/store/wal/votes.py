@@ -220,6 +220,8 @@ def create(disk: Disk, directory: str, identity: bytes) -> VoteFiles:
         OSError: the disk is full or read-only.
     """
     copies = check_unused(disk, directory)
-    files = VoteFiles(disk, [Copy(copy.path, None) for copy in copies], Vote(0, 0, 0, identity))
+    files = VoteFiles(
+        disk, [Copy(copy.path, None) for copy in copies], Vote(sequence=0, term=0, voted_for=0, identity=identity)
+    )
     files.repair()
     return files

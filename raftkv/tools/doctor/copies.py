@@ -69,7 +69,7 @@ class Copies:
         steps = [Step.of(port.certificate, port.authorities) for port in used]
         shown = [one.generation for member in facts.members for one in member.seen.own if self._is_ours(one)]
         steps += [Step(generation, generation, 0) for generation in shown]
-        self.step = max([*steps, self.own_step or Step(0, 0, 0)])
+        self.step = max([*steps, self.own_step or Step(newest=0, signing=0, oldest=0)])
         """The last step that anyone has."""
 
     def _is_ours(self, certificate: CertificateInfo) -> bool:

@@ -424,7 +424,7 @@ class Nemesis(ArchiveFaults):
         # Damage a copy only if both are intact: the power failure may have torn one already.
         if vote is not None and other.vote is not None:
             data = votes.encode(vote)
-            first = votes.encode(votes.Vote(0, 0, 0, vote.identity))
+            first = votes.encode(votes.Vote(sequence=0, term=0, voted_for=0, identity=vote.identity))
             image = rng.choice((None, first, data[: rng.randrange(len(data))], rng.randbytes(len(data))))
             if image is None:
                 disk.remove(path)

@@ -40,7 +40,7 @@ class UnrelatedCluster:
         self.until = 0.0
         """Time (ns) until which it uploads."""
         self._uploading = False
-        self._end = RestorePoint(1, 1, 0)
+        self._end = RestorePoint(index=1, revision=1, time_us=0)
         self._epoch_us = 0
 
     def write(self, seconds: float, cluster_id: int, members: list[str]) -> None:

@@ -84,7 +84,7 @@ class Archive(NamedTuple):
         )
         write_message(bucket, ManifestName(SUCCESSOR).name, manifest)
         for elapsed_ms in (0, 86_400_000):
-            (name,) = BaseBackup(SUCCESSOR, RestorePoint(1, 100, 1), 1, 7, elapsed_ms).names
+            (name,) = BaseBackup(SUCCESSOR, RestorePoint(index=1, revision=100, time_us=1), 1, 7, elapsed_ms).names
             bucket.put(name, BlockEncoder().encode_object(name, [b""]))
 
 

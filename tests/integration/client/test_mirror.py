@@ -220,13 +220,20 @@ def test_every_view_keeps_the_contents_of_its_revision(transactions):
     view = MirrorView(Scope(b"", codecs.INTEGER), {}, {}, 0, 0)
     stored, history = {}, []
     for revision, changes in enumerate(transactions, 1):
-        items = {key: value and Item(key, value, revision, 1, 1, 0) for key, value in changes.items()}
+        items = {
+            key: value and Item(key=key, value=value, revision=revision, create_revision=1, version=1, lease=0)
+            for key, value in changes.items()
+        }
         view = view.after(
-            Batch([Event(key, revision, items[key], None) for key in items], revision, Header(0, 0, 0, 0))
+            Batch(
+                [Event(key, revision, items[key], None) for key in items],
+                revision,
+                Header(cluster_id=0, member_id=0, revision=0, raft_term=0),
+            )
         )
         stored = {key: item for key, item in (stored | items).items() if item}
         history.append((view, {key: int(stored[key].value) for key in sorted(stored) if stored[key].value != b"x"}))
     for old, expected in history:
         assert list(old.items()) == list(expected.items())
         assert {key for key in "abcdefghijklmnop" if key in old} == set(expected)
-    assert view.after(Range(list(stored.values()), 0, False, 1000)).changed == view.changed
+    assert view.after(Range(items=list(stored.values()), count=0, more=False, revision=1000)).changed == view.changed

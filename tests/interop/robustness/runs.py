@@ -60,10 +60,15 @@ class Load:
     """Time that Porcupine may take."""
 
 
-LIGHT = Load(("-rate=150", "-member-clients=3", "-cluster-clients=1", "-timeout=3s"), 0.0, 1.0, 120.0)
+LIGHT = Load(
+    flags=("-rate=150", "-member-clients=3", "-cluster-clients=1", "-timeout=3s"),
+    phase_seconds=0.0,
+    leader_share=1.0,
+    check_seconds=120.0,
+)
 """Porcupine's time grows exponentially with concurrent requests and unknown outcomes. This load has few of both,
 even on a busy machine."""
-FULL = Load(("-timeout=1s",), 2.0, 0.6, 600.0)
+FULL = Load(flags=("-timeout=1s",), phase_seconds=2.0, leader_share=0.6, check_seconds=600.0)
 """The clients and the rate of etcd's medium profile. With its timeout of 200 ms, a busy machine completes no write."""
 
 

@@ -185,7 +185,16 @@ def acknowledges_applied_entries(original: Any) -> Any:
     def applied_to(self: RaftNode, index: int) -> None:
         original(self, index)
         if self.leader not in (0, self.id) and self.log.term(index) == self.term:
-            answer = AppendEntriesResponse(self.id, self.leader, self.term, False, index, 0, 0, self.losses)
+            answer = AppendEntriesResponse(
+                sender=self.id,
+                to=self.leader,
+                term=self.term,
+                rejected=False,
+                index=index,
+                hint_index=0,
+                hint_term=0,
+                losses=self.losses,
+            )
             self._out.messages.append(answer)
 
     return applied_to

@@ -145,7 +145,17 @@ class Follower:
     def _append(self, batches: list[bytes]) -> None:
         before, self._index = self._index, self._index + len(batches)
         entries = [Entry(1, index, EntryKind.NORMAL, data) for index, data in enumerate(batches, before + 1)]
-        self.replica.inbox.receive(AppendEntries(1, 2, 1, before, min(before, 1), entries, self._index))
+        self.replica.inbox.receive(
+            AppendEntries(
+                sender=1,
+                to=2,
+                term=1,
+                prev_log_index=before,
+                prev_log_term=min(before, 1),
+                entries=entries,
+                commit=self._index,
+            )
+        )
 
     @property
     def caught_up(self) -> bool:

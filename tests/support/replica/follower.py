@@ -48,8 +48,10 @@ from tests.support.replica.alone import new_node, new_state
 from tests.support.replica.conditions import poll_until
 from tests.support.replica.threads import Thread
 
-HEARTBEAT = Heartbeat(2, 1, 1, 0, b"")
-SNAPSHOT = InstallSnapshot(2, 1, 1, SnapshotMetadata(index=1, term=1, conf_state=ConfState(voters=(1, 2, 3))))
+HEARTBEAT = Heartbeat(sender=2, to=1, term=1, commit=0, context=b"")
+SNAPSHOT = InstallSnapshot(
+    sender=2, to=1, term=1, metadata=SnapshotMetadata(index=1, term=1, conf_state=ConfState(voters=(1, 2, 3)))
+)
 PUT = rpc_pb2.PutRequest(key=b"a")
 TIMEOUT_SECONDS = 5.0
 

@@ -53,7 +53,10 @@ def receive(current: Backend, leader: Path) -> SnapshotReceiver:
     with copy_of(leader) as copy:
         files = current.files
         receiver = SnapshotReceiver(
-            files.disk, files.directory, files.generation + 1, InstallSnapshot(1, 2, 5, copy.metadata())
+            files.disk,
+            files.directory,
+            files.generation + 1,
+            InstallSnapshot(sender=1, to=2, term=5, metadata=copy.metadata()),
         )
         for offset in range(0, copy.size_bytes, 500):
             receiver.write(copy.read(offset, 500))

@@ -67,7 +67,10 @@ def test_only_the_result_of_a_revision_counts() -> None:
 
 def test_a_leader_is_not_reported_again_after_a_compaction() -> None:
     candidates = Candidates[bytes]()
-    first, second = Item("a", b"", 5, 5, 1, 0), Item("b", b"", 6, 6, 1, 0)
+    first, second = (
+        Item(key="a", value=b"", revision=5, create_revision=5, version=1, lease=0),
+        Item(key="b", value=b"", revision=6, create_revision=6, version=1, lease=0),
+    )
     assert list(candidates.reset([first])) == [first]
     assert not list(candidates.reset([first, second]))
     assert list(candidates.apply([event("a", 7)])) == [second]

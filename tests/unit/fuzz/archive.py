@@ -175,7 +175,10 @@ def manifests(data: bytes) -> None:
     assert locate(bucket, DECODER, Catalog.read(bucket), archive.Target(timeline=CHILD), 1).span.timeline == CHILD
 
 
-VERDICTS = [Verdict(BASE_NAME[:16], verified, 1, RestorePoint(9, 5, 1)).name for verified in (True, False)]
+VERDICTS = [
+    Verdict(BASE_NAME[:16], verified, 1, RestorePoint(index=9, revision=5, time_us=1)).name
+    for verified in (True, False)
+]
 LISTING = "\n".join([LABEL, ManifestName(PARENT).name, BASE_NAME, CHANGES_NAME, CHANGES_NAME + DAMAGED, *VERDICTS])
 
 

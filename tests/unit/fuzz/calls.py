@@ -210,9 +210,11 @@ def peer_seeds() -> tuple[bytes, ...]:
     entries = [Entry(2, 5, EntryKind.NORMAL, b"data"), Entry(2, 6, EntryKind.NORMAL, b"")]
     snapshot = SnapshotMetadata(index=9, term=2, conf_state=ConfState(voters=(1, 2, 3), learners=(4,)))
     messages: tuple[Message, ...] = (
-        AppendEntries(1, 2, 2, 4, 1, entries, 3, False),
-        Heartbeat(1, 2, 2, 3, b"context"),
-        InstallSnapshot(1, 2, 2, snapshot),
+        AppendEntries(
+            sender=1, to=2, term=2, prev_log_index=4, prev_log_term=1, entries=entries, commit=3, silent=False
+        ),
+        Heartbeat(sender=1, to=2, term=2, commit=3, context=b"context"),
+        InstallSnapshot(sender=1, to=2, term=2, metadata=snapshot),
     )
     return (b"".join(map(encode_framed, messages)), *(encode_framed(message) for message in messages))
 

@@ -93,7 +93,7 @@ def wal_vote(data: bytes) -> None:
     copy = choices.rest()
     if corrected and len(copy) >= 12:
         copy = copy[:8] + struct.pack("<I", fmt.checksum(0, copy[12:])) + copy[12:]
-    other = votes.encode(votes.Vote(4, 4, 7, b"identity"))
+    other = votes.encode(votes.Vote(sequence=4, term=4, voted_for=7, identity=b"identity"))
     disk = disk_of({f"wal/{NAME}": SEGMENT, "wal/vote.0": copy, "wal/vote.1": other})
     try:
         log, contents = Wal.open(disk, "wal", SEGMENT_BYTES)

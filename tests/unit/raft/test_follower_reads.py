@@ -80,7 +80,7 @@ def test_a_request_of_an_earlier_term_does_not_count() -> None:
 
 def test_a_request_reveals_only_a_durable_term() -> None:
     group = led()
-    group.deliver(Heartbeat(3, 2, 7, 0, b""))
+    group.deliver(Heartbeat(sender=3, to=2, term=7, commit=0, context=b""))
     assert request(group, 2).term == 0
     group.sync(2)
     assert request(group, 2).term == 7

@@ -115,7 +115,7 @@ def test_a_leader_that_steps_down_while_it_writes_a_removal_still_commits_it() -
         group.sync(2)
     leader = group.nodes[1]
     assert leader.log.commit < index
-    leader.step(Heartbeat(2, 1, leader.term + 1, 0, b""))
+    leader.step(Heartbeat(sender=2, to=1, term=leader.term + 1, commit=0, context=b""))
     group.take(1)
     assert leader.role is Role.FOLLOWER
     group.sync(1)

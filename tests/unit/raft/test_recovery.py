@@ -13,6 +13,7 @@ from raftkv.raft import (
     Message,
     Role,
 )
+from tests.support.builders.raft_messages import accepted
 from tests.unit.raft.group import Group
 from tests.unit.raft.losses import accept_loss, campaign, lose
 
@@ -99,7 +100,7 @@ def test_a_recovery_needs_all_entries_that_the_leader_had_when_it_was_told() -> 
     lose(group, 2)
     group.tick(1)
     group.settle(lambda message: isinstance(message, AppendEntries))
-    held = AppendEntriesResponse(2, 1, 1, False, 1, 0, 0, 1)
+    held = accepted(sender=2, term=1, index=1, losses=1)
     group.deliver(held)
     group.tick(1)
     group.settle(lambda message: isinstance(message, AppendEntries))
@@ -146,7 +147,7 @@ def test_leadership_is_transferred_to_a_recovering_node_that_needs_its_own_vote(
 
 def test_a_node_that_has_forgotten_a_loss_stops() -> None:
     with pytest.raises(LostEntries, match="reported 1 losses"):
-        written().nodes[2].step(Heartbeat(1, 2, 1, 0, b"", losses=1))
+        written().nodes[2].step(Heartbeat(sender=1, to=2, term=1, commit=0, context=b"", losses=1))
 
 
 def test_a_node_that_was_rolled_back_stops_if_the_leader_remembers_its_acknowledgement() -> None:
@@ -162,7 +163,7 @@ def test_a_node_that_was_rolled_back_stops_if_the_leader_remembers_its_acknowled
 
 def test_a_leader_stops_if_a_member_has_committed_entries_beyond_its_log() -> None:
     with pytest.raises(ConflictingHistories, match="member 2 has entry 3, but this leader's log ends at 2"):
-        written().deliver(AppendEntriesResponse(2, 1, 1, False, 3, 0, 0))
+        written().deliver(accepted(sender=2, term=1, index=3))
 
 
 @pytest.mark.parametrize("change", [b"+3", b"-3"], ids=["promotion", "removal"])
@@ -204,7 +205,16 @@ def test_the_only_electable_member_learns_of_a_committed_change_from_vote_reques
 def extension(group: Group, prev_index: int, prev_term: int) -> AppendEntries:
     """Return the entries of node 1 after an index, as it gives them to node 3."""
     disk = group.disks[1]
-    return AppendEntries(1, 3, disk.hard_state.term, prev_index, prev_term, disk.entries[prev_index:], 2, True)
+    return AppendEntries(
+        sender=1,
+        to=3,
+        term=disk.hard_state.term,
+        prev_log_index=prev_index,
+        prev_log_term=prev_term,
+        entries=disk.entries[prev_index:],
+        commit=2,
+        silent=True,
+    )
 
 
 def test_a_pre_candidate_takes_entries_that_continue_its_log_and_acknowledges_nothing() -> None:
@@ -264,11 +274,11 @@ def test_a_node_that_was_rolled_back_stops_although_its_log_is_long_enough() -> 
 
 def test_a_heartbeat_commits_no_entry_whose_term_the_leader_no_longer_knows() -> None:
     node = rolled_back_to_a_replaced_entry().nodes[2]
-    node.step(Heartbeat(3, 2, 2, 3, b""))
+    node.step(Heartbeat(sender=3, to=2, term=2, commit=3, context=b""))
     assert node.log.commit == 2
 
 
 def test_a_follower_stops_if_the_leader_has_committed_another_entry() -> None:
     node = written().nodes[2]
     with pytest.raises(ConflictingHistories, match="entry 2 has term 2 on the leader, but term 1 here"):
-        node.step(Heartbeat(3, 2, 2, 2, b"", commit_term=2))
+        node.step(Heartbeat(sender=3, to=2, term=2, commit=2, context=b"", commit_term=2))

@@ -70,7 +70,7 @@ def test_a_transfer_of_leadership_needs_that_voter_too() -> None:
     write(group, without=2)
     lose(group, 1, change, commit=change - 1)
     group.crash(2)
-    group.deliver(TimeoutNow(1, 2, 1))
+    group.deliver(TimeoutNow(sender=1, to=2, term=1))
     group.settle(lambda message: message.to == 3)
     assert group.nodes[2].role is Role.CANDIDATE
 

@@ -25,6 +25,7 @@ from raftkv.raft import (
     SnapshotMetadata,
     TimeoutNow,
 )
+from tests.support.builders.raft_messages import accepted
 from tests.unit.raft.group import Group
 
 
@@ -47,7 +48,7 @@ def lead(node: RaftNode) -> RaftNode:
     """Make the node the leader of its next term. Its output is sent and durable, and nothing is committed."""
     node.campaign()
     node.advance(node.ready())
-    node.step(RequestVoteResponse(2, 1, node.term, True, False))
+    node.step(RequestVoteResponse(sender=2, to=1, term=node.term, granted=True, pre_vote=False))
     assert node.role is Role.LEADER
     node.advance(node.ready())
     return node
@@ -58,11 +59,11 @@ def test_an_entry_that_is_replaced_and_restored_is_durable_after_its_second_writ
     3. The second write is about to overwrite the first, so the end of the first proves nothing, although index and term
     match."""
     node = start([])
-    node.step(AppendEntries(2, 1, 1, 0, 0, [entry(1, 1)], 0))
+    node.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1)], commit=0))
     first = node.ready()
-    node.step(AppendEntries(3, 1, 2, 0, 0, [entry(2, 1)], 0))
+    node.step(AppendEntries(sender=3, to=1, term=2, prev_log_index=0, prev_log_term=0, entries=[entry(2, 1)], commit=0))
     second = node.ready()
-    node.step(AppendEntries(2, 1, 3, 0, 0, [entry(1, 1)], 1))
+    node.step(AppendEntries(sender=2, to=1, term=3, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1)], commit=1))
     third = node.ready()
     node.advance(first)
     assert not node.ready().committed
@@ -74,9 +75,13 @@ def test_an_entry_that_is_replaced_and_restored_is_durable_after_its_second_writ
 
 def test_the_entries_of_a_write_that_were_not_replaced_are_durable() -> None:
     node = start([])
-    node.step(AppendEntries(2, 1, 1, 0, 0, [entry(1, 1), entry(1, 2)], 1))
+    node.step(
+        AppendEntries(
+            sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1), entry(1, 2)], commit=1
+        )
+    )
     first = node.ready()
-    node.step(AppendEntries(3, 1, 2, 1, 1, [entry(2, 2)], 1))
+    node.step(AppendEntries(sender=3, to=1, term=2, prev_log_index=1, prev_log_term=1, entries=[entry(2, 2)], commit=1))
     node.ready()
     node.advance(first)
     assert [e.index for e in node.ready().committed] == [1]
@@ -99,29 +104,29 @@ def test_late_responses_do_not_confirm_a_later_read_with_the_same_context() -> N
     """A follower repeats its request with the same context, and a response to the heartbeat of the first round arrives
     late."""
     leader = lead(start([1], commit=1))
-    leader.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
-    leader.step(AppendEntriesResponse(3, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=2, term=2, index=2))
+    leader.step(accepted(sender=3, term=2, index=2))
     leader.advance(leader.ready())
-    leader.step(ReadIndex(3, 1, 0, b"again"))
+    leader.step(ReadIndex(sender=3, to=1, term=0, context=b"again"))
     first = next(m for m in leader.ready().messages if isinstance(m, Heartbeat))
-    leader.step(HeartbeatResponse(2, 1, 2, first.context))
+    leader.step(HeartbeatResponse(sender=2, to=1, term=2, context=first.context))
     assert any(isinstance(m, ReadIndexResponse) for m in leader.ready().messages)
-    leader.step(ReadIndex(3, 1, 0, b"again"))
+    leader.step(ReadIndex(sender=3, to=1, term=0, context=b"again"))
     leader.ready()
-    leader.step(HeartbeatResponse(3, 1, 2, first.context))
+    leader.step(HeartbeatResponse(sender=3, to=1, term=2, context=first.context))
     assert not any(isinstance(m, ReadIndexResponse) for m in leader.ready().messages)
 
 
 def test_heartbeats_sent_before_a_read_do_not_confirm_it() -> None:
     """The followers may have responded before another leader committed entries that the later read must see."""
     leader = lead(start([1], commit=1))
-    leader.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=2, term=2, index=2))
     leader.advance(leader.ready())
     leader.read_index(b"early")
     leader.read_index(b"joins it")
     (first,) = {m.context for m in leader.ready().messages if isinstance(m, Heartbeat)}
     leader.read_index(b"late")
-    leader.step(HeartbeatResponse(2, 1, 2, first))
+    leader.step(HeartbeatResponse(sender=2, to=1, term=2, context=first))
     assert [state.context for state in leader.ready().read_states] == [b"early", b"joins it"]
 
 
@@ -159,14 +164,14 @@ def test_lost_acknowledgements_are_requested_again(window: int) -> None:
 def test_a_new_member_installs_a_snapshot_from_before_it_was_added() -> None:
     newcomer = RaftNode(RaftConfig(id=4, random=random.Random(1)), ConfState(voters=()), HardState(), [])
     metadata = SnapshotMetadata(index=8, term=1, conf_state=ConfState(voters=(1, 2, 3)))
-    newcomer.step(InstallSnapshot(1, 4, 1, metadata))
+    newcomer.step(InstallSnapshot(sender=1, to=4, term=1, metadata=metadata))
     assert newcomer.ready().snapshot == metadata
 
 
 def test_a_new_voter_has_an_election_timeout_to_respond() -> None:
     """CheckQuorum must not depose the leader because voters that it has only just contacted have not responded."""
     leader = lead(start([1], commit=1, applied=1))
-    leader.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=2, term=2, index=2))
     for _ in range(9):
         leader.tick()
     leader.apply_conf_state(ConfState(voters=(1, 2, 4, 5)), 9)
@@ -177,7 +182,11 @@ def test_a_new_voter_has_an_election_timeout_to_respond() -> None:
 def test_the_applied_index_does_not_go_back_after_a_snapshot() -> None:
     node = start([1, 1], commit=2)
     assert len(node.ready().committed) == 2
-    node.step(InstallSnapshot(2, 1, 1, SnapshotMetadata(index=9, term=1, conf_state=ConfState(voters=(1, 2, 3)))))
+    node.step(
+        InstallSnapshot(
+            sender=2, to=1, term=1, metadata=SnapshotMetadata(index=9, term=1, conf_state=ConfState(voters=(1, 2, 3)))
+        )
+    )
     node.applied_to(2)
     assert node.log.applied == 9
 
@@ -224,27 +233,38 @@ def test_an_unexpected_error_poisons_the_node() -> None:
 
 def test_messages_are_sent_without_a_ready_only_if_there_is_no_other_output() -> None:
     node = start([1])
-    node.step(Heartbeat(2, 1, 1, 0, b""))
+    node.step(Heartbeat(sender=2, to=1, term=1, commit=0, context=b""))
     assert node.take_messages() == [], "the new leader is reported in a Ready first"
     node.advance(node.ready())
-    node.step(Heartbeat(2, 1, 1, 0, b""))
-    assert node.take_messages() == [HeartbeatResponse(1, 2, 1, b"")]
+    node.step(Heartbeat(sender=2, to=1, term=1, commit=0, context=b""))
+    assert node.take_messages() == [HeartbeatResponse(sender=1, to=2, term=1, context=b"")]
     assert not node.has_ready()
-    node.step(AppendEntries(2, 1, 1, 1, 1, [Entry(1, 2, EntryKind.NORMAL, b"x")], 1, False))
-    node.step(Heartbeat(2, 1, 1, 1, b"", commit_term=1))
+    node.step(
+        AppendEntries(
+            sender=2,
+            to=1,
+            term=1,
+            prev_log_index=1,
+            prev_log_term=1,
+            entries=[Entry(1, 2, EntryKind.NORMAL, b"x")],
+            commit=1,
+            silent=False,
+        )
+    )
+    node.step(Heartbeat(sender=2, to=1, term=1, commit=1, context=b"", commit_term=1))
     assert node.take_messages() == [], "the entry appears in a Ready first"
     ready = node.ready()
     assert ready.entries
-    assert ready.messages == [HeartbeatResponse(1, 2, 1, b"")]
+    assert ready.messages == [HeartbeatResponse(sender=1, to=2, term=1, context=b"")]
 
 
 def test_a_member_does_not_campaign_before_its_snapshot_is_durable() -> None:
     node = start([])
     metadata = SnapshotMetadata(index=9, term=1, conf_state=ConfState(voters=(1, 2, 3)))
-    node.step(InstallSnapshot(2, 1, 1, metadata))
+    node.step(InstallSnapshot(sender=2, to=1, term=1, metadata=metadata))
     ready = node.ready()
     assert ready.snapshot == metadata
-    node.step(TimeoutNow(2, 1, 1))
+    node.step(TimeoutNow(sender=2, to=1, term=1))
     node.campaign()
     assert node.role is Role.FOLLOWER
     node.advance(ready)
@@ -256,7 +276,7 @@ def test_a_new_leader_refuses_membership_changes_before_its_first_commit() -> No
     leader = lead(start([1], commit=1, applied=1))
     with pytest.raises(ProposalDropped):
         leader.propose_conf_change(b"early")
-    leader.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=2, term=2, index=2))
     leader.applied_to(leader.ready().committed[-1].index)
     leader.propose_conf_change(b"now")
     with pytest.raises(ProposalDropped):
@@ -265,7 +285,7 @@ def test_a_new_leader_refuses_membership_changes_before_its_first_commit() -> No
 
 def test_leadership_is_not_transferred_to_a_removed_member() -> None:
     leader = lead(start([1], commit=1, applied=1))
-    leader.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=2, term=2, index=2))
     leader.transfer_leader(3)
     leader.apply_conf_state(ConfState(voters=(1, 2)), 9)
     leader.propose([b"taken"])
@@ -280,12 +300,12 @@ def test_a_leader_that_becomes_a_learner_steps_down() -> None:
 
 def test_a_snapshot_has_the_configuration_of_its_own_index() -> None:
     leader = lead(start([1], commit=1))
-    leader.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=2, term=2, index=2))
     leader.applied_to(leader.ready().committed[-1].index)
     leader.compact(2)
     leader.apply_conf_state(ConfState(voters=(1, 2, 3), learners=(4,)), 9)
-    leader.step(HeartbeatResponse(4, 1, 2, b""))
-    leader.step(AppendEntriesResponse(4, 1, 2, True, 2, 0, 0))
+    leader.step(HeartbeatResponse(sender=4, to=1, term=2, context=b""))
+    leader.step(AppendEntriesResponse(sender=4, to=1, term=2, rejected=True, index=2, hint_index=0, hint_term=0))
     sent = next(m for m in leader.ready().messages if isinstance(m, InstallSnapshot))
     assert sent.metadata == SnapshotMetadata(index=2, term=2, conf_state=ConfState(voters=(1, 2, 3)))
 
@@ -303,8 +323,12 @@ def test_a_follower_with_a_full_window_gets_a_snapshot_after_a_compaction() -> N
         group.settle(lambda message: message.to == 3)
     behind = group.nodes[3].log.last_index
     group.compact(1, leader.log.commit)
-    leader.step(AppendEntriesResponse(3, 1, leader.term, True, behind + 1, 0, 0))
-    leader.step(HeartbeatResponse(3, 1, leader.term, b""))
+    leader.step(
+        AppendEntriesResponse(
+            sender=3, to=1, term=leader.term, rejected=True, index=behind + 1, hint_index=0, hint_term=0
+        )
+    )
+    leader.step(HeartbeatResponse(sender=3, to=1, term=leader.term, context=b""))
     sent = [message for message in leader.ready().messages if message.to == 3]
     assert [type(message) for message in sent] == [InstallSnapshot]
 
@@ -313,15 +337,15 @@ def test_replication_continues_after_a_snapshot_is_acknowledged_but_not_reported
     """raft d87942f: the leader ignored the acknowledgement after which it could continue from the log, and the follower
     kept waiting."""
     leader = lead(start([1], commit=1, applied=1))
-    leader.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=2, term=2, index=2))
     leader.applied_to(leader.ready().committed[-1].index)
     leader.compact(2)
-    leader.step(HeartbeatResponse(3, 1, 2, b""))
-    leader.step(AppendEntriesResponse(3, 1, 2, True, 2, 0, 0))
+    leader.step(HeartbeatResponse(sender=3, to=1, term=2, context=b""))
+    leader.step(AppendEntriesResponse(sender=3, to=1, term=2, rejected=True, index=2, hint_index=0, hint_term=0))
     assert any(isinstance(m, InstallSnapshot) and m.to == 3 for m in leader.ready().messages)
     leader.propose([b"while it is under way"])
     assert not any(m.to == 3 for m in leader.ready().messages)
-    leader.step(AppendEntriesResponse(3, 1, 2, False, 2, 0, 0))
+    leader.step(accepted(sender=3, term=2, index=2))
     sent = [m for m in leader.ready().messages if isinstance(m, AppendEntries) and m.to == 3]
     assert [(m.prev_log_index, len(m.entries)) for m in sent] == [(2, 1)]
 
@@ -334,7 +358,7 @@ def test_committed_entries_in_several_pages_are_each_delivered_once() -> None:
         HardState(term=1, commit=0),
         [entry(1, index, b"x" * 10) for index in range(1, 10)],
     )
-    node.step(AppendEntries(2, 1, 1, 9, 1, [], 9))
+    node.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=9, prev_log_term=1, entries=[], commit=9))
     pages: list[list[int]] = []
     commits: list[int] = []
     for _ in range(9):

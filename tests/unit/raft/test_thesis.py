@@ -26,6 +26,7 @@ from raftkv.raft import (
     TimeoutNow,
 )
 from raftkv.raft.progress import Progress
+from tests.support.builders.raft_messages import accepted, vote_request
 from tests.unit.raft.group import Group
 
 
@@ -65,13 +66,13 @@ def votes(core: RaftNode, message: RequestVote) -> bool:
 def test_a_leader_steps_down_on_a_message_of_a_newer_term() -> None:
     group = Group(3)
     group.elect(1)
-    group.nodes[1].step(Heartbeat(2, 1, 9, 0, b""))
+    group.nodes[1].step(Heartbeat(sender=2, to=1, term=9, commit=0, context=b""))
     assert (group.nodes[1].role, group.nodes[1].term, group.nodes[1].leader) == (Role.FOLLOWER, 9, 2)
 
 
 def test_a_message_of_an_older_term_is_rejected_with_the_current_term() -> None:
     core = node([1], term=5)
-    core.step(AppendEntries(2, 1, 3, 1, 1, [entry(3, 2)], 0))
+    core.step(AppendEntries(sender=2, to=1, term=3, prev_log_index=1, prev_log_term=1, entries=[entry(3, 2)], commit=0))
     assert core.log.last_index == 1
     (answer,) = output(core)
     assert isinstance(answer, AppendEntriesResponse)
@@ -80,15 +81,15 @@ def test_a_message_of_an_older_term_is_rejected_with_the_current_term() -> None:
 
 def test_a_node_votes_once_per_term() -> None:
     core = node([], term=0)
-    assert votes(core, RequestVote(2, 1, 1, 0, 0, False, False))
-    assert not votes(core, RequestVote(3, 1, 1, 0, 0, False, False))
-    assert votes(core, RequestVote(2, 1, 1, 0, 0, False, False))
+    assert votes(core, vote_request(sender=2, term=1))
+    assert not votes(core, vote_request(sender=3, term=1))
+    assert votes(core, vote_request(sender=2, term=1))
 
 
 def test_a_restarted_node_remembers_its_vote() -> None:
     """Section 3.8."""
     core = node([], term=4, voted_for=2)
-    assert not votes(core, RequestVote(3, 1, 4, 0, 0, False, False))
+    assert not votes(core, vote_request(sender=3, term=4))
 
 
 @pytest.mark.parametrize(
@@ -97,17 +98,20 @@ def test_a_restarted_node_remembers_its_vote() -> None:
 )
 def test_a_vote_requires_an_up_to_date_log(last_term: int, last_index: int, granted: bool) -> None:
     """Section 3.6.1."""
-    assert votes(node([1, 2]), RequestVote(2, 1, 7, last_index, last_term, False, False)) is granted
+    assert (
+        votes(node([1, 2]), vote_request(sender=2, term=7, last_log_index=last_index, last_log_term=last_term))
+        is granted
+    )
 
 
 def test_a_candidate_needs_a_majority() -> None:
     core = node([], size=5, pre_vote=False)
     core.campaign()
     core.advance(core.ready())
-    core.step(RequestVoteResponse(2, 1, 1, True, False))
-    core.step(RequestVoteResponse(2, 1, 1, True, False))
+    core.step(RequestVoteResponse(sender=2, to=1, term=1, granted=True, pre_vote=False))
+    core.step(RequestVoteResponse(sender=2, to=1, term=1, granted=True, pre_vote=False))
     assert core.role is Role.CANDIDATE, "a repeated vote counts once"
-    core.step(RequestVoteResponse(3, 1, 1, True, False))
+    core.step(RequestVoteResponse(sender=3, to=1, term=1, granted=True, pre_vote=False))
     assert core.role is Role.LEADER
 
 
@@ -116,7 +120,7 @@ def test_a_candidate_refused_by_a_majority_becomes_a_follower() -> None:
     core.campaign()
     core.advance(core.ready())
     for voter in (2, 3):
-        core.step(RequestVoteResponse(voter, 1, 1, False, False))
+        core.step(RequestVoteResponse(sender=voter, to=1, term=1, granted=False, pre_vote=False))
     assert core.role is Role.FOLLOWER
 
 
@@ -156,11 +160,11 @@ def test_an_election_has_time_for_two_votes_on_slow_disks(role: str) -> None:
     core.report_disk(DiskStatus(60))
     if role == "candidate":
         core.campaign()
-        core.step(RequestVoteResponse(2, 1, 2, granted=True, pre_vote=True))
+        core.step(RequestVoteResponse(sender=2, to=1, term=2, granted=True, pre_vote=True))
     else:
-        assert votes(core, RequestVote(2, 1, 2, 1, 1, False, False))
+        assert votes(core, vote_request(sender=2, term=2, last_log_index=1, last_log_term=1))
     if role == "follower":
-        core.step(AppendEntries(2, 1, 2, 1, 1, [], 0))
+        core.step(AppendEntries(sender=2, to=1, term=2, prev_log_index=1, prev_log_term=1, entries=[], commit=0))
     for _ in range(2 * 60):
         core.tick()
     assert core.role is {"candidate": Role.CANDIDATE, "voter": Role.FOLLOWER, "follower": Role.PRE_CANDIDATE}[role]
@@ -171,7 +175,7 @@ def test_an_election_has_time_for_two_votes_on_slow_disks(role: str) -> None:
 
 def test_an_append_that_does_not_match_the_log_is_rejected_with_a_hint() -> None:
     core = node([1, 1, 2, 2])
-    core.step(AppendEntries(2, 1, 5, 4, 3, [entry(5, 5)], 0))
+    core.step(AppendEntries(sender=2, to=1, term=5, prev_log_index=4, prev_log_term=3, entries=[entry(5, 5)], commit=0))
     (answer,) = output(core)
     assert isinstance(answer, AppendEntriesResponse)
     assert (answer.rejected, answer.index, answer.hint_index, answer.hint_term) == (True, 4, 4, 2)
@@ -179,29 +183,33 @@ def test_an_append_that_does_not_match_the_log_is_rejected_with_a_hint() -> None
 
 def test_a_conflict_removes_all_later_entries() -> None:
     core = node([1, 1, 1, 1, 1])
-    core.step(AppendEntries(2, 1, 3, 1, 1, [entry(2, 2), entry(3, 3)], 0))
+    core.step(
+        AppendEntries(
+            sender=2, to=1, term=3, prev_log_index=1, prev_log_term=1, entries=[entry(2, 2), entry(3, 3)], commit=0
+        )
+    )
     assert [e.term for e in core.log.slice(1, core.log.last_index + 1)] == [1, 2, 3]
 
 
 def test_a_late_shorter_append_does_not_truncate_the_log() -> None:
     """Section 3.5: entries are removed only if they conflict."""
     core = node([1, 1, 1])
-    core.step(AppendEntries(2, 1, 1, 0, 0, [entry(1, 1)], 0))
+    core.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1)], commit=0))
     assert core.log.last_index == 3
 
 
 def test_the_commit_index_advances_only_to_entries_known_to_match() -> None:
     core = node([1, 1, 1])
-    core.step(AppendEntries(2, 1, 2, 1, 1, [], 3))
+    core.step(AppendEntries(sender=2, to=1, term=2, prev_log_index=1, prev_log_term=1, entries=[], commit=3))
     assert core.log.commit == 1
-    core.step(AppendEntries(2, 1, 2, 1, 1, [entry(1, 2)], 9))
+    core.step(AppendEntries(sender=2, to=1, term=2, prev_log_index=1, prev_log_term=1, entries=[entry(1, 2)], commit=9))
     assert core.log.commit == 2
 
 
 def test_a_committed_entry_is_never_replaced() -> None:
     core = node([1, 1], commit=2)
-    core.step(Heartbeat(2, 1, 2, 2, b""))
-    core.step(AppendEntries(2, 1, 2, 0, 0, [entry(2, 1)], 2))
+    core.step(Heartbeat(sender=2, to=1, term=2, commit=2, context=b""))
+    core.step(AppendEntries(sender=2, to=1, term=2, prev_log_index=0, prev_log_term=0, entries=[entry(2, 1)], commit=2))
     assert [e.term for e in core.log.slice(1, 3)] == [1, 1]
 
 
@@ -248,12 +256,12 @@ def test_an_entry_of_an_earlier_term_is_not_committed_by_counting_copies() -> No
     core = node([1, 2], term=3, pre_vote=False)
     core.campaign()
     core.advance(core.ready())
-    core.step(RequestVoteResponse(2, 1, 4, True, False))
+    core.step(RequestVoteResponse(sender=2, to=1, term=4, granted=True, pre_vote=False))
     assert core.role is Role.LEADER
     core.advance(core.ready())
-    core.step(AppendEntriesResponse(2, 1, 4, False, 2, 0, 0))
+    core.step(accepted(sender=2, term=4, index=2))
     assert core.log.commit == 0, "two of three nodes have entry 2, but it is of an earlier term"
-    core.step(AppendEntriesResponse(2, 1, 4, False, 3, 0, 0))
+    core.step(accepted(sender=2, term=4, index=3))
     assert core.log.commit == 3, "the first entry of the leader's own term also commits all earlier ones"
 
 
@@ -276,7 +284,7 @@ def test_vote_requests_and_granted_votes_wait_for_the_disk() -> None:
     assert not ready.messages
     assert len(ready.messages_after_persist) == 2
     voter = node([])
-    voter.step(RequestVote(2, 1, 1, 0, 0, False, False))
+    voter.step(vote_request(sender=2, term=1))
     granted = voter.ready()
     assert granted.must_sync
     assert not granted.messages
@@ -290,7 +298,7 @@ def test_a_leader_sends_entries_before_writing_them_but_counts_its_copy_after() 
     ready = leader.ready()
     assert [message.entries[-1].data for message in ready.messages if isinstance(message, AppendEntries)] == [b"a"] * 2
     index = leader.log.last_index
-    leader.step(AppendEntriesResponse(2, 1, leader.term, False, index, 0, 0))
+    leader.step(accepted(sender=2, term=leader.term, index=index))
     assert leader.log.commit == index - 1, "the leader's own copy is not durable yet"
     leader.advance(ready)
     assert leader.log.commit == index
@@ -306,14 +314,14 @@ def test_a_leader_counts_only_its_durable_entries() -> None:
     leader.propose([b"b"])
     leader.ready()
     index = leader.log.last_index
-    leader.step(AppendEntriesResponse(2, 1, leader.term, False, index, 0, 0))
+    leader.step(accepted(sender=2, term=leader.term, index=index))
     leader.advance(first)
     assert leader.log.commit == index - 1
 
 
 def test_an_acknowledgement_waits_for_the_disk() -> None:
     core = node([])
-    core.step(AppendEntries(2, 1, 1, 0, 0, [entry(1, 1)], 1))
+    core.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1)], commit=1))
     ready = core.ready()
     assert not ready.messages
     assert isinstance(ready.messages_after_persist[0], AppendEntriesResponse)
@@ -325,9 +333,9 @@ def test_an_acknowledgement_waits_for_the_disk() -> None:
 def test_the_fsync_of_a_replaced_entry_does_not_count() -> None:
     """The entry at index 1 is replaced while it is being written, so the end of that write proves nothing."""
     core = node([])
-    core.step(AppendEntries(2, 1, 1, 0, 0, [entry(1, 1)], 0))
+    core.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1)], commit=0))
     old = core.ready()
-    core.step(AppendEntries(3, 1, 2, 0, 0, [entry(2, 1)], 1))
+    core.step(AppendEntries(sender=3, to=1, term=2, prev_log_index=0, prev_log_term=0, entries=[entry(2, 1)], commit=1))
     core.ready()
     core.advance(old)
     assert core.log.durable == 0
@@ -336,9 +344,9 @@ def test_the_fsync_of_a_replaced_entry_does_not_count() -> None:
 
 def test_readys_must_be_advanced_in_order() -> None:
     core = node([])
-    core.step(AppendEntries(2, 1, 1, 0, 0, [entry(1, 1)], 0))
+    core.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1)], commit=0))
     core.ready()
-    core.step(AppendEntries(2, 1, 1, 1, 1, [entry(1, 2)], 0))
+    core.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=1, prev_log_term=1, entries=[entry(1, 2)], commit=0))
     with pytest.raises(InvariantViolation):
         core.advance(core.ready())
 
@@ -376,12 +384,12 @@ def test_a_leadership_transfer_times_out_after_an_election_timeout() -> None:
 
 def test_a_node_in_contact_with_its_leader_ignores_candidates() -> None:
     core = node([1])
-    core.step(Heartbeat(2, 1, 1, 0, b""))
+    core.step(Heartbeat(sender=2, to=1, term=1, commit=0, context=b""))
     output(core)
-    core.step(RequestVote(3, 1, 9, 9, 9, False, False))
+    core.step(vote_request(sender=3, term=9, last_log_index=9, last_log_term=9))
     assert core.term == 1
     assert not core.has_ready()
-    core.step(RequestVote(3, 1, 9, 9, 9, False, True))
+    core.step(vote_request(sender=3, term=9, last_log_index=9, last_log_term=9, transfer=True))
     assert core.term == 9, "unless the leader itself asked for the election"
 
 
@@ -411,7 +419,7 @@ def test_a_leader_without_a_quorum_steps_down() -> None:
 
 def test_a_lagging_pre_candidate_learns_the_newer_term() -> None:
     core = node([1], term=5)
-    core.step(RequestVote(2, 1, 3, 1, 1, True, False))
+    core.step(vote_request(sender=2, term=3, last_log_index=1, last_log_term=1, pre_vote=True))
     (answer,) = output(core)
     assert isinstance(answer, RequestVoteResponse)
     assert (answer.granted, answer.term, core.term) == (False, 5, 5)
@@ -432,9 +440,9 @@ def test_a_read_needs_a_quorum_of_responses_to_its_own_round() -> None:
     leader = group.nodes[1]
     leader.read_index(b"one")
     name = announced_round(leader)
-    leader.step(HeartbeatResponse(2, 1, leader.term, b"another"))
+    leader.step(HeartbeatResponse(sender=2, to=1, term=leader.term, context=b"another"))
     assert not leader.has_ready()
-    leader.step(HeartbeatResponse(2, 1, leader.term, name))
+    leader.step(HeartbeatResponse(sender=2, to=1, term=leader.term, context=name))
     assert [state.context for state in leader.ready().read_states] == [b"one"]
 
 
@@ -445,9 +453,9 @@ def test_a_repeated_response_counts_once_for_a_read() -> None:
     leader.read_index(b"one")
     name = announced_round(leader)
     for _ in range(2):
-        leader.step(HeartbeatResponse(2, 1, leader.term, name))
+        leader.step(HeartbeatResponse(sender=2, to=1, term=leader.term, context=name))
     assert not leader.ready().read_states
-    leader.step(HeartbeatResponse(3, 1, leader.term, name))
+    leader.step(HeartbeatResponse(sender=3, to=1, term=leader.term, context=name))
     assert leader.ready().read_states
 
 
@@ -509,14 +517,14 @@ def test_a_new_leader_answers_reads_only_after_its_first_commit() -> None:
     core = node([1], commit=1, pre_vote=False)
     core.campaign()
     core.advance(core.ready())
-    core.step(RequestVoteResponse(2, 1, 2, True, False))
+    core.step(RequestVoteResponse(sender=2, to=1, term=2, granted=True, pre_vote=False))
     core.read_index(b"early")
     ready = core.ready()
-    core.step(HeartbeatResponse(2, 1, 2, b"early"))
+    core.step(HeartbeatResponse(sender=2, to=1, term=2, context=b"early"))
     assert not ready.read_states
     core.advance(ready)
-    core.step(AppendEntriesResponse(2, 1, 2, False, 2, 0, 0))
-    core.step(HeartbeatResponse(2, 1, 2, announced_round(core)))
+    core.step(accepted(sender=2, term=2, index=2))
+    core.step(HeartbeatResponse(sender=2, to=1, term=2, context=announced_round(core)))
     assert [state.index for state in core.ready().read_states] == [2]
 
 
@@ -572,7 +580,7 @@ def test_a_follower_forwards_proposals_only_to_the_leader_of_its_term() -> None:
         group.take(old)
         group.settle()
     assert (group.nodes[1].role, group.nodes[1].term) == (Role.LEADER, 3)
-    group.deliver(Propose(2, 1, 1, (b"late",)))
+    group.deliver(Propose(sender=2, to=1, term=1, data=(b"late",)))
     group.settle()
     assert b"late" not in [e.data for e in group.applied[1]]
 
@@ -670,8 +678,12 @@ def test_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
         group.settle(lambda message: message.to == 3)
     leader.compact(8)
     assert leader.log.snapshot_index == 8
-    leader.step(AppendEntriesResponse(3, 1, leader.term, True, leader.log.last_index, 0, 0))
-    leader.step(HeartbeatResponse(3, 1, leader.term, b""))
+    leader.step(
+        AppendEntriesResponse(
+            sender=3, to=1, term=leader.term, rejected=True, index=leader.log.last_index, hint_index=0, hint_term=0
+        )
+    )
+    leader.step(HeartbeatResponse(sender=3, to=1, term=leader.term, context=b""))
     sent = [message for message in leader.ready().messages if message.to == 3]
     assert [type(message) for message in sent] == [InstallSnapshot]
     assert isinstance(sent[0], InstallSnapshot)
@@ -682,7 +694,9 @@ def test_a_broken_invariant_poisons_the_node() -> None:
     group = Group(3)
     group.elect(1)
     with pytest.raises(InvariantViolation):
-        group.nodes[1].step(AppendEntries(2, 1, 1, 0, 0, [], 0))
+        group.nodes[1].step(
+            AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[], commit=0)
+        )
     with pytest.raises(InvariantViolation):
         group.nodes[1].tick()
     with pytest.raises(InvariantViolation):

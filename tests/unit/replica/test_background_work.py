@@ -67,10 +67,10 @@ class Load:
 
 
 LOADS = {
-    "kubernetes": Load(64, 1, 8000),
-    "small values": Load(150, 1, 300),
-    "large values": Load(2, 1, 400_000),
-    "large transactions": Load(3, 128, 500),
+    "kubernetes": Load(requests=64, puts=1, value_bytes=8000),
+    "small values": Load(requests=150, puts=1, value_bytes=300),
+    "large values": Load(requests=2, puts=1, value_bytes=400_000),
+    "large transactions": Load(requests=3, puts=128, value_bytes=500),
 }
 
 
@@ -250,7 +250,7 @@ async def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tm
 
 async def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
     """In rotation, each of them would advance more slowly than the store."""
-    async with running(tmp_path, Load(8, 1, 8000)) as member:
+    async with running(tmp_path, Load(requests=8, puts=1, value_bytes=8000)) as member:
         await member.iterate(160)
         for number in range(8):
             Reader(member).watch(2 + number * 160, narrow=True)
@@ -350,7 +350,7 @@ class JsonConnection:
 async def test_json_watchers_share_a_conversion_and_need_no_task(
     http2: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with running(tmp_path, Load(1, 1, 500)) as member:
+    async with running(tmp_path, Load(requests=1, puts=1, value_bytes=500)) as member:
         gateway = Gateway(member.app, max_receive_bytes=1 << 20)
         clients = [JsonConnection(gateway, http2) for _ in range(20)]
         await run_iterations()
@@ -385,7 +385,7 @@ async def test_json_responses_share_writes_but_not_chunks(puts: int, tmp_path: P
 @pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2: bool, tmp_path: Path) -> None:
-    async with running(tmp_path, Load(1, 1, 20_000)) as member:
+    async with running(tmp_path, Load(requests=1, puts=1, value_bytes=20_000)) as member:
         client = JsonConnection(Gateway(member.app, max_receive_bytes=1 << 20), http2)
         await run_iterations()
         client.transport.stuck = True
@@ -407,7 +407,9 @@ async def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("load", [Load(100, 1, 10), Load(4, 128, 10)], ids=str)
+@pytest.mark.parametrize(
+    "load", [Load(requests=100, puts=1, value_bytes=10), Load(requests=4, puts=128, value_bytes=10)], ids=str
+)
 async def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: Path) -> None:
     async with running(tmp_path, load) as member:
         store = member.store
@@ -424,7 +426,7 @@ async def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_p
 
 @pytest.mark.slow
 async def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
-    load = Load(2, 128, 10)
+    load = Load(requests=2, puts=128, value_bytes=10)
     async with running(tmp_path, load) as member:
         leases, counts = member.replica.state.leases, member.store.counts
         for lease in range(1, 200):
@@ -444,7 +446,7 @@ async def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets
         for _ in steps:
             yield LONG_READS.cost
 
-    async with running(tmp_path, Load(0, 0, 0)) as member:
+    async with running(tmp_path, Load(requests=0, puts=0, value_bytes=0)) as member:
         read = member.replica.api.scheduler.run(endless)
         for _ in range(40):
             for _ in range(puts):
@@ -456,7 +458,7 @@ async def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets
 
 @pytest.mark.slow
 async def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_path: Path) -> None:
-    load = Load(500, 1, 1000)
+    load = Load(requests=500, puts=1, value_bytes=1000)
     put = log_pb2.Proposal(put=pb.PutRequest(key=b"k1", value=bytes(load.value_bytes)))
     batch = log_pb2.Batch(proposals=[put] * load.requests).SerializeToString()
     async with running(tmp_path, load, voters=3) as member:
@@ -465,7 +467,11 @@ async def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up
         stream = replica.api.hub.open(lambda: None)
         stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2, filters=["NOPUT"]))
         entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in range(1, 21)]
-        replica.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
+        replica.inbox.receive(
+            AppendEntries(
+                sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=entries, commit=len(entries)
+            )
+        )
 
         async def revisions_per_iteration() -> float:
             await run_iterations(2)

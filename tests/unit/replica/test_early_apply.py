@@ -69,7 +69,9 @@ async def test_a_change_of_the_members_or_the_term_waits_for_the_log(tmp_path: P
     async with follower(tmp_path) as member:
         await run_ahead(member)
         entries = [entry, Entry(entry.term, 5, EntryKind.NORMAL, b"")]
-        member.replica.inbox.receive(AppendEntries(1, 2, entry.term, 3, 1, entries, 5))
+        member.replica.inbox.receive(
+            AppendEntries(sender=1, to=2, term=entry.term, prev_log_index=3, prev_log_term=1, entries=entries, commit=5)
+        )
         await iterations()
         assert member.state.index == 3
         member.log.resume()
@@ -93,7 +95,17 @@ async def test_a_snapshot_ends_the_flush_that_waits_for_the_log(tmp_path: Path) 
         installed = asyncio.ensure_future(member.install(tmp_path / "leader"))
         await iterations()
         flushed = asyncio.ensure_future(member.flush())
-        member.replica.inbox.receive(AppendEntries(1, 2, 5, 20, 5, [Entry(5, 21, EntryKind.NORMAL, b"")], 21))
+        member.replica.inbox.receive(
+            AppendEntries(
+                sender=1,
+                to=2,
+                term=5,
+                prev_log_index=20,
+                prev_log_term=5,
+                entries=[Entry(5, 21, EntryKind.NORMAL, b"")],
+                commit=21,
+            )
+        )
         await iterations()
         assert (member.state.index, flushed.done()) == (3, False)
         member.log.resume()

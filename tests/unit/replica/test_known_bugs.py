@@ -160,7 +160,11 @@ async def test_the_log_is_compacted_only_after_the_store_is_flushed(directories:
     member = Follower(directories[0], snapshot_count=10)
     entries = [Entry(TERM, index, EntryKind.NORMAL, b"") for index in range(OLD + 1, 41)]
     member.flushes.held = True
-    member.server.inbox.receive(AppendEntries(LEADER, FOLLOWER, TERM, OLD, 1, entries, 40))
+    member.server.inbox.receive(
+        AppendEntries(
+            sender=LEADER, to=FOLLOWER, term=TERM, prev_log_index=OLD, prev_log_term=1, entries=entries, commit=40
+        )
+    )
     await run_iterations()
     assert member.server.state.index == 40
     member.server.components.flusher.begin()

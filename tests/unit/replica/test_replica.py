@@ -30,6 +30,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.support.builders.raft_messages import accepted, vote_request
 from tests.support.builders.store_steps import apply_put
 from tests.support.replica.members import member_of_three
 
@@ -38,7 +39,17 @@ async def test_a_failed_member_does_not_acknowledge_writes_that_end_later(tmp_pa
     sent: list[Message] = []
     writes: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
     server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
-    server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, [Entry(1, 1, EntryKind.NORMAL, b"")], 0))
+    server.inbox.receive(
+        AppendEntries(
+            sender=2,
+            to=1,
+            term=1,
+            prev_log_index=0,
+            prev_log_term=0,
+            entries=[Entry(1, 1, EntryKind.NORMAL, b"")],
+            commit=0,
+        )
+    )
     await asyncio.sleep(0)
     ((work, done),) = writes
     work()
@@ -52,13 +63,13 @@ async def test_a_vote_is_in_the_log_before_it_is_sent(tmp_path: Path) -> None:
     sent: list[Message] = []
     writes: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
     server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
-    server.inbox.receive(RequestVote(2, 1, 1, 0, 0, False, False))
+    server.inbox.receive(vote_request(sender=2, term=1))
     await asyncio.sleep(0)
     ((work, done),) = writes
     assert sent == []
     work()
     done(None)
-    assert sent == [RequestVoteResponse(1, 2, 1, granted=True, pre_vote=False)]
+    assert sent == [RequestVoteResponse(sender=1, to=2, term=1, granted=True, pre_vote=False)]
     _, contents = Wal.open(OsDisk(), str(tmp_path / "wal"))
     assert contents.hard_state == (1, 2, 0)
 
@@ -72,10 +83,20 @@ async def test_a_proposal_sent_to_one_leader_is_not_sent_to_the_next(tmp_path: P
         done(None)
 
     server = member_of_three(tmp_path, sent, run_wal)
-    server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, [Entry(1, 1, EntryKind.NORMAL, b"")], 0))
+    server.inbox.receive(
+        AppendEntries(
+            sender=2,
+            to=1,
+            term=1,
+            prev_log_index=0,
+            prev_log_term=0,
+            entries=[Entry(1, 1, EntryKind.NORMAL, b"")],
+            commit=0,
+        )
+    )
     call = server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
     await asyncio.sleep(0)
-    server.inbox.receive(AppendEntries(3, 1, 2, 1, 1, [], 0))
+    server.inbox.receive(AppendEntries(sender=3, to=1, term=2, prev_log_index=1, prev_log_term=1, entries=[], commit=0))
     await asyncio.sleep(0)
     assert [message.to for message in sent if isinstance(message, Propose)] == [2]
     assert not call.done()
@@ -87,7 +108,17 @@ async def test_messages_of_one_event_loop_iteration_share_a_write(tmp_path: Path
     server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
     entries = [Entry(1, index, EntryKind.NORMAL, b"") for index in (1, 2)]
     for index in (0, 1):
-        server.inbox.receive(AppendEntries(2, 1, 1, index, min(index, 1), [entries[index]], 0))
+        server.inbox.receive(
+            AppendEntries(
+                sender=2,
+                to=1,
+                term=1,
+                prev_log_index=index,
+                prev_log_term=min(index, 1),
+                entries=[entries[index]],
+                commit=0,
+            )
+        )
     await asyncio.sleep(0)
     ((work, done),) = writes
     work()
@@ -110,7 +141,7 @@ async def test_streams_that_require_a_leader_end_after_three_election_timeouts_w
     server.api.leadership.calls[ended.append] = None
     server.start()
     for term, leader in ((1, 2), (2, 3)):
-        server.inbox.receive(Heartbeat(leader, 1, term, 0, b""))
+        server.inbox.receive(Heartbeat(sender=leader, to=1, term=term, commit=0, context=b""))
         while server.node.leader:
             await asyncio.sleep(1.0)
         lost_at = loop.time()
@@ -136,7 +167,7 @@ async def test_streams_that_require_a_leader_wait_for_the_first_one_until_a_time
     assert asyncio.get_running_loop().time() == pytest.approx(30.0, abs=1.1)
     waiting = [asyncio.ensure_future(server.api.leadership.wait(indefinitely=unlimited)) for unlimited in (True, False)]
     await asyncio.sleep(0)
-    server.inbox.receive(Heartbeat(2, 1, 1, 0, b""))
+    server.inbox.receive(Heartbeat(sender=2, to=1, term=1, commit=0, context=b""))
     await asyncio.gather(*waiting)
     await server.close()
 
@@ -144,10 +175,10 @@ async def test_streams_that_require_a_leader_wait_for_the_first_one_until_a_time
 def accept(message: Message) -> Message | None:
     """The response of a follower that accepts everything."""
     if isinstance(message, RequestVote):
-        return RequestVoteResponse(message.to, 1, message.term, True, message.pre_vote)
+        return RequestVoteResponse(sender=message.to, to=1, term=message.term, granted=True, pre_vote=message.pre_vote)
     if isinstance(message, AppendEntries):
         index = message.prev_log_index + len(message.entries)
-        return AppendEntriesResponse(message.to, 1, message.term, False, index, 0, 0)
+        return accepted(sender=message.to, term=message.term, index=index)
     return HeartbeatResponse(message.to, 1, message.term, b"") if isinstance(message, Heartbeat) else None
 
 
@@ -202,13 +233,25 @@ async def test_a_full_member_raises_its_alarm_once_the_proposal_queue_has_room(t
     batch = log_pb2.Batch(proposals=[log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k"))]).SerializeToString()
     entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in (1, 2, 3)]
     most, server.components.proposals.max_pending_bytes = server.components.proposals.max_pending_bytes, 0
-    server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries[:1], 1))
+    server.inbox.receive(
+        AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=entries[:1], commit=1)
+    )
     await asyncio.sleep(0)
     assert (server.state.index, len(server.components.proposals)) == (1, 0)
     assert not server.fail_stop.stopped
     server.components.proposals.max_pending_bytes = most
     for index in (2, 3):
-        server.inbox.receive(AppendEntries(2, 1, 1, index - 1, 1, [entries[index - 1]], index))
+        server.inbox.receive(
+            AppendEntries(
+                sender=2,
+                to=1,
+                term=1,
+                prev_log_index=index - 1,
+                prev_log_term=1,
+                entries=[entries[index - 1]],
+                commit=index,
+            )
+        )
         await asyncio.sleep(0)
         # The alarm is proposed only once.
         assert (server.state.index, len(server.components.proposals)) == (index, 1)
@@ -248,11 +291,13 @@ async def test_heartbeats_are_answered_while_a_backlog_of_expired_leases_is_appl
 
     server = member_of_three(tmp_path, sent, run_wal)
     entries = _leases_that_expire()
-    server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
+    server.inbox.receive(
+        AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=entries, commit=len(entries))
+    )
     counts, steps, answered = server.state.store.counts, [0], 0
     while server.state.index < len(entries):
         sent.clear()
-        server.inbox.receive(Heartbeat(2, 1, 1, len(entries), b"", commit_term=1))
+        server.inbox.receive(Heartbeat(sender=2, to=1, term=1, commit=len(entries), context=b"", commit_term=1))
         await asyncio.sleep(0)
         answered += any(isinstance(message, HeartbeatResponse) for message in sent)
         steps.append(counts.puts + counts.deletes)
@@ -281,10 +326,14 @@ async def test_a_compaction_that_begins_as_another_ends_is_completed(
     first, second = (log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=revision)) for revision in (3, 6))
     data = [log_pb2.Batch(proposals=each).SerializeToString() for each in ([*puts, first], [second])]
     one, other = (Entry(1, index, EntryKind.NORMAL, each) for index, each in enumerate(data, 1))
-    server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, [one], 1))
+    server.inbox.receive(
+        AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[one], commit=1)
+    )
     for _ in range(iterations):
         await asyncio.sleep(0)
-    server.inbox.receive(AppendEntries(2, 1, 1, 1, 1, [other], 2))
+    server.inbox.receive(
+        AppendEntries(sender=2, to=1, term=1, prev_log_index=1, prev_log_term=1, entries=[other], commit=2)
+    )
     for _ in range(20):
         await asyncio.sleep(0)
     assert server.state.store.compacted_revision == 6
@@ -341,10 +390,10 @@ async def test_a_wait_for_a_leader_ends_if_the_same_leader_returns_before_the_re
     loop = asyncio.get_running_loop()
     server = member_of_three(tmp_path, [], write_immediately)
     server.start()
-    server.inbox.receive(Heartbeat(2, 1, 1, 0, b""))
+    server.inbox.receive(Heartbeat(sender=2, to=1, term=1, commit=0, context=b""))
     await asyncio.sleep(0)
-    loop.call_soon(server.inbox.receive, RequestVote(3, 1, 2, 0, 0, False, True))
+    loop.call_soon(server.inbox.receive, vote_request(sender=3, term=2, transfer=True))
     waiting = asyncio.ensure_future(server.api.leadership.wait(indefinitely=False))
-    loop.call_soon(server.inbox.receive, Heartbeat(2, 1, 3, 0, b""))
+    loop.call_soon(server.inbox.receive, Heartbeat(sender=2, to=1, term=3, commit=0, context=b""))
     await asyncio.wait_for(waiting, 5.0)
     await server.close()

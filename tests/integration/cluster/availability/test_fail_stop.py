@@ -34,7 +34,17 @@ async def test_a_message_that_breaks_an_invariant_stops_the_member(tmp_path: Pat
     server = replica_of(member)
     await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
     waiting = server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-    server.inbox.receive(AppendEntries(99, member.identity.member_id, server.node.term, 0, 0, [], 0))
+    server.inbox.receive(
+        AppendEntries(
+            sender=99,
+            to=member.identity.member_id,
+            term=server.node.term,
+            prev_log_index=0,
+            prev_log_term=0,
+            entries=[],
+            commit=0,
+        )
+    )
     assert isinstance(await asyncio.wait_for(member.wait_failed(), 60), InvariantViolation)
     with pytest.raises(errors.Stopped):
         await waiting

@@ -33,7 +33,7 @@ VALID = database()
 def test_a_valid_file(tmp_path: Path) -> None:
     records, leases, compacted = state(tmp_path / "s", signed(VALID))
     assert len(records) == 120
-    assert leases == [LeaseRecord(7, 500, 5)]
+    assert leases == [LeaseRecord(id=7, ttl=500, remaining=5)]
     assert compacted == 5
 
 

@@ -20,7 +20,17 @@ from tests.support.replica.follower import (
 async def test_entries_beyond_the_budget_are_applied_in_later_iterations() -> None:
     one, puts = Follower(), list[int]()
     data = log_pb2.Batch(proposals=[log_pb2.Proposal(put=PUT)]).SerializeToString()
-    one.node.step(AppendEntries(2, 1, 1, 0, 0, [Entry(1, index, EntryKind.NORMAL, data) for index in (1, 2, 3)], 3))
+    one.node.step(
+        AppendEntries(
+            sender=2,
+            to=1,
+            term=1,
+            prev_log_index=0,
+            prev_log_term=0,
+            entries=[Entry(1, index, EntryKind.NORMAL, data) for index in (1, 2, 3)],
+            commit=3,
+        )
+    )
     committed = []
     while one.node.has_ready():
         ready = one.node.ready()

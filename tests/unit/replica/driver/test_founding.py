@@ -31,9 +31,13 @@ def test_the_first_candidate_is_recorded_once_it_is_committed_and_before_it_is_a
         store, Membership(store), Responder(idle_proposals(), HeaderEncoder(1, 1), scheduler=read_scheduler())
     )
     founding = Founding(node, state, rng, "")
-    node.step(AppendEntries(2, 1, 1, 0, 0, [candidate(1)], 0))
+    node.step(
+        AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[candidate(1)], commit=0)
+    )
     assert not founding.take_identity_suffix()
-    node.step(AppendEntries(2, 1, 1, 1, 1, [candidate(2)], 2))
+    node.step(
+        AppendEntries(sender=2, to=1, term=1, prev_log_index=1, prev_log_term=1, entries=[candidate(2)], commit=2)
+    )
     assert log_pb2.Identity.FromString(founding.take_identity_suffix()).history == "founded-1"
     assert not founding.take_identity_suffix()
     assert not founding.candidate()
@@ -48,7 +52,7 @@ def restored(*entries: Entry, commit: int = 0) -> Founding:
         store, Membership(store), Responder(idle_proposals(), HeaderEncoder(1, 1), scheduler=read_scheduler())
     )
     state.membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
-    node.step(AppendEntries(2, 1, 9, 0, 0, entries, commit))
+    node.step(AppendEntries(sender=2, to=1, term=9, prev_log_index=0, prev_log_term=0, entries=entries, commit=commit))
     return Founding(node, state, rng, "restored-0")
 
 

@@ -25,7 +25,7 @@ async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops
     inbox.receive(HEARTBEAT)
     await settle()
     one.fail_stop.close()
-    inbox.receive(Heartbeat(3, 1, 2, 0, b""))
+    inbox.receive(Heartbeat(sender=3, to=1, term=2, commit=0, context=b""))
     assert (terms, one.node.leader) == ([1], 2)
 
 
@@ -47,9 +47,19 @@ async def test_entries_are_dropped_while_too_many_committed_ones_wait(committed:
     first = log.last_index
     for _ in range(10):
         entry = Entry(1, log.last_index + 1, EntryKind.NORMAL, bytes(100))
-        inbox.receive(AppendEntries(2, 1, 1, log.last_index, log.last_term, [entry], entry.index if committed else 0))
+        inbox.receive(
+            AppendEntries(
+                sender=2,
+                to=1,
+                term=1,
+                prev_log_index=log.last_index,
+                prev_log_term=log.last_term,
+                entries=[entry],
+                commit=entry.index if committed else 0,
+            )
+        )
     assert log.last_index - first == accepted
-    inbox.receive(Heartbeat(3, 1, 2, 0, b""))
+    inbox.receive(Heartbeat(sender=3, to=1, term=2, commit=0, context=b""))
     assert one.node.leader == 3
 
 

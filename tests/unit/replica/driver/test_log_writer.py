@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.raft import Message, RequestVote
+from raftkv.raft import Message
 from raftkv.replica.driver.log_retention import LogRetention
 from raftkv.replica.driver.log_writer import LogWriter
 from raftkv.replica.runtime.background import BackgroundJobs
@@ -14,6 +14,7 @@ from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from tests.support.budgets import unlimited_holding
+from tests.support.builders.raft_messages import vote_request
 from tests.support.replica.alone import new_node, settle
 from tests.support.replica.threads import Thread
 
@@ -42,7 +43,7 @@ class Voter:
         )
 
     def vote(self, term: int) -> None:
-        self.node.step(RequestVote(2, 1, term, 0, 0, False, False))
+        self.node.step(vote_request(sender=2, term=term))
         self.writer.add(self.node.ready())
         self.writer.sync()
 

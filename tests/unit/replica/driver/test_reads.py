@@ -18,7 +18,7 @@ async def test_a_late_response_confirms_its_own_round_but_not_the_next(
 ) -> None:
     monkeypatch.setattr(reads, "RETRY_SECONDS", 0)
     replica = member_of_three(tmp_path, [], lambda work, done: None)
-    replica.node.step(Heartbeat(2, 1, 1, 0, b""))
+    replica.node.step(Heartbeat(sender=2, to=1, term=1, commit=0, context=b""))
     rounds = replica.components.reads
     first = rounds.wait()
     rounds.start_round()

@@ -20,7 +20,7 @@ async def test_the_status_follows_the_components_that_it_reads() -> None:
     one = Follower()
     status = new_status(one)
     assert (status.leader, status.failed) == (0, False)
-    one.node.step(Heartbeat(2, 1, 4, 0, b""))
+    one.node.step(Heartbeat(sender=2, to=1, term=4, commit=0, context=b""))
     apply(one.state, put=PUT)
     one.fail_stop.fail(OSError("fsync failed"))
     assert (status.leader, status.role, status.failed) == (2, Role.FOLLOWER, True)

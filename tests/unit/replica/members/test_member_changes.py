@@ -8,7 +8,7 @@ from raftkv import errors
 from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, RaftNode
+from raftkv.raft import HeartbeatResponse, RaftNode
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.forwarding import Forwarder
 from raftkv.replica.members.member_changes import MemberChanges
@@ -17,6 +17,7 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.peer.client import PeerClient
+from tests.support.builders.raft_messages import accepted
 from tests.support.replica.alone import new_node
 from tests.support.replica.conditions import poll_until
 
@@ -87,7 +88,7 @@ async def test_a_learner_with_a_full_index_is_not_promoted() -> None:
     member = (await changes.change(learner("http://two:2380"))).member.ID
     for one in (1, member):
         membership.publish(log_pb2.MemberAttributes(member_id=one, name=f"m{one}"))
-    node.step(AppendEntriesResponse(member, 1, node.term, False, node.log.last_index, 0, 0))
+    node.step(accepted(sender=member, term=node.term, index=node.log.last_index))
     promotion = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=member))
     # The leader's index has 1000 bytes. An equal limit is enough.
     for has_capacity, limit in ((True, 999), (False, 1001)):

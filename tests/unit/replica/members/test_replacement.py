@@ -9,7 +9,6 @@ from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import RejoinRequest, RejoinResponse
 from raftkv.raft import (
-    AppendEntriesResponse,
     HardState,
     HeartbeatResponse,
     RaftConfig,
@@ -21,6 +20,7 @@ from raftkv.raft.config import DiskStatus
 from raftkv.replica.members.replacement import ReplacementRefused, choose
 from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
+from tests.support.builders.raft_messages import accepted
 from tests.support.builders.store_steps import open_backend
 
 ELECTION = 10
@@ -43,7 +43,7 @@ class Leading:
         self.node.campaign()
         self.node.advance(self.node.ready())
         for one in numbers[1:]:
-            self.node.step(RequestVoteResponse(one, 1, 1, True, False))
+            self.node.step(RequestVoteResponse(sender=one, to=1, term=1, granted=True, pre_vote=False))
         assert self.node.role is Role.LEADER
         self.node.advance(self.node.ready())
 
@@ -51,9 +51,13 @@ class Leading:
         for _ in range(ticks):
             self.node.tick()
             for one in responding:
-                self.node.step(HeartbeatResponse(one, 1, 1, b"", disk_ticks, False))
+                self.node.step(
+                    HeartbeatResponse(
+                        sender=one, to=1, term=1, context=b"", disk_ticks=disk_ticks, stalled_recently=False
+                    )
+                )
                 if one != behind:
-                    self.node.step(AppendEntriesResponse(one, 1, 1, False, 1, 0, 0))
+                    self.node.step(accepted(sender=one, term=1, index=1))
 
     def apply(self, change: log_pb2.ConfChange) -> None:
         index = self.membership.changed_at + 1

@@ -93,7 +93,12 @@ def current(directories: tuple[Path, Path]) -> Iterator[Backend]:
 def test_a_store_that_does_not_match_its_message_is_refused(directories: tuple[Path, Path], current: Backend) -> None:
     leader, follower = directories
     receiver = receive(current, leader)
-    other = InstallSnapshot(1, 2, 5, snapshots.SnapshotMetadata(index=NEW + 1, term=5, conf_state=ConfState(voters=())))
+    other = InstallSnapshot(
+        sender=1,
+        to=2,
+        term=5,
+        metadata=snapshots.SnapshotMetadata(index=NEW + 1, term=5, conf_state=ConfState(voters=())),
+    )
     receiver.message = other
     with pytest.raises(ValueError, match="the snapshot corresponds to"):
         receiver.keep()
@@ -106,7 +111,10 @@ def test_an_incomplete_store_is_refused(directories: tuple[Path, Path], current:
     with copy_of(leader) as copy:
         files = current.files
         receiver = SnapshotReceiver(
-            files.disk, files.directory, files.generation + 1, InstallSnapshot(1, 2, 5, copy.metadata())
+            files.disk,
+            files.directory,
+            files.generation + 1,
+            InstallSnapshot(sender=1, to=2, term=5, metadata=copy.metadata()),
         )
         receiver.write(copy.read(0, copy.size_bytes // 2))
     with pytest.raises(ValueError, match="is incomplete"):

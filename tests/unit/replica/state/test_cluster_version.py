@@ -190,7 +190,10 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
         await raise_cluster_version(newer)
         await asyncio.sleep(5)
         with closing(StoreCopy(newer.store.backend)) as copy:
-            message, data = InstallSnapshot(2, 1, 9, copy.metadata()), copy.read(0, copy.size_bytes)
+            message, data = (
+                InstallSnapshot(sender=2, to=1, term=9, metadata=copy.metadata()),
+                copy.read(0, copy.size_bytes),
+            )
     roll_back()
     with pytest.raises(UnsupportedFormat, match=TOO_NEW):
         open_backend(newer.data / "store")

@@ -12,6 +12,7 @@ from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, Wal, WalContents, WalError
 from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
+from tests.support.builders.raft_messages import vote_request
 
 
 @pytest.mark.parametrize(("last_index", "granted"), [(9, False), (10, True)])
@@ -27,8 +28,8 @@ def test_it_votes_although_the_record_of_its_last_compaction_is_lost(
     )
     with contextlib.closing(Wal.create(OsDisk(), str(tmp_path / "wal"), identity)) as wal:
         voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
-        answers = voter._answer(RequestVote(1, 2, 3, last_index, 2, False, False))
-    assert answers == [RequestVoteResponse(2, 1, 3, granted, False, True)]
+        answers = voter._answer(vote_request(sender=1, to=2, term=3, last_log_index=last_index, last_log_term=2))
+    assert answers == [RequestVoteResponse(sender=2, to=1, term=3, granted=granted, pre_vote=False, recovering=True)]
 
 
 @pytest.mark.parametrize(
@@ -47,13 +48,18 @@ def test_it_requires_the_committed_entries_if_all_entries_are_lost_with_that_rec
     )
     with contextlib.closing(Wal.create(FaultyDisk("log"), "/wal", identity, 4096)) as wal:
         voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
-        answers = voter._answer(RequestVote(1, 2, 4, last_index, last_term, False, False))
-    assert answers == [RequestVoteResponse(2, 1, 4, granted, False, True)]
+        answers = voter._answer(
+            vote_request(sender=1, to=2, term=4, last_log_index=last_index, last_log_term=last_term)
+        )
+    assert answers == [RequestVoteResponse(sender=2, to=1, term=4, granted=granted, pre_vote=False, recovering=True)]
 
 
 @pytest.mark.parametrize(
     "waiting",
-    [RequestVote(1, 2, 3, 1, 2, False, False), RequestVote(3, 2, 4, 0, 0, True, False)],
+    [
+        vote_request(sender=1, to=2, term=3, last_log_index=1, last_log_term=2),
+        vote_request(sender=3, to=2, term=4, pre_vote=True),
+    ],
     ids=["the same request", "a request that needs entries"],
 )
 def test_it_answers_nothing_after_a_vote_could_not_be_written(waiting: RequestVote) -> None:
@@ -65,5 +71,5 @@ def test_it_answers_nothing_after_a_vote_could_not_be_written(waiting: RequestVo
         voter = LogVoter(wal, contents, peers=None, remember=lambda member: True, thread=None)
         disk.fail("sync", errno.EIO)
         with pytest.raises(WalError):
-            voter._answer(RequestVote(1, 2, 3, 1, 2, False, False))
+            voter._answer(vote_request(sender=1, to=2, term=3, last_log_index=1, last_log_term=2))
         assert voter._answer(waiting) == []

@@ -9,7 +9,7 @@ EDGES = sorted({min(max(0, (1 << bits) + step), (1 << 63) - 1) for bits in range
 
 
 def test_an_encoded_key_value_fits_every_message_that_includes_it_unchanged() -> None:
-    encoded = encode_kv(b"key", 2, 3, 4, b"value", 5)
+    encoded = encode_kv(b"key", create=2, mod=3, version=4, value=b"value", lease=5)
     kv = kv_pb2.KeyValue(key=b"key", create_revision=2, mod_revision=3, version=4, value=b"value", lease=5)
     for message in (rpc_pb2.RangeResponse(kvs=[kv]), rpc_pb2.PutResponse(prev_kv=kv), kv_pb2.Event(kv=kv)):
         assert message.SerializeToString() == encoded

@@ -22,7 +22,9 @@ DAMAGES: dict[str, Damage] = {
     "empty": lambda disk, path: disk.restore(path, b""),
     "zeroed": lambda disk, path: disk.restore(path, bytes(len(disk.read(path)))),
     "longer": lambda disk, path: disk.restore(path, disk.read(path) + b"more"),
-    "stale": lambda disk, path: disk.restore(path, votes.encode(votes.Vote(1, 2, 0, IDENTITY))),
+    "stale": lambda disk, path: disk.restore(
+        path, votes.encode(votes.Vote(sequence=1, term=2, voted_for=0, identity=IDENTITY))
+    ),
 }
 
 
@@ -80,7 +82,7 @@ def test_one_lost_copy_is_reported_and_rewritten(path: str, damage: str) -> None
 
 
 def test_every_flipped_bit_is_noticed() -> None:
-    data = votes.encode(votes.Vote(1, 2, 7, b"identity"))
+    data = votes.encode(votes.Vote(sequence=1, term=2, voted_for=7, identity=b"identity"))
     for bit in range(len(data) * 8):
         assert votes.decode("path", (int.from_bytes(data) ^ 1 << bit).to_bytes(len(data))) is None
 
@@ -134,13 +136,13 @@ def test_two_lost_copies_are_refused() -> None:
 @pytest.mark.parametrize("path", COPIES)
 def test_a_copy_of_another_member_is_refused(path: str) -> None:
     disk, _ = voted()
-    disk.restore(path, votes.encode(votes.Vote(2, 2, 7, b"another")))
+    disk.restore(path, votes.encode(votes.Vote(sequence=2, term=2, voted_for=7, identity=b"another")))
     assert f"{path} belongs to another member" in refusal(disk, LostVote)
 
 
 def test_copies_that_contradict_each_other_are_refused() -> None:
     disk, _ = voted()
-    disk.restore(COPIES[0], votes.encode(votes.Vote(2, 3, 8, IDENTITY)))
+    disk.restore(COPIES[0], votes.encode(votes.Vote(sequence=2, term=3, voted_for=8, identity=IDENTITY)))
     assert "contradict each other" in refusal(disk, LostVote)
 
 

@@ -36,8 +36,15 @@ def get(seen: bytes | None, invoked: int, returned: int) -> Access:
         ([put(b"1", 0), get(b"2", 1, 2)], False),
         ([put(b"1", 0, 1), Access("delete", 2, 3, seen=True), get(None, 4, 5)], True),
         ([Access("delete", 2, 3, seen=True)], False),
-        ([put(b"1", 0, 1), Access("cas", 2, 3, b"2", b"1", True), get(b"2", 4, 5)], True),
-        ([put(b"1", 0, 1), Access("cas", 2, 3, b"2", b"1", False)], False),
+        (
+            [
+                put(b"1", 0, 1),
+                Access(kind="cas", invoked=2, returned=3, value=b"2", expected=b"1", seen=True),
+                get(b"2", 4, 5),
+            ],
+            True,
+        ),
+        ([put(b"1", 0, 1), Access(kind="cas", invoked=2, returned=3, value=b"2", expected=b"1", seen=False)], False),
     ],
 )
 def test_registers(accesses: list[Access], verdict: bool) -> None:

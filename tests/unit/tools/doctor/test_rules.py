@@ -54,7 +54,7 @@ class HealthyCluster:
                 version="3.7.0",
             )
             self.seen[n].samples = [Sample(tick / 2, 0.001, Status.of(response)) for tick in range(7)]
-            self.seen[n].hash = KeyHash(7, 50, -1)
+            self.seen[n].hash = KeyHash(hash=7, revision=50, compact_revision=-1)
             self.metric(n, f'etcd_server_id{{server_id="{n:x}"}}', 1)
             self.metric(n, "process_start_time_seconds", NOW - DAY)
             self.metric(n, CHANGES, 1)
@@ -247,7 +247,7 @@ def test_a_stranger_is_no_voter_no_leader_and_has_no_other_finding(world: Health
         world.metric(n, 'raftkv_strangers{member="3"}', 1)
     world.metric(3, 'raftkv_history{id="forced-1"}', 1)
     world.status(3, leader_id=3, raft_term=9)
-    world.seen[3].hash = KeyHash(8, 50, -1)
+    world.seen[3].hash = KeyHash(hash=8, revision=50, compact_revision=-1)
     {"leads": world.mute, "has no leader": world.isolate, "is not reached": world.kill}[stranger](3)
     assert world.found() == [f"{'critical' if stranger == 'leads' else 'warning'} strangers m3"]
     report = judge(world.facts())
@@ -343,7 +343,7 @@ def test_without_a_quorum_no_removal_is_suggested(world: HealthyCluster) -> None
 def test_only_a_cluster_with_a_quorum_is_told_to_remove_a_member(world: HealthyCluster, code: str) -> None:
     """Without one, the removal cannot be committed."""
     if code == "differs":
-        world.seen[3].hash = KeyHash(8, 50, -1)
+        world.seen[3].hash = KeyHash(hash=8, revision=50, compact_revision=-1)
     else:
         world.kill(3)
     if code == "not-started":
@@ -576,18 +576,18 @@ def test_missing_compaction(world: HealthyCluster, revision: int, compacted: int
 
 
 def test_the_minority_differs(world: HealthyCluster) -> None:
-    world.seen[1].hash = KeyHash(8, 50, -1)
+    world.seen[1].hash = KeyHash(hash=8, revision=50, compact_revision=-1)
     assert world.found() == ["critical differs m1"]
 
 
 def test_without_a_majority_no_member_is_blamed(world: HealthyCluster) -> None:
-    world.seen[1].hash, world.seen[2].hash = KeyHash(8, 50, -1), None
+    world.seen[1].hash, world.seen[2].hash = KeyHash(hash=8, revision=50, compact_revision=-1), None
     assert world.found() == ["critical differs"]
     assert "remove" not in str(world.findings())
 
 
 def test_hashes_after_different_compactions_are_not_compared(world: HealthyCluster) -> None:
-    world.seen[1].hash = KeyHash(8, 50, 40)
+    world.seen[1].hash = KeyHash(hash=8, revision=50, compact_revision=40)
     assert world.found() == []
 
 

@@ -98,7 +98,15 @@ async def hosts(*member_ids: int) -> AsyncIterator[list[Host]]:
 
 
 def append(sender: int, to: int, number: int, size: int = 10) -> AppendEntries:
-    return AppendEntries(sender, to, 1, number, 1, [Entry(1, number + 1, EntryKind.NORMAL, bytes(size))], 0)
+    return AppendEntries(
+        sender=sender,
+        to=to,
+        term=1,
+        prev_log_index=number,
+        prev_log_term=1,
+        entries=[Entry(1, number + 1, EntryKind.NORMAL, bytes(size))],
+        commit=0,
+    )
 
 
 def heartbeat(sender: int, to: int, number: int = 0) -> Heartbeat:

@@ -66,7 +66,7 @@ def test_every_kind_of_message_is_tested() -> None:
 
 
 def test_unknown_kinds_of_messages_are_skipped() -> None:
-    known = TimeoutNow(1, 2, 3)
+    known = TimeoutNow(sender=1, to=2, term=3)
     unknown = peer_pb2.MessageBatch(messages=[peer_pb2.Message(sender=1, to=2, term=3)]).SerializeToString()
     batch = codec.encode_framed(known) + unknown + codec.encode_framed(known)
     assert list(codec.decode_batch(batch)) == [known, known]
@@ -80,16 +80,26 @@ def test_invalid_batches_are_refused() -> None:
 def _one_of_each() -> list[Message]:
     conf_state = ConfState(voters=(1,))
     return [
-        RequestVote(1, 2, 3, 4, 5, False, False, commit=2, commit_term=1),
-        RequestVoteResponse(1, 2, 3, False, False),
-        AppendEntries(1, 2, 3, 0, 0, [], 0),
-        AppendEntries(1, 2, 3, 7, 2, [], 7, silent=True),
-        AppendEntriesResponse(1, 2, 3, False, 0, 0, 0),
-        Heartbeat(1, 2, 3, 0, b""),
-        HeartbeatResponse(1, 2, 3, b""),
-        InstallSnapshot(1, 2, 3, SnapshotMetadata(index=1, term=1, conf_state=conf_state)),
-        TimeoutNow(1, 2, 3),
-        Propose(1, 2, 3, ()),
-        ReadIndex(1, 2, 3, b""),
-        ReadIndexResponse(1, 2, 3, b"", 0),
+        RequestVote(
+            sender=1,
+            to=2,
+            term=3,
+            last_log_index=4,
+            last_log_term=5,
+            pre_vote=False,
+            transfer=False,
+            commit=2,
+            commit_term=1,
+        ),
+        RequestVoteResponse(sender=1, to=2, term=3, granted=False, pre_vote=False),
+        AppendEntries(sender=1, to=2, term=3, prev_log_index=0, prev_log_term=0, entries=[], commit=0),
+        AppendEntries(sender=1, to=2, term=3, prev_log_index=7, prev_log_term=2, entries=[], commit=7, silent=True),
+        AppendEntriesResponse(sender=1, to=2, term=3, rejected=False, index=0, hint_index=0, hint_term=0),
+        Heartbeat(sender=1, to=2, term=3, commit=0, context=b""),
+        HeartbeatResponse(sender=1, to=2, term=3, context=b""),
+        InstallSnapshot(sender=1, to=2, term=3, metadata=SnapshotMetadata(index=1, term=1, conf_state=conf_state)),
+        TimeoutNow(sender=1, to=2, term=3),
+        Propose(sender=1, to=2, term=3, data=()),
+        ReadIndex(sender=1, to=2, term=3, context=b""),
+        ReadIndexResponse(sender=1, to=2, term=3, context=b"", index=0),
     ]

@@ -19,14 +19,16 @@ def endless_delay(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def commit(index: int) -> AppendEntries:
-    return AppendEntries(1, 2, 1, index, 1, [], index, True)
+    return AppendEntries(
+        sender=1, to=2, term=1, prev_log_index=index, prev_log_term=1, entries=[], commit=index, silent=True
+    )
 
 
 @contextlib.asynccontextmanager
 async def series() -> AsyncIterator[tuple[Host, Host]]:
     """Return a leader and a follower after two entries. The commit of the first one must not be delayed."""
     async with hosts(1, 2) as (leader, follower):
-        for message in (append(1, 2, 0), commit(1), append(1, 2, 1)):
+        for message in (append(sender=1, to=2, number=0), commit(1), append(sender=1, to=2, number=1)):
             leader.send(message)
             await follower.until(lambda: bool(follower.received))
             assert follower.received.pop() == message
@@ -36,9 +38,9 @@ async def series() -> AsyncIterator[tuple[Host, Host]]:
 async def test_the_next_entry_replaces_a_commit() -> None:
     async with series() as (leader, follower):
         leader.send(commit(2))
-        leader.send(append(1, 2, 2))
+        leader.send(append(sender=1, to=2, number=2))
         await follower.until(lambda: bool(follower.received))
-        assert follower.received == [append(1, 2, 2)]
+        assert follower.received == [append(sender=1, to=2, number=2)]
 
 
 async def test_the_last_commit_is_sent_after_the_delay(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -50,13 +52,13 @@ async def test_the_last_commit_is_sent_after_the_delay(monkeypatch: pytest.Monke
 
 async def test_a_read_on_the_follower_does_not_wait() -> None:
     async with series() as (leader, follower):
-        leader.send(commit(2), ReadIndexResponse(1, 2, 1, b"read", 2))
+        leader.send(commit(2), ReadIndexResponse(sender=1, to=2, term=1, context=b"read", index=2))
         await follower.until(lambda: commit(2) in follower.received)
 
 
 async def test_a_write_on_the_follower_does_not_wait() -> None:
     async with series() as (leader, follower):
-        follower.send(Propose(2, 1, 1, (b"write",)))
+        follower.send(Propose(sender=2, to=1, term=1, data=(b"write",)))
         await leader.until(lambda: bool(leader.received))
         leader.send(commit(2))
         await follower.until(lambda: commit(2) in follower.received)

@@ -76,8 +76,8 @@ async def test_a_stuck_connection_for_entries_is_replaced_alone(monkeypatch: pyt
         a.transport._streams[2]._bulk.call._ping()
         await a.until(lambda: a.unreachable == [2])
         await until(lambda: a.transport.is_connected(2))
-        a.send(append(1, 2, 0))
-        await b.until(lambda: b.received == [append(1, 2, 0)])
+        a.send(append(sender=1, to=2, number=0))
+        await b.until(lambda: b.received == [append(sender=1, to=2, number=0)])
         assert (proxy.connections, a.down) == (3, [])
 
 
@@ -104,7 +104,7 @@ def test_the_queue_for_a_slow_link_fits_the_memory_limit() -> None:
     memory = memory_budget(256 << 20)
     lane = Lane(memory, bulk=True)
     lane.call = Mock(congested=True, unsent_bytes=0)
-    while lane.put(append(1, 2, 1, 1 << 20)):
+    while lane.put(append(sender=1, to=2, number=1, size=1 << 20)):
         pass
     assert 2 * memory.limits.window_bytes < lane.unsent_bytes < memory.limits.reserve_bytes + (1 << 20)
 
@@ -116,7 +116,7 @@ def test_the_queues_of_four_peers_are_counted_until_they_are_sent(connected: boo
     lanes, queued = [Lane(memory, bulk=True) for _ in range(4)], 0
     for lane in lanes:
         lane.call = Mock(congested=True) if connected else None
-        while lane.put(append(1, 2, 1, 2 << 20)):
+        while lane.put(append(sender=1, to=2, number=1, size=2 << 20)):
             queued += 2 << 20
         lane.flush("")
     assert queued == 4 * memory.limits.reserve_bytes

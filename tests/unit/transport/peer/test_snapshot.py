@@ -24,7 +24,9 @@ from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.paths import SNAPSHOT
 from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
 
-MESSAGE = InstallSnapshot(1, 2, 7, SnapshotMetadata(index=90, term=6, conf_state=ConfState(voters=(1, 2, 3))))
+MESSAGE = InstallSnapshot(
+    sender=1, to=2, term=7, metadata=SnapshotMetadata(index=90, term=6, conf_state=ConfState(voters=(1, 2, 3)))
+)
 FILE = random.Random(3).randbytes(3_000_000)
 FAST = 1e12
 BOUND_SECONDS = 90.0

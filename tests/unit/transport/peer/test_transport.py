@@ -10,11 +10,12 @@ import grpc.aio
 import pytest
 
 from raftkv.protocol.status import Code, StatusError
-from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose, RequestVote
+from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose
 from raftkv.transport.peer import PeerTransport, lanes, transport
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.authentication import CLUSTER_ID, CLUSTER_VERSION, FROM, TO
 from raftkv.transport.peer.paths import MESSAGES
+from tests.support.builders.raft_messages import vote_request
 from tests.unit.transport.peer.hosts import CLUSTER, Host, append, connect, heartbeat, hosts
 
 pytestmark = pytest.mark.deadline(90)
@@ -40,18 +41,18 @@ async def test_a_message_larger_than_a_batch_and_the_queue_limit_arrives(monkeyp
     monkeypatch.setattr(lanes, "MAX_BULK_BYTES", 1 << 20)
     async with hosts(1, 2) as (a, b):
         await connect(a, b)
-        a.send(append(1, 2, 7, 20 << 20))
+        a.send(append(sender=1, to=2, number=7, size=20 << 20))
         await b.until(lambda: len(b.received) == 1)
-        assert b.received == [append(1, 2, 7, 20 << 20)]
+        assert b.received == [append(sender=1, to=2, number=7, size=20 << 20)]
 
 
 async def test_heartbeats_overtake_queued_entries_but_entries_keep_their_order() -> None:
     async with hosts(1, 2) as (a, b):
         await connect(a, b)
-        a.send(*(append(1, 2, number, 600 << 10) for number in range(20)), heartbeat(1, 2, 5))
+        a.send(*(append(1, 2, number, 600 << 10) for number in range(20)), heartbeat(sender=1, to=2, number=5))
         await b.until(lambda: len(b.received) == 21)
         # All 21 were queued in one event loop iteration, so the heartbeat is sent first.
-        assert b.received[0] == heartbeat(1, 2, 5)
+        assert b.received[0] == heartbeat(sender=1, to=2, number=5)
         assert b.received[1:] == [append(1, 2, number, 600 << 10) for number in range(20)]
 
 
@@ -83,7 +84,7 @@ async def test_the_transport_reconnects_to_a_restarted_peer() -> None:
             await again.start({1: [a.url], 2: [b.url]})
             await connect(a, again)
             await connect(again, a)
-            a.send(append(1, 2, 1))
+            a.send(append(sender=1, to=2, number=1))
             await again.until(lambda: len(again.received) == 1)
         finally:
             await again.stop()
@@ -179,14 +180,14 @@ async def test_entries_do_not_wait_for_a_peer_that_is_down() -> None:
     b._listener.close()
     try:
         await a.start({2: [f"http://127.0.0.1:{b.port}"]})
-        a.send(append(1, 2, 1), heartbeat(1, 2, 1))
+        a.send(append(sender=1, to=2, number=1), heartbeat(sender=1, to=2, number=1))
         await a.until(lambda: a.unreachable == [2])
         b = Host(2, port=b.port)
         await b.start({})
         await b.until(lambda: bool(b.received))
-        a.send(append(1, 2, 2))
-        await b.until(lambda: append(1, 2, 2) in b.received)
-        assert b.received == [heartbeat(1, 2, 1), append(1, 2, 2)]
+        a.send(append(sender=1, to=2, number=2))
+        await b.until(lambda: append(sender=1, to=2, number=2) in b.received)
+        assert b.received == [heartbeat(sender=1, to=2, number=1), append(sender=1, to=2, number=2)]
     finally:
         await asyncio.gather(a.stop(), b.stop())
 
@@ -295,9 +296,9 @@ async def test_a_member_with_an_old_cluster_version_is_refused(version: tuple[tu
 async def test_messages_with_a_forged_sender_are_dropped() -> None:
     async with hosts(1, 2) as (a, b):
         await connect(a, b)
-        a.send(heartbeat(9, 2, 1), heartbeat(1, 2, 2))
+        a.send(heartbeat(sender=9, to=2, number=1), heartbeat(sender=1, to=2, number=2))
         await b.until(lambda: bool(b.received))
-        assert b.received == [heartbeat(1, 2, 2)]
+        assert b.received == [heartbeat(sender=1, to=2, number=2)]
 
 
 async def test_the_second_url_is_tried_when_the_first_fails() -> None:
@@ -337,7 +338,7 @@ async def test_members_can_be_added_and_removed() -> None:
         try:
             await c.start({})
             a.transport.update(AddressBook({1: [a.url], 3: [c.url]}))
-            a.send(heartbeat(1, 2, 1))
+            a.send(heartbeat(sender=1, to=2, number=1))
             await connect(a, c)
             assert b.received == []
         finally:
@@ -381,8 +382,12 @@ async def test_only_responses_go_to_an_announced_address() -> None:
         urls = {1: [outdated.url], 2: [leader.url]}
         leader.transport.update(AddressBook(urls, 5, Announcement((leader.url,), 5)))
         await connect(leader, outdated)
-        response = HeartbeatResponse(1, 2, 1, b"")
-        outdated.send(Propose(1, 2, 1, (b"write",)), RequestVote(1, 2, 2, 0, 0, False, False), response)
+        response = HeartbeatResponse(sender=1, to=2, term=1, context=b"")
+        outdated.send(
+            Propose(sender=1, to=2, term=1, data=(b"write",)),
+            vote_request(sender=1, to=2, term=2),
+            response,
+        )
         await leader.until(lambda: bool(leader.received))
         assert leader.received == [response]
         assert outdated.transport.connected == {}
@@ -394,7 +399,7 @@ async def test_the_newest_announcement_wins_over_that_of_an_old_copy() -> None:
             assert caller.transport is not None
             caller.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((caller.url,), as_of)))
             await connect(caller, outdated)
-        outdated.send(HeartbeatResponse(1, 2, 1, b""))
+        outdated.send(HeartbeatResponse(sender=1, to=2, term=1, context=b""))
         await leader.until(lambda: bool(leader.received))
         assert not copy.admitted
 
@@ -405,7 +410,7 @@ async def test_a_member_that_moves_announces_its_new_address_without_a_restart()
         for as_of, url in enumerate(("http://127.0.0.1:1", leader.url), 1):
             leader.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((url,), as_of)))
             await connect(leader, outdated)
-        outdated.send(HeartbeatResponse(1, 2, 1, b""))
+        outdated.send(HeartbeatResponse(sender=1, to=2, term=1, context=b""))
         await leader.until(lambda: bool(leader.received))
 
 
@@ -425,7 +430,7 @@ async def test_a_member_that_has_applied_its_move_wins_over_a_copy_at_its_old_ad
             assert caller.transport is not None
             caller.transport.update(AddressBook({1: [outdated.url]}, 0, Announcement(urls, 5)))
             await connect(caller, outdated)
-        outdated.send(HeartbeatResponse(1, 2, 1, b""))
+        outdated.send(HeartbeatResponse(sender=1, to=2, term=1, context=b""))
         while not (moved.received or copy.received):
             await asyncio.sleep(0.01)
         assert not copy.received
