@@ -120,7 +120,10 @@ class Allocation:
             self.account.memory.on_crowding(self.account)
 
     def _find_room(self, size: int, *, in_turn: bool) -> bool:
-        """Apply rules 1 and 2. Unless `in_turn`, neither other calls nor the connection's share hold it back."""
+        """Take free memory (rule 1), or borrow from the reserve (rule 2).
+
+        Unless `in_turn`, neither other calls nor the connection's share hold it back.
+        """
         account, memory, priority = self.account, self.account.memory, self._priority_at(size)
         more = size - self.bytes + (0 if self.loan is None else self.loan.bytes)
         is_essential = priority is not Priority.BULK

@@ -1,4 +1,4 @@
-"""The check of a failover (I31), in a case that random runs seldom reach."""
+"""The check that a dead leader is replaced at once (I31), in a case that random runs seldom reach."""
 
 import contextlib
 import random

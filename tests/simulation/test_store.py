@@ -124,7 +124,7 @@ def test_damage_justifies_a_stop_only_in_the_file_that_a_fault_has_damaged(clust
 
 
 def test_files_that_count_as_synced_survive_a_power_failure() -> None:
-    """The check of quarantined stores (I34) relies on this. A failed sync may leave old sectors on the disk."""
+    """A failed sync may leave old sectors on the disk. The check that differing stores are kept (I34) needs this."""
     disk = FaultyDisk()
     disk.make_directory("/store")
     for number in range(20):

@@ -122,8 +122,8 @@ class Restorer:
     async def restore(self, token: str, ask: Ask) -> bool:
         """Install the store for the cluster with a decided token. Without one, first make an offer, and agree on it.
 
-        Return False if the offer had to be withdrawn. Because of invariant 2, a call without a token must follow a new
-        survey, which has found no obstacle and no member that is deciding.
+        Return False if the offer had to be withdrawn. No decision may name a deleted offer (invariant 2), so a call
+        without a token must follow a new survey, which has found no obstacle and no member that is deciding.
 
         Raises:
             StartError, OSError: the restore is refused, or the disk fails.

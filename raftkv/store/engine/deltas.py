@@ -119,7 +119,7 @@ class Deltas:
         return encode_manifest(root), Deltas(parts, entries, self._next_serial + (len(parts) > kept))
 
     def _unmerged(self, changes_bytes: int) -> int:
-        """Return the number of files that invariant 1 lets stay, if changes of this size follow them."""
+        """Return the number of files that are large enough to stay (invariant 1), if changes of this size follow."""
         if changes_bytes > INLINE_BYTES:
             later_bytes = self.size_bytes + changes_bytes
             for at, part in enumerate(self.parts):

@@ -238,7 +238,8 @@ def check(
             model.remove_member(removed)
         if place == settled.index and model.leases:
             raise Violation(f"I17: leases {[hex(lease) for lease in model.leases]} are in the log, but on no member")
-    # The commit time of entries is unknown, so I8 is checked only in part. All other checks are exact.
+    # The commit time of entries is unknown, so a response that shows uncommitted data (I8) may go unnoticed. All other
+    # checks are exact.
     responses.check(recorder.history, model, [0] * len(entries))
     for number in recorder.definite:
         outcome = model.outcomes.get(number)

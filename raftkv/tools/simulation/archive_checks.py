@@ -1,4 +1,8 @@
-"""The checks of a run's continuous backup, and what it must achieve by itself after the faults (I40, I41, I47, I49)."""
+"""The checks of a run's continuous backup, after the faults.
+
+It resumes by itself (I40), has no gap from an election or a restart (I41), can be restored by time (I47), and reports
+exactly the damage and the other writers that exist (I49).
+"""
 
 import contextlib
 import math

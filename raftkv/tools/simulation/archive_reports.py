@@ -1,7 +1,8 @@
 """Checks of what the members report about their backup, which is read as a monitoring system would read it.
 
-Claims that objects are intact (I46) and problems (I49) are judged at once. A verified restore point (I45) is kept with
-a copy of the archive, because the model that it must equal is built at the end of the run.
+Objects that are reported as intact must be so (I46), and reported problems must exist (I49). Both are judged at once.
+A verified restore point must equal the model (I45). It is kept with a copy of the archive, because the model is built
+at the end of the run.
 """
 
 from typing import NamedTuple

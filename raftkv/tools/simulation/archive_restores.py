@@ -1,4 +1,4 @@
-"""Restores from copies of the archive, which are compared with the committed log (I38, I45, I47 and I48)."""
+"""Restores from copies of the archive, each of which must give the state of the committed log (I38)."""
 
 import contextlib
 from collections import Counter
@@ -74,7 +74,10 @@ class ArchiveRestores:
         self._counts["verified_restores"] += 1
 
     def check_archive(self, bucket: MemoryBucket) -> None:
-        """Restore some revisions and times of each timeline (I38, I47), and check the choice of a timeline (I48)."""
+        """Restore some revisions and times of each timeline.
+
+        A revision gives its state (I38), a time is exact or refused (I47), and other clusters stay apart (I48).
+        """
         archivers, catalog = self._archivers, Catalog.read(bucket)
         own, strays = self._own_timelines(catalog), sorted({*catalog.foreign} - archivers.bucket.foreign)
         if strays or (len(own) > 1 and not archivers.has_copy):
@@ -90,7 +93,7 @@ class ArchiveRestores:
             self._check_choice(bucket, catalog)
 
     def verify(self, bucket: MemoryBucket) -> None:
-        """Verify a whole archive (I38), unless a fault has given the verification something to find."""
+        """Verify that a whole archive can be restored (I38), unless a fault has left something to find."""
         if self._archivers.bucket.is_damaged or "differing-state" in self._cluster.options.faults:
             return
         for timeline in self._own_timelines(Catalog.read(bucket)):

@@ -1,6 +1,7 @@
-"""Checks what members do with entries that are not on their own disks (I9, docs/decisions/0045).
+"""Checks that committed entries are on the disks of a majority, and flushed ones on the member's own (I9).
 
-The checks compare with `ObservedWal`, so they find a fault even if no power failure exposes it.
+The checks compare with `ObservedWal`, so they find a fault even if no power failure exposes it. docs/decisions/0045
+says what a member may do with entries that its disk lacks.
 """
 
 from collections import defaultdict

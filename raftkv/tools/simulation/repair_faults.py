@@ -98,7 +98,7 @@ class RepairFaults(RejoinFaults):
     @fault
     def read_hiccup(self, rng: random.Random, seconds: float) -> int:
         """Fail all reads of all stores for a moment, as shared storage does. No file counts as damaged, so a member
-        that stops for a repair breaks I24, and one that still reports damage at the end breaks I23."""
+        has no reason to stop for a repair (I24), and must have recovered from it by the end (I23)."""
         cluster, duration = self._cluster, HICCUP_SECONDS * rng.uniform(0.2, 1.0)
 
         def begin(process: Process) -> None:

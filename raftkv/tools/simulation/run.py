@@ -216,7 +216,8 @@ class Simulation:
         """Wait until the healthy cluster accepts writes, all members agree, leases have expired and watchers are done.
 
         Raises:
-            Violation: One of these takes too long (I17, I23). Further lines of the message describe the members.
+            Violation: A lease does not expire (I17), or the cluster does not recover (I23). Further lines of the
+                message describe the members.
             BeyondRepair: The cluster does not recover, and by `raftkv.tools.simulation.liveness` it need not.
         """
         try:
@@ -367,7 +368,7 @@ class Simulation:
             self._archive.check_restores()
 
     def _check_disks(self) -> None:
-        """Check the logs and stores of all members, including those that are stopped (I5, I7)."""
+        """Check that all disks, also of stopped members, agree (I5) and hold the acknowledged writes (I7)."""
         for number, data in check_disks(self.cluster).items():
             if data.store is None:
                 continue
@@ -416,7 +417,7 @@ class Simulation:
         return model
 
     def _check_states(self, processes: list[Process], model: Model) -> None:
-        """Check the keys, leases and history of members that have applied the same entries as the model (I5, I19)."""
+        """Check that members with the model's entries have its keys and leases (I5), and its history (I19)."""
         expected_leases = {lease_id: sorted(lease.keys) for lease_id, lease in model.leases.items()}
         hashes = set()
         for process in processes:
@@ -438,12 +439,12 @@ class Simulation:
             hashes.add(hash_history(store.view()))
         if len(hashes) > 1:
             raise Violation(f"I19: members have different histories: {sorted(hashes)}")
-        # Compare the full state last. Its hash includes the history, so it would report a violation of I19 as I5.
+        # Compare the full state last. Its hash would report a different history (I19) as a different state (I5).
         for process in processes:
             self.cluster.invariants.check_hash(process.replica)
 
     def _check_members(self, processes: list[Process], index: int) -> None:
-        """Check the configuration (I10) and the peer URLs (I22) of members that have applied an index."""
+        """Check that members at the same index have the same configuration (I10) and peer URLs (I22)."""
         model = replay_members(self.cluster, index)
         for process in processes:
             found = process.replica.state.membership.conf_state

@@ -1,6 +1,7 @@
-"""What the members' disks hold, for runs in which the members cannot show it by recovering (I5, I7).
+"""What the members' disks hold, for runs in which the members cannot show it by recovering.
 
-Everything is read from a copy of what is durable, as a start after a power failure would find it.
+The disks must agree (I5), and hold all acknowledged writes (I7). Everything is read from a copy of what is durable, as
+a start after a power failure would find it.
 """
 
 from typing import NamedTuple

@@ -160,7 +160,7 @@ class Datacenter:
         self._last_checks.append(check)
 
     def require(self, done: Callable[[], object], problem: str) -> None:
-        """Wait until `done()` is true, or report `problem` after `PATIENCE_SECONDS` (I53).
+        """Wait until `done()` is true, or report after `PATIENCE_SECONDS` that the cluster does not heal (I53).
 
         Raises:
             BeyondRepair: a member may have lost entries in a power failure, and its election awaits an absent voter.

@@ -1,4 +1,4 @@
-"""The check of the member lists of real processes (I22) can fail."""
+"""The check that all real processes know the same members (I22) can fail."""
 
 from contextlib import nullcontext
 from dataclasses import replace
