@@ -5,10 +5,9 @@ Its buffers fill without asking, because the client sends too much or reads too 
 closing the connection empties them, and the `evictor` decides when.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import partial
-from typing import Any
 
 from raftkv.load.memory import Holder, MemoryBudget
 from raftkv.load.policy import (
@@ -56,16 +55,16 @@ class Account(Holder):
         self._socket_bytes = 0
         self.closed = False
         """Whether the connection is lost or evicted. Its socket must not be used then."""
-        self.on_request: Callable[[Any], None] | None = None
-        """Looks for credentials in a request, while the connection is unauthenticated."""
+        self.on_request: Callable[[Sequence[tuple[bytes, bytes]]], None] | None = None
+        """Looks for credentials in the headers of a request, while the connection is unauthenticated."""
         self.on_credentials: Callable[[], None] | None = None
         """Promotes a connection whose credentials a handler has verified."""
         self.on_close: Callable[[Account], None] | None = None
 
-    def identify(self, request: object) -> None:
-        """Promote an unauthenticated connection if a request has valid credentials."""
+    def identify(self, headers: Sequence[tuple[bytes, bytes]]) -> None:
+        """Promote an unauthenticated connection if the headers of a request have valid credentials."""
         if self.on_request is not None:
-            self.on_request(request)
+            self.on_request(headers)
 
     def promote(self, trust: Trust) -> None:
         """Make an unauthenticated connection a client's or a member's."""

@@ -2,7 +2,7 @@
 
 In reading order:
 
-    http  an HTTP/2 and HTTP/1.1 server for ASGI applications, with TLS
-    grpc  gRPC as an ASGI application
+    http  an HTTP/2 and HTTP/1.1 server, with TLS
+    grpc  gRPC on that server
     peer  Raft messages, snapshots and unary calls between members, over gRPC
 """

@@ -20,8 +20,8 @@ from raftkv.tools.simulation.deployment.service import Service, serves
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.scheduler import Scheduler
-from raftkv.transport.grpc import Context
 from raftkv.transport.peer.client import NoAnswer, PeerClient
+from tests.support.serving import call_context
 
 pytestmark = pytest.mark.slow
 KEEP = "/raftkvpb.Members/KeepHistory"
@@ -504,7 +504,7 @@ def test_only_root_keeps_a_history_whose_log_is_about_to_enable_authentication(s
     assert superseded(alone)
 
     # The simulated network has no certificates.
-    kept = alone.process.loop.create_task(MembersService(api).keep_history(b"", Context([], None, None, "root")))
+    kept = alone.process.loop.create_task(MembersService(api).keep_history(b"", call_context(user="root")))
     assert datacenter.run_until(kept.done, 3)
     assert kept.result()
     assert not api.standing.superseded_by

@@ -19,7 +19,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.store.auth.permissions import ROOT
 from raftkv.transport.grpc import Context, Method, respond_after
 from raftkv.transport.grpc.cancellation import CancelScope
-from raftkv.transport.http.asgi import UNIX_SOCKET
+from raftkv.transport.http.requests import UNIX_SOCKET
 
 logger = logging.getLogger(__name__)
 

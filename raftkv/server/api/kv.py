@@ -12,7 +12,6 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raftkv import errors
-from raftkv.load.accounts import Account
 from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
@@ -93,7 +92,7 @@ class KVService:
 
     async def _when_room(self, handle: Callable[[bytes, Context], Awaitable[T]], request: bytes, context: Context) -> T:
         """Wait for memory before a request is prepared, which triples its size."""
-        account, size = context.account or Account(self._replica.memory), len(request)
+        account, size = context.account, len(request)
         await account.wait_until(partial(self._consensus.has_room, size), 3 * size, "bytes of proposals are waiting")
         return await handle(request, context)
 

@@ -10,7 +10,6 @@ from functools import partial
 
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.backup.snapshot.etcd_writer import etcd_database
-from raftkv.load.accounts import Account
 from raftkv.load.memory import Holding
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
@@ -147,7 +146,7 @@ class MaintenanceService:
         """
         memory, auth = self._replica.memory, self._replica.state.auth
         # One backup always works.
-        await (context.account or Account(memory)).wait_until(
+        await context.account.wait_until(
             lambda: not self._snapshots or memory.has_room(SNAPSHOT_BYTES),
             SNAPSHOT_BYTES,
             "snapshots are being sent for this member's memory limit",

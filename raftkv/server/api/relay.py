@@ -14,6 +14,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.local_calls import RANGE
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context, Method
+from raftkv.transport.http.requests import Request
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 MAX_SECONDS = 3600.0
@@ -80,9 +81,10 @@ class Receiver(NamedTuple):
             _, body, _ = await self.pages[path](parse_qs(query, keep_blank_values=True))
             return body
         headers = [(name.encode(), value.encode()) for name, value in relayed.metadata.items()]
-        host, _, port = context.peer.rpartition(":")
-        sender = (host, int(port)) if host else None
-        inner = Context(headers, sender, context.deadline, relayed.certificate_user, identity=relayed.identity)
+        connection = context.request.connection._replace(
+            certificate_user=relayed.certificate_user, identity=relayed.identity
+        )
+        inner = Context(Request(connection, "POST", path, b"", headers), context.allocation, deadline=context.deadline)
         response = await self.methods[path].handler(relayed.call.request, inner)
         if path == RANGE:
             # Only the success of the read matters, and a value could be large.

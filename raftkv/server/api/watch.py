@@ -95,7 +95,7 @@ class _Stream:
         self._progress = progress
         self.outlet = Outlet(replica.hub, replica.scheduler.groups, context.responses)
         self._watches = self.outlet.watches
-        self.account = context.account or Account(replica.memory)
+        self.account = context.account
         self._watches.on_watcher_bytes = self.account.count_watchers
         self.uncanceled = 0
         """Number of watchers that the client has requested, and has not canceled itself."""

@@ -9,9 +9,10 @@ value. protobuf's own parser is not used, because it drops invalid base64 charac
 select another key.
 """
 
+import asyncio
 import base64
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache
@@ -29,11 +30,14 @@ from raftkv.server.gateway.json_text import InvalidJson, JsonNumber, dumps, pars
 from raftkv.server.gateway.rope import Rope
 
 M = TypeVar("M", bound=Message)
+T = TypeVar("T")
 
 MAX_DEPTH = 100
 """Maximum depth of nested messages, the same as protobuf's."""
 CHUNK_BYTES = 32 << 10
 """Size of the encoded fields that are converted to JSON at once."""
+LARGE_BYTES = 4 << 10
+"""Size from which a conversion may take milliseconds."""
 _FIELD_HEAD_BYTES = 20
 """Maximum size of a tag and the varint after it."""
 
@@ -198,3 +202,8 @@ def _token(value: Any) -> str:
     if type(value) in (tuple, list):
         return "{" if type(value) is tuple else "["
     return value if type(value) is JsonNumber else dumps(value).decode()
+
+
+async def convert(size: int, conversion: Callable[[], T]) -> T:
+    """Run a conversion of `size` bytes from or to JSON; in a thread if it is large."""
+    return conversion() if size < LARGE_BYTES else await asyncio.to_thread(conversion)

@@ -6,16 +6,17 @@ own, because a page can point its host name at the member (DNS rebinding).
 
 import re
 
-from raftkv.transport.http.asgi import Scope
+from raftkv.transport.http.exchange import Exchange
+from raftkv.transport.http.websocket import WebSocket
 
 _PAGE_ORIGIN = re.compile(rb"null|(?!wss?:)[a-z][a-z0-9+.-]*://(?P<address>[^/]*)")
 
 
-def page_origin(scope: Scope) -> bytes | None:
+def page_origin(exchange: Exchange) -> bytes | None:
     """Return the origin of the web page that has made a request; None if it comes from another kind of client."""
-    headers: dict[bytes, bytes] = dict(scope["headers"])
+    headers = exchange.request.fields
     origin = headers.get(b"origin")
-    if not origin or (scope["type"] == "websocket" and _is_library(origin, headers)):
+    if not origin or (isinstance(exchange, WebSocket) and _is_library(origin, headers)):
         return None
     return origin
 

@@ -17,7 +17,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.gateway.health import HealthChecks
 from raftkv.server.gateway.router import Page, PageResponse, Query
 from raftkv.system import resources
-from raftkv.transport.http.asgi import ONLY_TEXT
+from raftkv.transport.http.exchange import ONLY_TEXT
 
 _METRICS = ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"),)
 

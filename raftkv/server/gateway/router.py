@@ -1,23 +1,16 @@
 """Routing of plain HTTP requests: `/v3/` goes to the JSON gateway, other paths to pages. Enforces --cors."""
 
-import re
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import parse_qs
 
 from raftkv.server.gateway.origins import page_origin
-from raftkv.transport.grpc.inflight import discard_body
-from raftkv.transport.http.asgi import (
-    CERTIFICATE_USER,
-    ONLY_TEXT,
-    TEXT,
-    ASGIApp,
-    Headers,
-    Receive,
-    Scope,
-    Send,
-    respond,
-)
+from raftkv.transport.grpc import Admission
+from raftkv.transport.grpc.timeouts import discard_body
+from raftkv.transport.http.exchange import ONLY_TEXT, TEXT, Exchange, respond
+from raftkv.transport.http.frames import Headers
+from raftkv.transport.http.requests import Request
+from raftkv.transport.http.websocket import WebSocket
 
 Query = Mapping[str, list[str]]
 
@@ -51,16 +44,16 @@ _COMMON_NAME_IGNORED = PageResponse(
 
 
 class Router:
-    """An ASGI application that serves pages and the JSON gateway."""
+    """Serves pages and the JSON gateway, as the `HttpHandler` of a `Multiplexer`."""
 
     def __init__(
         self,
         pages: Mapping[str, Page],
         *,
-        gateway: ASGIApp | None = None,
+        gateway: Callable[[Exchange, Admission, Headers], Awaitable[None]] | None = None,
         origins: Collection[str] | None = None,
         auth_enabled: Callable[[], bool] = lambda: False,
-        page_refusal: Callable[[Scope], str] = lambda scope: "",
+        page_refusal: Callable[[Request], str] = lambda request: "",
     ) -> None:
         """Create the router of one port.
 
@@ -79,57 +72,42 @@ class Router:
         self._gateway = gateway
         self._origins = None if origins is None else {origin.encode("latin-1") for origin in origins}
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def __call__(self, exchange: Exchange, admission: Admission) -> None:
         """Serve one HTTP request or WebSocket."""
-        allowed = self._origins or ()
-        origin = b"*" if b"*" in allowed else page_origin(scope)
+        request, allowed = exchange.request, self._origins or ()
+        origin = b"*" if b"*" in allowed else page_origin(exchange)
         if origin is not None and origin not in allowed:
-            await _refuse(scope, receive, send, _ORIGIN_REFUSED)
+            await _respond(exchange, (), _ORIGIN_REFUSED)
             return
-        if scope["type"] == "http" and self._origins is not None:
-            send = send if origin is None else _with_cors(send, origin)
-            if scope["method"] == "OPTIONS":
-                await discard_body(receive)
-                await respond(send, 200, b"", ())
-                return
-        path = re.sub("^/v3beta/", "/v3/", scope["path"])
-        gateway = self._gateway if path.startswith("/v3/") else None
-        refused = gateway is not None and scope.get(CERTIFICATE_USER) and self._auth_enabled()
-        if gateway is not None and not refused:
-            await gateway({**scope, "path": path, CERTIFICATE_USER: ""}, receive, send)
-        elif refused or scope["type"] == "websocket":
-            await _refuse(scope, receive, send, _COMMON_NAME_IGNORED)
+        cors = () if origin is None else (*_CORS, (b"access-control-allow-origin", origin))
+        is_websocket = isinstance(exchange, WebSocket)
+        if request.method == "OPTIONS" and self._origins is not None and not is_websocket:
+            await _respond(exchange, cors, PageResponse(200, b"", ()))
+        elif self._gateway is not None and request.path.startswith(("/v3/", "/v3beta/")):
+            if request.connection.certificate_user and self._auth_enabled():
+                await _respond(exchange, cors, _COMMON_NAME_IGNORED)
+            else:
+                await self._gateway(exchange, admission, cors)
+        elif is_websocket:
+            await _respond(exchange, cors, _NOT_FOUND)
         else:
-            await discard_body(receive)
-            await respond(send, *await self._page(scope))
+            await discard_body(exchange)
+            status, body, headers = await self._page(request)
+            respond(exchange, status, body, (*cors, *headers))
 
-    async def _page(self, scope: Scope) -> PageResponse:
-        page = self._pages.get(scope["path"])
+    async def _page(self, request: Request) -> PageResponse:
+        page = self._pages.get(request.path)
         if page is None:
             return _NOT_FOUND
-        if scope["method"] != "GET" and scope["path"] != _ANY_METHOD:
+        if request.method != "GET" and request.path != _ANY_METHOD:
             return _WRONG_METHOD
-        if refusal := self._page_refusal(scope):
+        if refusal := self._page_refusal(request):
             return PageResponse(403, f"{refusal}\n".encode(), ONLY_TEXT)
-        return await page(parse_qs(scope.get("query_string", b"").decode("latin-1"), keep_blank_values=True))
+        return await page(parse_qs(request.query.decode("latin-1"), keep_blank_values=True))
 
 
-async def _refuse(scope: Scope, receive: Receive, send: Send, response: PageResponse) -> None:
-    """Send a response, or reject the handshake of a WebSocket."""
-    if scope["type"] == "websocket":
-        await receive()
-        await send({"type": "websocket.close"})
-    else:
-        await discard_body(receive)
-        await respond(send, *response)
-
-
-def _with_cors(send: Send, origin: bytes) -> Send:
-    headers = [*_CORS, (b"access-control-allow-origin", origin)]
-
-    async def with_cors(event: Any) -> None:
-        if event["type"] == "http.response.start":
-            event = {**event, "headers": [*headers, *event.get("headers", ())]}
-        await send(event)
-
-    return with_cors
+async def _respond(exchange: Exchange, cors: Headers, response: PageResponse) -> None:
+    """Send a response after the request's body, or reject the handshake of a WebSocket."""
+    if not isinstance(exchange, WebSocket):
+        await discard_body(exchange)
+    respond(exchange, response.status, response.body, (*cors, *response.headers))

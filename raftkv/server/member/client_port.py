@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from raftkv import errors
 from raftkv.load.accounts import Trust
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import LOCK_CALLS, OVERTAKING_CALLS, URGENT_CALLS
+from raftkv.load.scheduler import Scheduler
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
@@ -41,8 +42,9 @@ from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import App, ClientVersionCounter, Context, Multiplexer
+from raftkv.transport.grpc.method import parse_metadata
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.asgi import IDENTITY, Scope
+from raftkv.transport.http.requests import Request
 from raftkv.transport.peer import PeerTransport
 
 logger = logging.getLogger(__name__)
@@ -96,6 +98,7 @@ class ClientPort:
         self._checks = HealthChecks(self._replica_with_data, self._absence, self._unready)
         self._load = ServerLoad(
             memory,
+            Scheduler(),
             has_credentials=self._has_credentials,
             paced_paths=frozenset({AUTHENTICATE}),
             urgent_paths=frozenset(OVERTAKING_CALLS),
@@ -120,9 +123,9 @@ class ClientPort:
     async def start(self, monitors: Listeners) -> None:
         """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop`."""
         self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_accepting)
-        load = ServerLoad(self._memory, Trust.UNAUTHENTICATED)
+        load = ServerLoad(self._memory, Scheduler(), Trust.UNAUTHENTICATED)
         pages = Router(metrics_pages(self._checks, lambda: without_archive_url(self._render_metrics())))
-        await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
+        await monitors.serve(Multiplexer(App({}, load), pages, only_http=True), load)
 
     def _replica_with_data(self) -> ReplicaApi | None:
         return None if self._replica is None or self._current.absence else self._replica.api
@@ -141,15 +144,15 @@ class ClientPort:
         details = self._replica is not None and self._replica.api.status.disk_problem
         return self._current.unready and (details or self._current.unready)
 
-    def _has_credentials(self, scope: Scope) -> bool:
+    def _has_credentials(self, headers: Sequence[tuple[bytes, bytes]]) -> bool:
         """Return whether a request has a valid token, or needs none. Without a replica, that is not known."""
         if self._replica is None:
             return False
         api = self._replica.api
         if not api.state.auth.enabled:
             return True
-        headers = [(name.removeprefix(b"grpc-metadata-"), value) for name, value in scope["headers"]]
-        return api.authenticator.token_user(Context(headers, None, None).metadata) is not None
+        metadata = parse_metadata((name.removeprefix(b"grpc-metadata-"), value) for name, value in headers)
+        return api.authenticator.token_user(metadata) is not None
 
     def _users_pass_as_members(self) -> bool:
         has_users = self._replica is not None and self._replica.state.auth.enabled
@@ -175,9 +178,9 @@ class ClientPort:
         replica = self._replica_with_data()
         return None if replica is None or self._current.state is State.CATCHING_UP else replica.state.auth.enabled
 
-    def _page_refusal(self, scope: Scope) -> str:
+    def _page_refusal(self, request: Request) -> str:
         """Apply --fail-closed to the pages that are not for monitoring."""
-        if not self._config.fail_closed or scope["path"] in self._monitoring or is_exempt(scope.get(IDENTITY, "")):
+        if not self._config.fail_closed or request.path in self._monitoring or is_exempt(request.connection.identity):
             return ""
         if self._replica is not None and self._replica.state.auth.enabled:
             return ""
@@ -196,7 +199,7 @@ class ClientPort:
     def _begin_accepting(self) -> "asyncio.Task[None]":
         if self._accepting is None:
             config, app, load = self._config, self._gate.app, self._load
-            gateway = Gateway(app, max_receive_bytes=self._max_receive_bytes, load=load)
+            gateway = Gateway(app, max_receive_bytes=self._max_receive_bytes)
             router = Router(
                 self._pages,
                 gateway=gateway if config.enable_grpc_gateway else None,

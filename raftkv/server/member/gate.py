@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any
 
 from raftkv import errors
-from raftkv.load.accounts import Account
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
@@ -78,7 +77,7 @@ class ClientGate:
         self._routes: Mapping[str, Handler] = self._checks
         self.methods = {path: self._method(path, kind) for path, kind in kinds.items()}
         """The methods by path."""
-        self.app = App(self.methods, load=load, **app_options)
+        self.app = App(self.methods, load, **app_options)
         current.subscribe(self._follow_state)
         self._follow_state()
 
@@ -204,7 +203,7 @@ class ClientGate:
 
     def _check_memory(self, context: Context) -> None:
         """Raise Overloaded unless the call, which is counted already, can stay for as long as its client likes."""
-        if not (context.account or Account(self._load.memory)).may_wait_for_member():
+        if not context.account.may_wait_for_member():
             self._load.memory.refused_calls += 1
             raise Overloaded(f"calls are waiting, because {self.reason}")
 

@@ -25,7 +25,7 @@ from raftkv.store.wal import Wal, WalContents
 from raftkv.system.clocks import BootTime
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http.exchange import Application
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import CallUrl
 
@@ -60,7 +60,7 @@ class OpenData(NamedTuple):
 class Listening(Protocol):
     """A port of the member."""
 
-    async def serve(self, app: ASGIApp, load: ServerLoad | None = None) -> None:
+    async def serve(self, app: Application, load: ServerLoad) -> None:
         """Answer the requests on this port with an application, until `stop`."""
 
     async def stop(self) -> None:

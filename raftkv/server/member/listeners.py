@@ -13,7 +13,7 @@ from raftkv.server.member.member_tls import MemberTls
 from raftkv.server.member.resource_scope import completed
 from raftkv.server.ports import bind
 from raftkv.transport.http import HttpServer, ServerLoad
-from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http.exchange import Application
 
 _REMEDIES = {
     errno.EADDRINUSE: "stop the program that uses it, or choose another",
@@ -78,7 +78,7 @@ class Listeners:
             remedy = _REMEDIES.get(error.errno or 0, "choose another")
             raise StartError(f"cannot listen on {url}: {reason}: {remedy} --{flag}") from error
 
-    async def serve(self, app: ASGIApp, load: ServerLoad | None = None, *, ping_seconds: float = 0.0) -> None:
+    async def serve(self, app: Application, load: ServerLoad, *, ping_seconds: float = 0.0) -> None:
         """Serve an application on every socket. `ping_seconds` is the minimum time between a client's pings.
 
         The caller calls `stop`, also after an error.
@@ -87,10 +87,10 @@ class Listeners:
             server = HttpServer(
                 app,
                 _duplicate(listener),
+                load,
+                self.budget,
                 max_concurrent_streams=self._config.max_concurrent_streams,
                 tls=self.tls.listener(self._port, url),
-                load=load,
-                budget=self.budget,
                 ping_seconds=ping_seconds,
             )
             self._servers.append(server)

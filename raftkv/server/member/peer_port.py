@@ -9,6 +9,7 @@ from typing import NamedTuple
 from raftkv import errors
 from raftkv.load.accounts import Trust
 from raftkv.load.memory import unlimited_budget
+from raftkv.load.scheduler import Scheduler
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
@@ -27,7 +28,6 @@ from raftkv.server.start.survey import Callers
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response
 from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
-from raftkv.transport.http.asgi import Scope
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
     REFUSAL_LOG_SECONDS,
@@ -37,6 +37,7 @@ from raftkv.transport.peer.authentication import (
     claimed_cluster,
     claimed_history,
     claimed_sender,
+    claims_membership,
 )
 from raftkv.transport.peer.paths import DESCRIBE, INTRODUCE, MESSAGES, REJOIN, RELAY, SNAPSHOT, VOTE
 
@@ -180,16 +181,12 @@ class PeerPort:
     async def _serve(
         self, methods: Mapping[str, Method], cluster_id: int, members: Callable[[], Sequence[rpc_pb2.Member]]
     ) -> None:
-        def is_member(scope: Scope) -> bool:
-            context = Context(scope["headers"], None, None)
-            return cluster_id != 0 and claimed_cluster(context) == cluster_id and claimed_sender(context) != 0
-
         # The accounts of the connections count their memory. This load has no limit, so it refuses no response.
-        load = ServerLoad(unlimited_budget(), trust=Trust.MEMBER, has_credentials=is_member)
+        load = ServerLoad(unlimited_budget(), Scheduler(), Trust.MEMBER, partial(claims_membership, cluster_id))
         pages = Router(peer_pages(cluster_id, members))
         await self._listeners.stop()
         self._scope.closing.push_async_callback(self._listeners.stop)
-        await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)
+        await self._listeners.serve(Multiplexer(App(methods, load, urgent=methods), pages), load)
 
     def _note_urls(self, context: Context) -> None:
         caller = claimed_sender(context), announcement(context)

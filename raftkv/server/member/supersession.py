@@ -20,7 +20,7 @@ from raftkv.replica.replica import Replica
 from raftkv.server.member.host import Host, OpenData
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.registration import ASK_SECONDS
-from raftkv.transport.grpc.inflight import within
+from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 from raftkv.transport.peer.histories import AGREED_ID, is_agreed

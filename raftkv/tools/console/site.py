@@ -26,10 +26,16 @@ from typing import Any
 from urllib.parse import unquote
 
 from raftkv.client import ClientError, OutcomeUnknown
+from raftkv.load.connections import ConnectionBudget
+from raftkv.load.memory import unlimited_budget
+from raftkv.load.scheduler import Scheduler
 from raftkv.system import signals, terminal
 from raftkv.system.listening import listen
-from raftkv.transport.http import HttpServer
-from raftkv.transport.http.asgi import Receive, Scope, Send, respond
+from raftkv.transport.http import HttpServer, ServerLoad
+from raftkv.transport.http.exchange import Disconnected, Exchange, Work, respond
+from raftkv.transport.http.frames import Headers
+from raftkv.transport.http.requests import Request
+from raftkv.transport.http.websocket import WebSocket
 
 Json = dict[str, Any]
 
@@ -58,7 +64,7 @@ class SiteError(Exception):
 
 
 class Site:
-    """An ASGI application that serves static files, JSON calls and streams below a random token."""
+    """An `Application` that serves static files, JSON calls and streams below a random token."""
 
     def __init__(self) -> None:
         self.token = secrets.token_urlsafe(24)
@@ -98,63 +104,69 @@ class Site:
         self._ticket = secrets.token_urlsafe(24)
         return self._ticket
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "websocket":
-            await self._handle_websocket(scope, receive, send)
-            return
+    def start(self, exchange: Exchange) -> Work:
+        """Return the coroutine that handles a request."""
+        return self._handle_websocket(exchange) if isinstance(exchange, WebSocket) else self._respond(exchange)
+
+    def stop_streams(self) -> None:
+        """Do nothing: the streams are WebSockets, which the server closes."""
+
+    async def _respond(self, exchange: Exchange) -> None:
         try:
-            await self._handle(scope, receive, send)
+            await self._handle(exchange)
         except (SiteError, ClientError) as error:
             status = error.status if isinstance(error, SiteError) else 502
-            await respond(send, status, _explain(error).encode(errors="replace"), _headers(b"text/plain"))
+            respond(exchange, status, _explain(error).encode(errors="replace"), _headers(b"text/plain"))
 
-    async def _handle(self, scope: Scope, receive: Receive, send: Send) -> None:
-        _check_origin(scope)
-        given, slash, path = scope["path"][1:].partition("/")
+    async def _handle(self, exchange: Exchange) -> None:
+        _check_origin(exchange.request)
+        given, slash, path = exchange.request.path[1:].partition("/")
         if self._ticket and _matches(given, self._ticket):
             self._ticket = slash = ""
         elif not _matches(given, self.token):
             raise SiteError("The token is missing or wrong. Open the URL that the command printed.", 403)
-        function, method = self._calls.get(path), scope["method"]
+        function, method = self._calls.get(path), exchange.request.method
         if not slash:
-            await respond(send, 303, b"", [*_HEADERS, (b"location", f"/{self.token}/".encode())])
+            respond(exchange, 303, b"", (*_HEADERS, (b"location", f"/{self.token}/".encode())))
         elif method == "GET" and (file := self.files.get(path)):
-            await respond(send, 200, file.read_bytes(), _headers(_TYPES[file.suffix]))
+            respond(exchange, 200, file.read_bytes(), _headers(_TYPES[file.suffix]))
         elif method == "POST" and inspect.iscoroutinefunction(function):
-            result = await function(**_arguments(function, await _body(receive)))
-            await respond(send, 200, to_json(result).encode(), _headers(b"application/json"))
+            result = await function(**_arguments(function, await _body(exchange)))
+            respond(exchange, 200, to_json(result).encode(), _headers(b"application/json"))
         else:
             raise SiteError(f"{method} /{path} does not exist.", 404)
 
-    async def _handle_websocket(self, scope: Scope, receive: Receive, send: Send) -> None:
-        given, _, path = scope["path"][1:].partition("/")
+    async def _handle_websocket(self, socket: WebSocket) -> None:
+        given, _, path = socket.request.path[1:].partition("/")
         function = self._calls.get(path)
         try:
-            _check_origin(scope)
+            _check_origin(socket.request)
             if not _matches(given, self.token) or not inspect.isasyncgenfunction(function):
                 raise SiteError(f"The token is wrong, or /{path} is not a stream.")
-            results = function(**_arguments(function, unquote(scope["query_string"])))
+            results = function(**_arguments(function, unquote(socket.request.query)))
         except SiteError:
-            await send({"type": "websocket.close"})
+            respond(socket, 403, b"", ())
             return
-        await receive()
-        await send({"type": "websocket.accept"})
+        socket.accept()
         async with asyncio.TaskGroup() as tasks:
-            streaming = tasks.create_task(_stream(results, send))
-            # The page sends nothing, so the next event is the end of the connection.
-            await receive()
+            streaming = tasks.create_task(_stream(results, socket))
+            # The page sends nothing, so this waits for the end of the connection.
+            with contextlib.suppress(Disconnected):
+                await socket.read()
             streaming.cancel()
 
 
-async def _stream(results: AsyncGenerator[Json, None], send: Send) -> None:
-    with contextlib.suppress(ConnectionError):
+async def _stream(results: AsyncGenerator[Json, None], socket: WebSocket) -> None:
+    with contextlib.suppress(ConnectionError, Disconnected):
         try:
             async with contextlib.aclosing(results):
                 async for result in results:
-                    await send({"type": "websocket.send", "text": to_json(result)})
+                    socket.write(f"{to_json(result)}\n".encode())
+                    await socket.drain()
         except (SiteError, ClientError) as error:
-            await send({"type": "websocket.send", "text": to_json({"error": _explain(error)})})
-        await send({"type": "websocket.close"})
+            socket.end(to_json({"error": _explain(error)}).encode())
+        else:
+            socket.end()
 
 
 def to_json(value: object) -> str:
@@ -162,8 +174,8 @@ def to_json(value: object) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
-def _headers(content_type: bytes) -> list[tuple[bytes, bytes]]:
-    return [*_HEADERS, (b"content-type", content_type + b"; charset=utf-8")]
+def _headers(content_type: bytes) -> Headers:
+    return (*_HEADERS, (b"content-type", content_type + b"; charset=utf-8"))
 
 
 def _explain(error: Exception) -> str:
@@ -181,12 +193,13 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _check_origin(scope: Scope) -> None:
+def _check_origin(request: Request) -> None:
     """Refuse requests that another site makes, even if it knows the token. It may only link to the page."""
-    headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
+    headers = {name: value.decode("latin-1") for name, value in request.headers}
     host = headers.get(b"host", "")
+    own_host, _ = request.connection.server or ("localhost", 0)
     # DNS rebinding: another site can point its own name at 127.0.0.1, and then has the same origin.
-    if _is_loopback(scope["server"][0]) and not (_is_loopback(host) or _is_loopback(host.rpartition(":")[0])):
+    if _is_loopback(own_host) and not (_is_loopback(host) or _is_loopback(host.rpartition(":")[0])):
         raise SiteError(f"The host {host} is not allowed. Use localhost or 127.0.0.1.", 403)
     foreign = headers.get(b"sec-fetch-site") in ("cross-site", "same-site")
     embedded = foreign and headers.get(b"sec-fetch-dest") != "document"
@@ -194,12 +207,11 @@ def _check_origin(scope: Scope) -> None:
         raise SiteError("Requests from other origins are not allowed.", 403)
 
 
-async def _body(receive: Receive) -> bytes:
+async def _body(exchange: Exchange) -> bytes:
     body = bytearray()
     while len(body) <= MAX_BODY_BYTES:
-        event = await receive()
-        body += event.get("body", b"")
-        if not event.get("more_body"):
+        body += await exchange.read()
+        if exchange.request_ended:
             return bytes(body)
     raise SiteError(f"The request is larger than {MAX_BODY_BYTES} bytes.", 413)
 
@@ -236,7 +248,9 @@ def bind(address: str) -> socket.socket:
 
 async def serve(site: Site, listener: socket.socket, *, browser: bool) -> None:
     """Print the site's URL, open it if `browser` is set and there is a desktop, and serve until cancelled."""
-    server = HttpServer(site, listener)
+    # Only a request with the token is read, up to `MAX_BODY_BYTES`.
+    memory = unlimited_budget()
+    server = HttpServer(site, listener, ServerLoad(memory, Scheduler()), ConnectionBudget(memory))
     await server.start()
     try:
         address = server.address.replace("0.0.0.0:", "127.0.0.1:").replace("[::]", "[::1]")

@@ -12,7 +12,7 @@ from raftkv.tools.simulation.scheduler import ProcessLoop, ScheduledEvent
 from raftkv.tools.simulation.sockets import Server, ServerSocket
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.http import frames
-from raftkv.transport.http.asgi import Headers
+from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.peer.paths import SNAPSHOT
 

@@ -11,6 +11,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.server.config import Config
+from raftkv.server.gateway import Gateway, Router
 from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
@@ -22,7 +23,7 @@ from raftkv.tools.simulation.hardware import Hardware
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop
 from raftkv.tools.simulation.sockets import Server
 from raftkv.tools.simulation.threads import THREADS, SimulatedThread
-from raftkv.transport.grpc import Context
+from raftkv.transport.grpc import Context, Multiplexer
 
 BUDGET_BYTES = 64 << 20
 RESERVE_BYTES = 2 << 20
@@ -68,7 +69,8 @@ class SimulatedHost:
         self.loop.executor = partial(in_thread, self._threads[-1].run)
         clients = self.server.ports["client"]
         self._gate = ClientGate(config, self._current, clients.load, urgent=URGENT_CALLS, locks=LOCK_CALLS)
-        clients.app = self._gate.app
+        gateway = Gateway(self._gate.app, max_receive_bytes=config.max_request_bytes)
+        clients.app = Multiplexer(self._gate.app, Router({}, gateway=gateway))
         self._serving = asyncio.Event()
         self._peer_port = PeerPort(self.server.ports["peer"], self._scope)
 

@@ -12,11 +12,13 @@ from raftkv.load.accounts import Trust
 from raftkv.load.connections import ConnectionBudget
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import OVERTAKING_CALLS
+from raftkv.load.scheduler import Scheduler
 from raftkv.tools.simulation.network import Channel
 from raftkv.tools.simulation.scheduler import ProcessLoop
 from raftkv.transport.http import MAX_STREAMS, ServerLoad
-from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection import Connection
+from raftkv.transport.http.exchange import Application
+from raftkv.transport.http.requests import ConnectionInfo
 
 MAX_CONNECTIONS = 10_000
 """Replaces the limit on open files, on which a run must not depend."""
@@ -29,13 +31,13 @@ class Port:
         """Create a closed port, whose connections all have `trust` unless memory is short."""
         self.loop = loop
         self.budget = budget
-        self.load = ServerLoad(budget.memory, trust, urgent_paths=frozenset(OVERTAKING_CALLS))
-        self.app: ASGIApp | None = None
+        self.load = ServerLoad(budget.memory, Scheduler(), trust, urgent_paths=frozenset(OVERTAKING_CALLS))
+        self.app: Application | None = None
         """The application; None while the port is closed."""
         self.sockets: dict[ServerSocket, None] = {}
         """The connections that are open or still have a handler, oldest first."""
 
-    async def serve(self, app: ASGIApp, load: ServerLoad | None = None) -> None:
+    async def serve(self, app: Application, load: ServerLoad) -> None:
         """Answer new connections with an application. They use `self.load`."""
         self.app = app
 
@@ -82,11 +84,11 @@ class ServerSocket(asyncio.Transport):
         port.sockets[self] = None
         port.loop.run_in(self._accept, port.app)
 
-    def _accept(self, app: ASGIApp) -> None:
+    def _accept(self, app: Application) -> None:
         port = self._port
         account = port.budget.open((port.load.trust.value, "simulation"), self.abort)
         port.budget.promote(account, port.load.trust)
-        self._protocol = Connection(app, self, MAX_STREAMS, self._finish, load=port.load, account=account)
+        self._protocol = Connection(app, self, ConnectionInfo(account), port.load, MAX_STREAMS, self._finish)
 
     def _finish(self, _: Connection) -> None:
         self._port.sockets.pop(self, None)

@@ -14,10 +14,6 @@ NEAR_SECONDS: Final = 60.0
 """Maximum time until a deadline that shares a timer with others. A later deadline gets its own timer."""
 
 
-class Disconnected(Exception):
-    """The client disconnected, so nobody reads a response."""
-
-
 class CancelScope:
     """Cancels the future that a call waits for, at most once, and remembers the reason.
 

@@ -38,20 +38,29 @@ def frame(message: bytes, max_bytes: int) -> bytes:
     return _PREFIX.pack(0, len(message)) + message
 
 
-def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
-    """Add the prefix to a response. A response above `CHUNK_BYTES` is returned in chunks, to avoid a large copy.
+def response_bytes(message: Response, max_bytes: int) -> int:
+    """Return the size of a response without its prefix.
 
     Raises:
         StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
     """
-    if isinstance(message, bytes) and len(message) <= CHUNK_BYTES - PREFIX_BYTES:
-        return frame(message, max_bytes)
-    size = sum(len(part) for part in message) if isinstance(message, list) else len(message)
+    size = sum(map(len, message)) if isinstance(message, list) else len(message)
     if size > max_bytes:
         raise _too_large("trying to send message larger", size, max_bytes)
+    return size
+
+
+def check_request_bytes(size: int, max_bytes: int) -> None:
+    """Raise StatusError with RESOURCE_EXHAUSTED if the size of a request message exceeds `max_bytes`."""
+    if size > max_bytes:
+        raise _too_large("received message larger", size, max_bytes)
+
+
+def frame_response(message: Response, size: int) -> bytes | ChunkedMessage:
+    """Add the prefix to a response of `size` bytes. Above `CHUNK_BYTES`, return chunks, to avoid a large copy."""
     prefix = _PREFIX.pack(0, size)
     if PREFIX_BYTES + size <= CHUNK_BYTES:
-        return b"".join([prefix, *message])
+        return prefix + message if isinstance(message, bytes) else b"".join([prefix, *message])
     if not isinstance(message, ChunkedMessage):
         chunks = [message] if isinstance(message, bytes) else list(message)
         message = ChunkedMessage()
@@ -61,16 +70,11 @@ def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
     return message
 
 
-def frame_shared(message: SharedMessage, max_bytes: int) -> SharedMessage:
-    """Add the prefix to the head of a response.
-
-    Raises:
-        StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
-    """
-    size = len(message)
-    if size > max_bytes:
-        raise _too_large("trying to send message larger", size, max_bytes)
-    return SharedMessage(_PREFIX.pack(0, size) + message.head, message.body)
+def frame_unary(message: Response, size: int) -> FramedResponse:
+    """Like `frame_response`, but a large shared body stays shared."""
+    if isinstance(message, SharedMessage) and message.body.bytes > COPIED_BYTES:
+        return SharedMessage(_PREFIX.pack(0, size) + message.head, message.body)
+    return frame_response(message, size)
 
 
 def single_message(body: bytes, max_bytes: int) -> bytes | None:
@@ -114,8 +118,7 @@ class Deframer:
         with memoryview(buffer) as view:
             while len(buffer) - offset >= PREFIX_BYTES:
                 compressed, length = _PREFIX.unpack_from(buffer, offset)
-                if length > self._max_bytes:
-                    raise _too_large("received message larger", length, self._max_bytes)
+                check_request_bytes(length, self._max_bytes)
                 end = offset + PREFIX_BYTES + length
                 if end > len(buffer):
                     break

@@ -8,20 +8,13 @@ from enum import Enum
 from typing import Any
 
 from raftkv.load.allocations import ResponseAllocation
-from raftkv.protocol.shared import SharedMessage
-from raftkv.protocol.status import Code
-from raftkv.transport.grpc.cancellation import TaskCancelScope
+from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.grpc.cancellation import TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import (
-    COPIED_BYTES,
-    PREFIX_BYTES,
-    FramedResponse,
-    Response,
-    frame_response,
-    frame_shared,
-)
+from raftkv.transport.grpc.framing import Response
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.stream_responses import StreamResponses
+from raftkv.transport.http.requests import Request
 
 
 class Kind(Enum):
@@ -38,39 +31,32 @@ class Context:
 
     def __init__(
         self,
-        headers: Iterable[tuple[bytes, bytes]],
-        peer: tuple[str, int] | None,
-        deadline: float | None,
-        certificate_user: str = "",
+        request: Request,
+        allocation: ResponseAllocation,
         cancel_scope: TaskCancelScope | None = None,
         responses: StreamResponses | None = None,
-        allocation: ResponseAllocation | None = None,
-        identity: str = "",
+        deadline: float | None = None,
     ) -> None:
         """Describe a call that has just arrived.
 
         Args:
-            headers: the request's HTTP headers.
-            peer: the client's host and port, if known.
-            deadline: the loop time (seconds) at which the call ends; None: never.
-            certificate_user: the user named by the client's certificate, or an empty string.
+            request: its metadata and its connection.
+            allocation: the memory of the response.
             cancel_scope: ends a streaming call from outside its handler.
             responses: the sending side of a streaming call.
-            allocation: the memory of the response, if the server counts it.
-            identity: what the connection has proved (`raftkv.transport.http.asgi.IDENTITY`).
+            deadline: applies unless `check_headers` finds a timeout.
         """
-        self.account = None if allocation is None else allocation.account
-        """The memory of the call's connection, if the server counts it."""
+        self.request = request
+        self.account = allocation.account
+        """The memory of the call's connection."""
         self.allocation = allocation
         """The memory of the response. The handler passes it to its read, and the server releases it."""
-        self._headers = headers
-        self._peer = peer
         self._metadata: Mapping[str, str | bytes] | None = None
         self.deadline = deadline
         """Loop time (seconds) at which the call ends; None: never."""
-        self.certificate_user = certificate_user
+        self.certificate_user = request.connection.certificate_user
         """User named by the client's certificate, or an empty string."""
-        self.identity = identity
+        self.identity = request.connection.identity
         """What the connection has proved, or an empty string."""
         self.needs_auth = False
         """Whether the call is refused while authentication is off; set by an interceptor."""
@@ -85,6 +71,15 @@ class Context:
         self.cancel_scope = cancel_scope
         """Ends a streaming call from outside; None for unary calls."""
 
+    def check_headers(self) -> None:
+        """Set the deadline. Raise StatusError if the timeout is 0 or malformed, or the compression is unknown."""
+        encoding, timeout = self.request.fields.get(b"grpc-encoding"), self.request.fields.get(b"grpc-timeout")
+        if encoding and encoding not in (b"identity", b"gzip"):
+            text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
+            raise StatusError(Code.UNIMPLEMENTED, text)
+        if timeout is not None:
+            self.deadline = deadline_of(timeout)
+
     @property
     def responses(self) -> StreamResponses:
         """The sending side of a streaming call, for a handler that writes its responses instead of yielding them."""
@@ -93,7 +88,7 @@ class Context:
 
     def trust_connection(self) -> None:
         """Note that the caller's credentials are valid, so that its connection is no longer unauthenticated."""
-        if self.account is not None and self.account.on_credentials is not None:
+        if self.account.on_credentials is not None:
             self.account.on_credentials()
 
     def observe_requests(self, observer: Callable[[Any, Code], None]) -> None:
@@ -108,17 +103,20 @@ class Context:
     @property
     def peer(self) -> str:
         """Address of the client as host:port, or an empty string if it is unknown."""
-        return f"{self._peer[0]}:{self._peer[1]}" if self._peer else ""
+        client = self.request.connection.client
+        return "{}:{}".format(*client) if client else ""
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """The call's metadata. Of a repeated name, the first value counts, as in etcd.
-
-        Names are lower-case; values of names that end in -bin are bytes.
-        """
+        """The call's metadata, as `parse_metadata` returns it."""
         if self._metadata is None:
-            self._metadata = dict(reversed([*_metadata(self._headers)]))
+            self._metadata = parse_metadata(self.request.headers)
         return self._metadata
+
+
+def parse_metadata(headers: Iterable[tuple[bytes, bytes]]) -> Mapping[str, str | bytes]:
+    """Return metadata by lower-case name; bytes if that ends in -bin. The first value of a name counts, as in etcd."""
+    return dict(reversed([*_metadata(headers)]))
 
 
 def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[str, str | bytes]]:
@@ -163,26 +161,6 @@ class Method:
             name = getattr(self.handler, "__qualname__", "a handler")
             raise RuntimeError(f"no interceptor for {name}, a {self.kind.value} method")
         return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
-
-    def encode_response(self, response: Response, max_bytes: int, context: Context) -> FramedResponse:
-        """Frame the response of a unary call, and count it in its allocation and in the metrics.
-
-        Raises:
-            StatusError: RESOURCE_EXHAUSTED if the response exceeds `max_bytes`, or UNAVAILABLE as in
-                `ResponseAllocation.cover`.
-        """
-        body: FramedResponse
-        if isinstance(response, SharedMessage) and response.body.bytes > COPIED_BYTES:
-            body = frame_shared(response, max_bytes)
-        else:
-            body = frame_response(response, max_bytes)
-        size = len(body)
-        if context.allocation is not None:
-            context.allocation.cover(size, required=context.writes)
-        calls = self.calls
-        calls.sent += 1
-        calls.sent_bytes += size - PREFIX_BYTES
-        return body
 
     @classmethod
     def unary(cls, handler: Unary) -> "Method":

@@ -1,24 +1,18 @@
-"""The request messages of a streaming call, read ahead by a separate task unless they are few and small."""
+"""The request messages of a streaming call, between their arrival and the handler."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import Any, NoReturn, Self
+from typing import NoReturn, Self
 
-from raftkv.load.accounts import Account
 from raftkv.load.allocations import Allocation
-from raftkv.load.memory import unlimited_budget
 from raftkv.load.policy import MESSAGE_COST, READ_AHEAD_BYTES, READ_AHEAD_MESSAGES, UNCOUNTED_BYTES
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import Deframer
-from raftkv.transport.grpc.inflight import body_deadline, in_time
 from raftkv.transport.grpc.waiter import Waiter
-from raftkv.transport.http.asgi import Receive
-from raftkv.transport.http.stream import Stream
+from raftkv.transport.http.exchange import Disconnected
 
 DIRECT_BYTES = 4 << 10
 """Size of a chunk, or of the waiting messages, above which a stream needs a task."""
@@ -28,25 +22,18 @@ DIRECT_MESSAGES = 64
 
 @dataclass(eq=False, repr=False)
 class Requests:
-    """Iterates over the request messages of a stream.
-
-    `read` reads them in a task, which also notices when the client disconnects. On raftkv's own server, which cancels
-    the call itself, a stream needs that task only once a message is large or incomplete, or the handler falls behind.
-    Most watches and lease renewals never do.
+    """A queue of request messages, which the `Call` fills and the handler iterates over.
 
     Flow control slows down a client that sends faster than the handler reads: nothing more is read while
     `READ_AHEAD_BYTES` or `READ_AHEAD_MESSAGES` wait. A single message may be larger.
     """
 
-    _receive: Receive
-    _deframer: Deframer
     _cancel: Callable[[Exception], None]
     """Called when the client disconnects."""
     _calls: MethodCounters
-    _direct: Stream | None = None
-    _allocation: Allocation = field(default_factory=lambda: Allocation(Account(unlimited_budget())))
+    _allocation: Allocation
     """Counts the waiting messages as bytes in flight."""
-    _scheduler: Scheduler = field(default_factory=Scheduler)
+    _scheduler: Scheduler
     merges_repeats: bool = False
     """Whether equal messages that wait in a row are returned, and cost, only once."""
     repeats: int = 1
@@ -60,114 +47,85 @@ class Requests:
     _idle: bool = False
     """Whether the handler waits for the next message."""
     _ended: bool = False
-    _message_deadline: float = 0.0
-    """Loop time by which the current message must be complete; 0: none has started."""
+    _incomplete_bytes: int = 0
+    """Bytes that have arrived of the next message."""
     _error: Exception | None = None
     _arrived: Waiter = field(default_factory=Waiter)
     _taken: Waiter = field(default_factory=Waiter)
     _reader: asyncio.Task[None] | None = None
-
-    def start(self) -> None:
-        """Begin to receive messages. Call `close` in the end."""
-        direct = self._direct
-        if direct is not None and not self._deframer.inflates and direct.unread_bytes <= UNCOUNTED_BYTES:
-            direct.on_body(self._take_small)
-        else:
-            self._start_reader(b"")
+    _on_close: Callable[[], None] | None = None
 
     def close(self) -> None:
         """Stop receiving, and stop counting the waiting messages as bytes in flight."""
         if self._reader is not None:
             self._reader.cancel()
-            self._reader = None
-        if self._direct is not None:
-            self._direct.end_on_body()
+        if self._on_close is not None:
+            self._on_close()
+        self._reader = self._on_close = None
         self._allocation.release()
 
-    def _take_small(self, data: bytes, last: bool) -> None:
-        """Process a chunk of the body without a task, or leave it and all later ones to `read`."""
-        busy = len(self._waiting) >= DIRECT_MESSAGES or self._waiting_bytes > DIRECT_BYTES
-        if last or (not busy and len(data) <= DIRECT_BYTES):
-            self._take_all(data, last)
-            if self._deframer.waiting_bytes and self._error is None:
-                # The rest of the message needs a deadline, and must count as in flight.
-                self._start_reader(b"")
-        else:
-            self._start_reader(data)
+    # For the call
 
-    def _start_reader(self, first: bytes) -> None:
-        if self._direct is not None:
-            self._direct.end_on_body()
-        self._reader = asyncio.get_running_loop().create_task(self.read(first))
+    def on_close(self, callback: Callable[[], None]) -> None:
+        """Let `close` call a function."""
+        self._on_close = callback
 
-    async def read(self, first: bytes = b"") -> None:
-        """Read until the client disconnects, or until `close` cancels this. `first` is a chunk that has arrived."""
-        event: MutableMapping[str, Any] = {"type": "http.request", "body": first, "more_body": True}
+    def start_reader(self, read: Callable[[], Awaitable[None]]) -> None:
+        """Run `read` in a task until `close`. It adds messages with `put`, and raises `Disconnected` in the end."""
+        self._reader = asyncio.get_running_loop().create_task(self._run_reader(read))
+
+    async def _run_reader(self, read: Callable[[], Awaitable[None]]) -> None:
         try:
-            while event["type"] != "http.disconnect":
-                await self._take_chunk(event.pop("body", b""))
-                if not self._ended and not event.get("more_body", False):
-                    self._end()
-                elif self._callback is not None and self._direct is not None:
-                    self._direct.on_body(self._take_all)
-                event = await self._next_event()
-        except Exception as error:
-            self._error = error
-            self._arrived.wake()
-        else:
+            await read()
+        except Disconnected:
             self._cancel(Disconnected())
+        except Exception as error:
+            self.fail(error)
         finally:
             self._allocation.release()
 
-    async def _take_chunk(self, data: bytes) -> None:
-        """Count a chunk as a buffer while it is split. A burst of small messages must not count as a large request."""
-        account = self._allocation.account
-        account.count_buffered(len(data))
-        try:
-            await self._split(data)
-        finally:
-            account.count_buffered(-len(data))
+    async def put(self, message: bytes, incomplete_bytes: int = 0) -> None:
+        """Add a message, which `incomplete_bytes` of the next one follow. Wait for memory, and for a slow handler."""
+        self._take(message)
+        if self._waiting_bytes > UNCOUNTED_BYTES or self._is_ahead():
+            await self.count(incomplete_bytes)
+        while self._is_ahead():
+            await self._taken.wait()
 
-    async def _split(self, data: bytes) -> None:
-        """Split a chunk into messages as fast as the handler takes them. Tiny ones need many times their size."""
-        end = 0
-        while end < len(data):
-            start = end
-            end += DIRECT_BYTES + max(0, self._deframer.expected_bytes - self._deframer.waiting_bytes)
-            for message in self._deframer.feed(data[start:end]):
-                self._message_deadline = 0.0
-                self._take(message)
-                if self._waiting_bytes > UNCOUNTED_BYTES or self._is_ahead():
-                    await self._allocation.receive(self._held_bytes(), self._held_bytes())
-                while self._is_ahead():
-                    await self._taken.wait()
+    async def count(self, incomplete_bytes: int = 0) -> None:
+        """Wait until the allocation covers the waiting messages and `incomplete_bytes` of the next one."""
+        self._incomplete_bytes = incomplete_bytes
         await self._allocation.receive(self._held_bytes(), self._held_bytes())
+
+    def take(self, messages: Iterable[bytes], incomplete_bytes: int) -> None:
+        """Like `put`, without waiting: for small messages unless `is_busy`, and for all if `has_callback`."""
+        self._incomplete_bytes = incomplete_bytes
+        for message in messages:
+            self._take(message)
+        if self._waiting:
+            self._update_allocation()
+
+    def fail(self, error: Exception) -> None:
+        """Let the handler get an error after the messages that wait."""
+        self._error = error
+        self._arrived.wake()
+
+    @property
+    def has_failed(self) -> bool:
+        return self._error is not None
+
+    @property
+    def has_callback(self) -> bool:
+        """Whether `for_each` takes all messages as they arrive."""
+        return self._callback is not None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the handler has fallen behind."""
+        return len(self._waiting) >= DIRECT_MESSAGES or self._waiting_bytes > DIRECT_BYTES
 
     def _is_ahead(self) -> bool:
         return self._waiting_bytes >= READ_AHEAD_BYTES or len(self._waiting) >= READ_AHEAD_MESSAGES
-
-    def _next_event(self) -> Awaitable[MutableMapping[str, Any]]:
-        """Wait for the next ASGI event, with a deadline if a message has started."""
-        if not self._deframer.waiting_bytes or self._callback is not None:
-            self._message_deadline = 0.0
-            return self._receive()
-        self._message_deadline = self._message_deadline or body_deadline()
-        return in_time(self._message_deadline, self._receive())
-
-    def _take_all(self, data: bytes, last: bool) -> None:
-        """Process a chunk of the body. Errors are raised when the handler asks for the next message."""
-        if self._error is not None:
-            return
-        try:
-            for message in self._deframer.feed(data):
-                self._take(message)
-            if self._waiting:
-                self._update_allocation()
-            if last:
-                self._end()
-        except Exception as error:
-            self._error = error
-            self._arrived.wake()
 
     def _take(self, message: bytes) -> None:
         self._calls.received += 1
@@ -183,14 +141,12 @@ class Requests:
         self._arrived.wake()
 
     def _held_bytes(self) -> int:
-        return self._waiting_bytes + self._deframer.waiting_bytes
+        return self._waiting_bytes + self._incomplete_bytes
 
     def _update_allocation(self) -> None:
         self._allocation.resize(self._held_bytes())
 
-    def _end(self) -> None:
-        self._deframer.finish()
-        self.stop()
+    # For the handler
 
     def available(self) -> bool:
         return bool(self._waiting)

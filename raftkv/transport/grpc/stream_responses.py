@@ -4,13 +4,11 @@ from dataclasses import dataclass
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import MAX_UNSENT_BYTES, READ_SECONDS
-from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, Response, frame_response
-from raftkv.transport.grpc.inflight import within
-from raftkv.transport.grpc.responses import EMPTY_BODY, START
+from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, Response, frame_response, response_bytes
 from raftkv.transport.grpc.sink import Sink
-from raftkv.transport.http.asgi import Send
+from raftkv.transport.grpc.timeouts import within
+from raftkv.transport.http.exchange import Disconnected
 from raftkv.transport.http.stream import Stream
 
 
@@ -22,27 +20,10 @@ class StreamResponses:
     wake a task for each, so callbacks `write` them. A handler must not do both.
     """
 
-    _send: Send
     _max_bytes: int
     _calls: MethodCounters
     _allocation: ResponseAllocation
     _sink: Sink
-    started: bool = False
-
-    async def start(self) -> None:
-        """Send the response headers.
-
-        Raises:
-            Disconnected: the client has disconnected.
-        """
-        self.started = True
-        try:
-            await self._send(START)
-            # An empty body flushes the headers. Servers hold them back until the body starts, because the response may
-            # consist of a single header block.
-            await self._send(EMPTY_BODY)
-        except OSError as error:
-            raise Disconnected from error
 
     async def send(self, message: Response) -> None:
         """Send a message and wait until the server has taken it.
@@ -52,10 +33,8 @@ class StreamResponses:
             StatusError: RESOURCE_EXHAUSTED if the message exceeds its size limit, or UNAVAILABLE if it exceeds the
                 limit on bytes in flight.
         """
-        body: bytes | ChunkedMessage = frame_response(message, self._max_bytes)
+        body: bytes | ChunkedMessage = frame_response(message, response_bytes(message, self._max_bytes))
         size = len(body)
-        if not self.started:
-            await self.start()
         try:
             if isinstance(body, ChunkedMessage):
                 self._allocation.cover(size)
@@ -65,7 +44,7 @@ class StreamResponses:
             else:
                 self._sink.write(body)
                 await self._sink.drain(MAX_UNSENT_BYTES)
-        except OSError as error:
+        except TimeoutError as error:
             raise Disconnected from error
         finally:
             self._allocation.resize(0)
@@ -101,7 +80,4 @@ class StreamResponses:
             Disconnected: the client disconnects.
             StatusError: a response cannot be sent.
         """
-        try:
-            await self._sink.drain()
-        except OSError as error:
-            raise Disconnected from error
+        await self._sink.drain(0)

@@ -1,4 +1,4 @@
-"""A unary call, from its complete request message to its response.
+"""A unary call, from its arrival to its response.
 
 A task and its coroutines cost about as much as the work of a typical call. To avoid that cost, the handler is called
 directly as soon as the request has arrived. If it has to wait, a callback continues the call.
@@ -6,28 +6,18 @@ directly as soon as the request has arrived. If it has to wait, a callback conti
 
 import asyncio
 from collections.abc import Callable, Generator
-from typing import Any, Final
+from typing import Any, NamedTuple
 
 from raftkv.load.allocations import Allocation
-from raftkv.load.policy import TASK_BYTES
-from raftkv.protocol.shared import SharedMessage
+from raftkv.load.policy import TASK_COST
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
-from raftkv.transport.grpc.framing import FramedResponse, Response
+from raftkv.transport.grpc.call import Call, Outcome, to_status
+from raftkv.transport.grpc.cancellation import CancelScope, Deadlines
+from raftkv.transport.grpc.framing import PREFIX_BYTES, Response, response_bytes
 from raftkv.transport.grpc.method import Context, Method
-from raftkv.transport.grpc.responses import HEADERS, OK, send_response, send_status, to_status
-from raftkv.transport.http.asgi import Send
-from raftkv.transport.http.frames import header_block
-from raftkv.transport.http.stream import Stream
+from raftkv.transport.http.exchange import Disconnected
+from raftkv.transport.http.limits import ServerLoad
 
-_HEADERS: Final = header_block(((b":status", b"200"), *HEADERS))
-_TRAILERS: Final = header_block(OK)
-
-DIRECT_SHARED_BYTES: Final = 1 << 20
-"""Size up to which a shared response is queued at once. A larger one gets a task, which pauses between chunks."""
-
-Outcome = FramedResponse | StatusError
-"""The framed response of a call, or its error."""
 Create = Callable[[], Response | asyncio.Future[Response]]
 
 
@@ -53,58 +43,83 @@ class Deferred:
         return created
 
 
+class Shared(NamedTuple):
+    """What the calls of one `App` have in common."""
+
+    load: ServerLoad
+    max_receive_bytes: int
+    max_send_bytes: int
+    deadlines: Deadlines
+    unary_tasks: dict[CancelScope, None]
+    """The unary calls whose handlers run in a task."""
+
+
 class UnaryCall(CancelScope):
-    """Runs the handler, enforces the deadline, counts the call and responds."""
+    """Receives the request, runs the handler, enforces the deadline, counts the call and responds.
 
-    __slots__ = (
-        "_allocation",
-        "_create",
-        "_deadlines",
-        "_max_send_bytes",
-        "_method",
-        "_stream",
-        "_tasks",
-        "_unsent",
-        "context",
-    )
+    Every unary call begins in `start` and ends in `_end`, whatever its protocol and its outcome.
+    """
 
-    def __init__(
-        self,
-        method: Method,
-        stream: Stream | None,
-        max_send_bytes: int,
-        allocation: Allocation,
-        context: Context,
-        tasks: dict[CancelScope, None],
-    ) -> None:
-        """Prepare a call, which `start` or `serve` then runs.
+    __slots__ = ("_allocation", "_call", "_create", "_is_stream", "_method", "_shared", "context")
+
+    def __init__(self, call: Call, method: Method, context: Context, allocation: Allocation, shared: Shared) -> None:
+        """Prepare a call, which `start` then runs.
 
         Args:
+            call: carries the request and the response.
             method: the method that is called.
-            stream: the request's stream; None unless raftkv's HTTP/2 server received it.
-            max_send_bytes: the maximum size of the response message.
-            allocation: the memory of the request, which the call releases when its handler has finished.
-            context: passed to the handler. The call releases its allocation, except after `serve`.
-            tasks: the group that the call joins if its handler needs a task.
+            context: passed to the handler. The call releases its allocation.
+            allocation: for the memory of the request, which the call releases when its handler has finished.
+            shared: the limits and the timers.
         """
         super().__init__()
-        self._allocation = allocation
-        self._tasks = tasks
-        self.context = context
-        self._deadlines: Deadlines | None = None
+        self._call = call
         self._method = method
-        self._stream = stream
-        self._max_send_bytes = max_send_bytes
+        self.context = context
+        self._allocation = allocation
+        self._shared = shared
         self._create: Create | None = None
-        self._unsent: asyncio.Future[Outcome | None] | None = None
-        """Future for the outcome that `serve` must send; None if the request has no task."""
+        self._is_stream = False
+        """Whether it counts as an open stream, because its request was incomplete when it started."""
 
-    def start(self, message: bytes, deadlines: Deadlines) -> None:
-        """Run the handler, and respond when its result is ready."""
-        calls, size = self._method.calls, len(message)
+    def start(self) -> None:
+        """Run the handler now if the request and its memory are there. Otherwise a task waits for them."""
+        try:
+            self.context.check_headers()
+        except StatusError as error:
+            self._fail(error)
+            return
+        message = self._call.try_receive(self._shared.max_receive_bytes, self._allocation)
+        if message is not None:
+            self._handle(message)
+            return
+        load, self._is_stream = self._shared.load, not self._call.request_ended
+        load.streams += self._is_stream
+        load.scheduler.input.spend(TASK_COST)
+        self._allocation.set_lasting(self._is_stream)
+        self._wait(asyncio.ensure_future(self._receive()), self._receiver_done)
+
+    async def _receive(self) -> None:
+        try:
+            await self._call.admit(self._allocation)
+            message = await self._call.receive(self._shared.max_receive_bytes, self._allocation)
+        except Exception as error:
+            self.close()
+            self._fail(error)
+        else:
+            self.close()
+            self._allocation.set_lasting(False)
+            self._handle(message)
+
+    def _receiver_done(self, task: "asyncio.Future[Any]") -> None:
+        # The call still waits for this task only if that was cancelled before it could pass the call on.
+        if self._future is task:
+            self._done(task)
+
+    def _handle(self, message: bytes) -> None:
+        calls = self._method.calls
         calls.received += 1
-        calls.received_bytes += size
-        self._deadlines = deadlines
+        calls.received_bytes += len(message)
         try:
             result = self._method.handler(message, self.context)
             if type(result) is Deferred:
@@ -114,40 +129,21 @@ class UnaryCall(CancelScope):
                 future = result
             else:
                 future = asyncio.ensure_future(result)
-                self.join(self._tasks)
+                self.join(self._shared.unary_tasks)
         except Exception as error:
             self._fail(error)
             return
         if future.done():
             self._done(future)
         else:
-            self._wait(future)
+            self._wait(future, self._done)
 
-    def _wait(self, future: "asyncio.Future[Any]") -> None:
-        if self.context.deadline is not None and self._deadlines is not None:
-            self._deadlines.add(self.context.deadline, self)
-        if self._stream is not None and self._unsent is None:
-            self._stream.cancel_on_disconnect(future)
+    def _wait(self, future: "asyncio.Future[Any]", then: "Callable[[asyncio.Future[Any]], None]") -> None:
+        if self.context.deadline is not None:
+            self._shared.deadlines.add(self.context.deadline, self)
+        self._call.cancel_on_disconnect(future)
         self._future = future
-        future.add_done_callback(self._done)
-
-    async def serve(self, message: bytes, deadlines: Deadlines, send: Send) -> None:
-        """Start the call from the task of an ASGI request, and return after the response.
-
-        Args:
-            message: the encoded request, without its prefix.
-            deadlines: the timers that enforce the context's deadline.
-            send: the request's ASGI function, for a response that cannot be written directly to the stream.
-        """
-        self._unsent = asyncio.get_running_loop().create_future()
-        self.start(message, deadlines)
-        try:
-            unsent = await self._unsent
-        except asyncio.CancelledError:
-            self(Disconnected())
-            raise
-        if unsent is not None:
-            await self._send(send, unsent)
+        future.add_done_callback(then)
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self.close()
@@ -161,56 +157,30 @@ class UnaryCall(CancelScope):
                 result, self._create = self._create(), None
                 if isinstance(result, asyncio.Future):
                     if not result.done():
-                        self._wait(result)
+                        self._wait(result, self._done)
                         return
                     result = result.result()
-            response = self._method.encode_response(result, self._max_send_bytes, self.context)
+            size = response_bytes(result, self._shared.max_send_bytes)
+            self.context.allocation.cover(PREFIX_BYTES + size, required=self.context.writes)
         except Exception as error:
             self._fail(error)
             return
-        self._end(Code.OK, None if self._try_respond(response) else response)
-
-    def _try_respond(self, response: FramedResponse) -> bool:
-        """Send or queue a response without a task, or return False. The stream takes over the response's allocation."""
-        stream, allocation = self._stream, self.context.allocation
-        if stream is None:
-            return False
-        if stream.closed or (isinstance(response, bytes) and stream.try_respond(_HEADERS, response, _TRAILERS)):
-            return True
-        if allocation is None or not (allocation.bytes or isinstance(response, SharedMessage)):
-            return False
-        stream.hold(allocation)
-        if isinstance(response, SharedMessage) and response.body.bytes <= DIRECT_SHARED_BYTES:
-            stream.respond_shared(_HEADERS, response, _TRAILERS)
-            return True
-        stream.count_overhead(TASK_BYTES)
-        return False
+        self._method.calls.sent += 1
+        self._method.calls.sent_bytes += size
+        self._end(Code.OK, result, size)
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, Disconnected):
-            self._end(Code.CANCELED, None)
+            self._end(Code.CANCELED, None, 0)
         else:
             # The traceback refers to this call, so keeping it would create a reference cycle.
             status = to_status(error, self._method.handler).with_traceback(None)
-            self._end(status.code, status)
+            self._end(status.code, status, 0)
 
-    def _end(self, code: Code, unsent: Outcome | None) -> None:
-        """Count the call, and let a task send what could not be sent immediately."""
+    def _end(self, code: Code, outcome: Outcome, size: int) -> None:
         self._method.calls.handled[code] += 1
+        if self._is_stream:
+            self._shared.load.streams -= 1
+        self._call.respond(outcome, size, self.context.allocation)
         self._allocation.release()
-        if self._unsent is not None:
-            if not self._unsent.cancelled():
-                self._unsent.set_result(unsent)
-        elif self._stream is not None:
-            if self.context.allocation is not None:
-                self.context.allocation.release()
-            if unsent is None:
-                self._stream.finish()
-            else:
-                self._stream.run(self._send(self._stream.send, unsent))
-
-    async def _send(self, send: Send, outcome: Outcome) -> None:
-        if isinstance(outcome, StatusError):
-            await send_status(send, outcome, started=False)
-        else:
-            await send_response(send, outcome)
+        self.context.allocation.release()

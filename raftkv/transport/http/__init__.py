@@ -1,12 +1,12 @@
-"""An HTTP/2 and HTTP/1.1 server for ASGI applications. It runs in the event loop and does not know gRPC or etcd.
+"""An HTTP/2 and HTTP/1.1 server. It runs in the event loop and does not know gRPC or etcd.
 
 It is written by hand because every request and every message between members passes through it; docs/decisions has the
 measurements.
 
 In reading order:
 
-    asgi, server              the interface to applications, and the listener that detects each protocol
-    frames, hpack, requests   HTTP/2's wire format, and the validation of request headers
+    exchange, server          the interface to applications, and the listener that detects each protocol
+    frames, hpack, requests   HTTP/2's wire format, and the headers of a request
     http2                     frame processing and flow control, shared by servers and clients
     connection, stream        the server side of an HTTP/2 connection, and one request on it
     limits                    protection from clients that send too much or read too little

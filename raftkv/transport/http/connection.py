@@ -1,4 +1,4 @@
-"""The server side of an HTTP/2 connection, which passes each request to an ASGI application.
+"""The server side of an HTTP/2 connection, which passes each request to an application.
 
 Frames are parsed, and requests started, in the event-loop iteration that receives them: there is no thread or queue
 between the socket and the application.
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from raftkv.load.accounts import Account, Trust
+from raftkv.load.accounts import Trust
 from raftkv.load.allocations import Allocation
 from raftkv.load.policy import (
     BATCH_WORK,
@@ -30,12 +30,12 @@ from raftkv.load.policy import (
 from raftkv.load.scheduler import Group
 from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.transport.http import frames, limits
-from raftkv.transport.http.asgi import DIRECT, ASGIApp
+from raftkv.transport.http.exchange import Application
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.transport.http.limits import LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.transport.http.prefaces import MAX_WITHHELD_BYTES
-from raftkv.transport.http.requests import HEADER_COPIES, SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
+from raftkv.transport.http.requests import HEADER_COPIES, SMALL_HEADER_BYTES, ConnectionInfo, HeaderReader, address_of
 from raftkv.transport.http.stream import Stream, StreamOwner
 
 logger = logging.getLogger(__name__)
@@ -87,34 +87,30 @@ class Connection(StreamOwner):
 
     def __init__(
         self,
-        app: ASGIApp,
+        app: Application,
         transport: asyncio.Transport,
+        info: ConnectionInfo,
+        load: ServerLoad,
         max_concurrent_streams: int,
         on_close: Callable[["Connection"], None],
-        user: str = "",
-        load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
-        account: Account | None = None,
     ) -> None:
         """Take over an accepted connection, and send the server's SETTINGS unless `load.prefaces` withholds them.
 
         Args:
             app: the application that handles the requests.
             transport: the socket, after any TLS handshake.
+            info: the connection's account and client.
+            load: the limits and counters that all connections of the server share.
             max_concurrent_streams: the number of open streams above which requests are refused.
             on_close: called once the connection is closed and the application has finished all its requests.
-            user: the name in the client's certificate.
-            load: the limits and counters that all connections of the server share.
             ping_seconds: the minimum time between the client's pings; 0: no limit.
-            account: counts the connection's memory.
         """
-        super().__init__(load or ServerLoad(), account)
+        super().__init__(info.account)
+        self.load = load
         self.account.streams = self._streams.values()
         self._transport = transport
         self._app = app
-        self._try_inline: Callable[[Stream], bool] | None = getattr(app, "try_inline", None)
-        """Called with each request whose body has arrived, in the iteration that received it. Returns whether it
-        handles the request, without a task; otherwise the application is called as usual."""
         self._max_streams = max_concurrent_streams
         self._on_close = on_close
         self._preface_received = False
@@ -137,7 +133,7 @@ class Connection(StreamOwner):
         """Whether a BDP ping waits for `BDP_SAMPLE_BYTES`."""
         self._groups: list[Group] = []
         """The groups that have a step to start `new_requests`."""
-        self._header_reader = HeaderReader(connection_scope(transport, user, self.account))
+        self._header_reader = HeaderReader(info)
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
         self.last_request_time = 0.0
@@ -376,15 +372,15 @@ class Connection(StreamOwner):
             self._receive_trailers(flags, stream_id, block)
             return
         self._last_stream = stream_id
-        request = self._header_reader.request(block)
-        if request is None:
+        decoded = self._header_reader.request(block)
+        if decoded is None:
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.PROTOCOL_ERROR))
             return
         if self.shutting_down:
             # Our GOAWAY told the client that this request is not processed; it retries on another connection.
             return
-        self.account.identify(request.scope)
-        header_bytes = request.header_bytes
+        self.account.identify(decoded.request.headers)
+        header_bytes = decoded.header_bytes
         allocation = Allocation(self.account, Priority.SMALL, lasts=True) if header_bytes > SMALL_HEADER_BYTES else None
         # Divide instead of doubling the limit, because mypyc multiplies large integers slowly.
         if (
@@ -396,7 +392,7 @@ class Connection(StreamOwner):
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.REFUSED_STREAM))
             return
         self._last_started = stream_id
-        stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
+        stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, decoded)
         stream.header_allocation = allocation
         self._streams[stream_id] = stream
         self.new_requests.append(stream)
@@ -496,13 +492,13 @@ class Connection(StreamOwner):
             self.start_requests()
             return
         for stream in new:
-            group = self.load.group_for(stream.scope["path"])
+            group = self.load.group_for(stream.request.path)
             if self.new_requests and group not in self._groups:
                 self._groups.append(group)
                 group.run(partial(self._start_paced, group))
 
     def _may_wait(self, stream: Stream) -> bool:
-        if stream.request_ended and stream.scope["path"] not in self.load.paced_paths:
+        if stream.request_ended and stream.request.path not in self.load.paced_paths:
             return False
         return stream.unread_bytes <= MAX_PACED_BYTES
 
@@ -519,16 +515,13 @@ class Connection(StreamOwner):
         """Run the application for new requests, except for those that the client has already reset."""
         new, self.new_requests = self.new_requests, []
         self.last_request_time = self._loop.time()
-        try_inline = self._try_inline
         for stream in new:
             if stream.closed:
                 continue
             self._running.add(stream)
-            scope = stream.scope
-            if try_inline is None or not stream.request_ended or not try_inline(stream):
+            if (work := self._app.start(stream)) is not None:
                 self.load.scheduler.input.spend(TASK_COST)
-                extensions = {**scope["extensions"], DIRECT: stream}
-                stream.run(self._app({**scope, "extensions": extensions}, stream.receive, stream.send))
+                stream.run(work)
 
     def finished(self, stream: Stream) -> None:
         """Forget a stream after the application has finished."""

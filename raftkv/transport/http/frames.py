@@ -7,7 +7,8 @@ from functools import lru_cache
 from typing import Final
 
 from raftkv.protocol.wire import varint
-from raftkv.transport.http.asgi import Headers
+
+Headers = tuple[tuple[bytes, bytes], ...]
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 

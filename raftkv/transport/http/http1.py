@@ -1,8 +1,7 @@
-"""The server side of an HTTP/1.1 connection, which passes each request to an ASGI application. h11 does the parsing."""
+"""The server side of an HTTP/1.1 connection, which passes each request to an application. h11 does the parsing."""
 
 import asyncio
-import logging
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlsplit
@@ -10,23 +9,20 @@ from urllib.parse import urlsplit
 import h11
 import wsproto.utilities
 
-from raftkv.load.accounts import Account
-from raftkv.load.memory import unlimited_budget
 from raftkv.load.policy import ITERATION_EVENTS, SMALL_BYTES
-from raftkv.transport.http.asgi import BODY_COMPLETE, TRY_SEND, ASGIApp, Scope
+from raftkv.transport.http.exchange import BODILESS, Application, Disconnected, log_failure
+from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.hpack import ENTRY_BYTES
 from raftkv.transport.http.limits import LingeringClose
 from raftkv.transport.http.requests import (
     HEADER_COPIES,
     MAX_HEADER_BYTES,
     SMALL_HEADER_BYTES,
-    connection_scope,
-    request_scope,
+    ConnectionInfo,
+    Request,
+    split_target,
 )
-from raftkv.transport.http.stream import BODILESS, DISCONNECT
 from raftkv.transport.http.websocket import WebSocket
-
-logger = logging.getLogger(__name__)
 
 HEAD_SECONDS = 10.0
 """Maximum time to receive the request line and headers."""
@@ -35,33 +31,33 @@ _PHRASES = {status.value: status.phrase.encode() for status in HTTPStatus}
 
 
 class Http1(asyncio.Protocol):
-    """The server side of an HTTP/1.1 connection.
+    """The server side of an HTTP/1.1 connection, and the `Exchange` of its current request.
 
     It handles one request at a time; the next one is read after the socket has taken the response.
     """
 
+    request: Request
+
     def __init__(
         self,
-        app: ASGIApp,
+        app: Application,
         transport: asyncio.Transport,
+        info: ConnectionInfo,
         on_upgrade: Callable[[WebSocket], None],
         on_close: Callable[[Any], None],
-        user: str = "",
-        account: Account | None = None,
     ) -> None:
         """Take over an accepted connection.
 
         Args:
             app: the application that handles the requests.
             transport: the socket, after any TLS handshake.
+            info: the connection's account and client.
             on_upgrade: called with the WebSocket that replaces this connection.
             on_close: called with this connection when it is closed or replaced, and with its WebSocket when that
                 closes.
-            user: the name in the client's certificate.
-            account: counts the connection's memory.
         """
-        self._account = account or Account(unlimited_budget())
-        self._connection = connection_scope(transport, user, self._account)
+        self._account = info.account
+        self._info = info
         self._on_upgrade = on_upgrade
         self._loop = asyncio.get_running_loop()
         self._app = app
@@ -86,7 +82,7 @@ class Http1(asyncio.Protocol):
         """The status line and headers of the response, which wait to share a write with its body."""
         self._body = bytearray()
         """The part of the request's body that the application has not read."""
-        self._body_ended = self._body_delivered = False
+        self.request_ended = self._body_delivered = False
         self._received = asyncio.Event()
         self._start_head_timer()
 
@@ -149,7 +145,7 @@ class Http1(asyncio.Protocol):
             self._body += event.data
             self._received.set()
         elif isinstance(event, h11.EndOfMessage):
-            self._body_ended = True
+            self.request_ended = True
             self._received.set()
         else:
             if self._h11.their_state is h11.IDLE and self._h11.trailing_data[0]:
@@ -169,24 +165,25 @@ class Http1(asyncio.Protocol):
 
     def _start_request(self, request: h11.Request) -> None:
         self._bodiless = request.method == b"HEAD"
-        scheme = "http" if self._transport.get_extra_info("ssl_object") is None else "https"
-        version, target, headers = request.http_version.decode("ascii"), _origin_form(request.target), request.headers
+        target, headers = _origin_form(request.target), request.headers
         size = len(target) + sum(len(name) + len(value) + ENTRY_BYTES for name, value in headers)
         if size > MAX_HEADER_BYTES:
             raise h11.RemoteProtocolError(f"the headers are larger than {MAX_HEADER_BYTES} bytes", 431)
         self._header_bytes = HEADER_COPIES * size if size > SMALL_HEADER_BYTES else 0
-        scope = request_scope(version, request.method, scheme, target, list(headers), self._connection)
-        self._account.identify(scope)
+        path, query = split_target(target)
+        self.request = Request(self._info, request.method.decode("latin-1"), path, query, list(headers))
+        self._account.identify(self.request.headers)
         if (b"upgrade", b"websocket") in [(name, value.lower()) for name, value in headers]:
-            self._upgrade({**scope, "scheme": "ws"})
+            self._upgrade()
             return
-        scope["extensions"] = {BODY_COMPLETE: lambda: self._body_ended, TRY_SEND: self._try_send}
-        self._task = self._loop.create_task(self._app(scope, self._receive, self._send))
+        work = self._app.start(self)
+        assert work is not None, "only a stream of HTTP/2 can do without a task"
+        self._task = self._loop.create_task(work)
         self._task.add_done_callback(self._task_done)
 
-    def _upgrade(self, scope: Scope) -> None:
+    def _upgrade(self) -> None:
         try:
-            socket = WebSocket(self._app, self._transport, scope, self._on_close, self._account)
+            socket = WebSocket(self._app, self._transport, self.request, self._on_close)
         except (wsproto.utilities.RemoteProtocolError, h11.LocalProtocolError) as error:
             raise h11.RemoteProtocolError(str(error)) from error
         except UnicodeError as error:
@@ -204,9 +201,7 @@ class Http1(asyncio.Protocol):
     def _task_done(self, task: "asyncio.Task[None]") -> None:
         # Break the reference cycle of connection, task and traceback, which would wait for the garbage collector.
         self._task = None
-        error = None if task.cancelled() else task.exception()
-        if error is not None and not ((self._closed or self._account.closed) and isinstance(error, OSError)):
-            logger.error("the application failed to handle a request", exc_info=error)
+        log_failure(task)
         if self._lost:
             self._on_close(self)
         elif self._h11.our_state is h11.SEND_RESPONSE:
@@ -222,7 +217,7 @@ class Http1(asyncio.Protocol):
         self._h11.start_next_cycle()
         self._body.clear()
         self._header_bytes = 0
-        self._body_ended = self._body_delivered = self._bodiless = False
+        self.request_ended = self._body_delivered = self._bodiless = False
         self._process_more()
 
     def _refuse(self, status: int, text: str) -> None:
@@ -233,7 +228,7 @@ class Http1(asyncio.Protocol):
             body = f"{text}\n".encode()
             headers = [("content-length", str(len(body))), ("connection", "close")]
             head = h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b""))
-            self._write(head, *([] if self._bodiless else [h11.Data(data=body)]), h11.EndOfMessage())
+            self._write(head, *self._data(body), h11.EndOfMessage())
         self._close()
         self._cancel()
 
@@ -255,75 +250,74 @@ class Http1(asyncio.Protocol):
         Requests that arrive before the current one is answered wait in h11, up to a limit. Above it, nothing is read,
         and a disconnected client is not noticed.
         """
-        if self._closed or self._transport.is_closing():
+        if not self._is_open():
             return
         unparsed = len(self._h11.trailing_data[0])
         self._account.set_input(unparsed + self._header_bytes + len(self._body))
         if self._account.closed:
             return
         pipelined = self._h11.their_state is not h11.IDLE and unparsed > MAX_HEADER_BYTES
-        if self._deferred or pipelined or (len(self._body) > SMALL_BYTES and not self._body_ended):
+        if self._deferred or pipelined or (len(self._body) > SMALL_BYTES and not self.request_ended):
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()
 
-    async def _receive(self) -> MutableMapping[str, Any]:
-        if self._h11.they_are_waiting_for_100_continue and not self._closed:
+    # The current request
+
+    async def read(self) -> bytes:
+        if self._h11.they_are_waiting_for_100_continue:
             self._write(h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue"))
         while not self._closed:
-            if (self._body or self._body_ended) and not self._body_delivered:
+            if (self._body or self.request_ended) and not self._body_delivered:
                 body, self._body = bytes(self._body), bytearray()
-                self._body_delivered = self._body_ended
+                self._body_delivered = self.request_ended
                 self._update_reading()
-                return {"type": "http.request", "body": body, "more_body": not self._body_ended}
+                return body
             self._received.clear()
             await self._received.wait()
-        return DISCONNECT
+        raise Disconnected
 
-    async def _send(self, event: MutableMapping[str, Any]) -> None:
-        kind = event["type"]
-        if kind == "http.response.start" and self._h11.our_state is h11.SEND_RESPONSE:
-            status = event["status"]
-            self._bodiless = self._bodiless or status in BODILESS
-            headers = list(event.get("headers", ()))
-            if self._shutting_down:
-                headers.append((b"connection", b"close"))
-            self._check_open()
-            self._head = self._h11.send(
-                h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b""))
-            )
-        elif kind == "http.response.body" and self._h11.our_state is h11.SEND_BODY:
-            body, more = event.get("body", b""), event.get("more_body", False)
-            events: list[h11.Event] = [h11.Data(data=body)] if body and not self._bodiless else []
-            if not more:
-                events.append(h11.EndOfMessage())
-            self._write(*events)
-            if more:
-                await self._writable.wait()
-        elif self._closed:
-            raise ConnectionResetError("the client disconnected")
-        else:
-            raise RuntimeError(f"unexpected ASGI event {kind}")
+    def start(self, status: int, headers: Headers) -> None:
+        self._bodiless = self._bodiless or status in BODILESS
+        if self._shutting_down:
+            headers = (*headers, (b"connection", b"close"))
+        if self._is_open():
+            head = h11.Response(status_code=status, headers=list(headers), reason=_PHRASES.get(status, b""))
+            self._head = self._h11.send(head)
 
-    def _try_send(self, *chunks: bytes) -> bool:
-        if self._closed or self._transport.is_closing() or not self._writable.is_set():
+    def write(self, body: bytes) -> None:
+        self._write(*self._data(body))
+
+    def try_write(self, chunks: Sequence[bytes]) -> bool:
+        if not (self._is_open() and self._writable.is_set() and self._h11.our_state is h11.SEND_BODY):
             return False
-        if self._h11.our_state is not h11.SEND_BODY or self._bodiless:
-            return False
-        self._write(*[h11.Data(data=chunk) for chunk in chunks])
+        self._write(*self._data(*chunks))
         return True
 
-    def _check_open(self) -> None:
-        if self._closed or self._transport.is_closing():
-            raise ConnectionResetError("the client disconnected")
+    async def drain(self) -> None:
+        await self._writable.wait()
+        if not self._is_open():
+            raise Disconnected
+
+    def end(self, body: bytes = b"") -> None:
+        self._write(*self._data(body), h11.EndOfMessage())
+
+    def _data(self, *chunks: bytes) -> list[h11.Data]:
+        return [] if self._bodiless else [h11.Data(data=chunk) for chunk in chunks if chunk]
+
+    def _is_open(self) -> bool:
+        return not (self._closed or self._transport.is_closing())
 
     def _write(self, *events: h11.Event) -> None:
-        self._check_open()
+        if not self._is_open():
+            return
         head, self._head = self._head, b""
         if data := b"".join([head, *(self._h11.send(event) or b"" for event in events)]):
             self._transport.write(data)
             if not self._writable.is_set():
                 self._account.count_write(len(data), self._transport.get_write_buffer_size())
+
+    # Shutdown
 
     @property
     def awaits_request(self) -> bool:

@@ -8,7 +8,6 @@ from raftkv.load.accounts import Account
 from raftkv.load.policy import FRAMES_PER_WORK, MAX_OUTPUT_BYTES, SETTINGS_BYTES_PER_WORK
 from raftkv.transport.http import frames
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
-from raftkv.transport.http.limits import ServerLoad
 
 MAX_BLOCK_BYTES = 256 << 10
 MAX_BLOCK_FRAMES: Final = 128
@@ -52,11 +51,10 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
        streams wait only for the connection's window or for the socket.
     """
 
-    def __init__(self, load: ServerLoad, account: Account | None = None) -> None:
+    def __init__(self, account: Account) -> None:
         """Start with the default windows of HTTP/2; `account` counts the bytes that wait for the peer."""
         self._loop = asyncio.get_running_loop()
-        self.load = load
-        self.account = account or Account(load.memory)
+        self.account = account
         self._transport: asyncio.Transport | None = None
         self.closed = False
         """Whether nothing is sent or processed any more."""

@@ -1,15 +1,14 @@
 """Limits on clients: the load of a port, pings, and the time until a closed connection ends."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftkv.load.accounts import Account, Trust
-from raftkv.load.memory import MemoryBudget, unlimited_budget
+from raftkv.load.accounts import Trust
+from raftkv.load.memory import MemoryBudget
 from raftkv.load.scheduler import Group, Scheduler
 from raftkv.system import sockets
-from raftkv.transport.http.asgi import ACCOUNT, Scope
 from raftkv.transport.http.prefaces import Prefaces
 
 FRAME_SECONDS = 30.0
@@ -31,24 +30,19 @@ class ServerLoad:
     `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
     """
 
-    memory: MemoryBudget = field(default_factory=unlimited_budget)
+    memory: MemoryBudget
+    scheduler: Scheduler
     trust: Trust = Trust.CLIENT
     """What a client certificate or other credentials prove at this port."""
-    has_credentials: Callable[[Scope], bool] | None = None
-    """Returns whether a request has such credentials; None: every request does."""
+    has_credentials: Callable[[Sequence[tuple[bytes, bytes]]], bool] | None = None
+    """Returns whether the headers of a request have such credentials; None: no request needs any."""
     paced_paths: frozenset[str] = frozenset()
     """Unary methods that arrive in storms, and whose calls therefore wait for the scheduler like new streams."""
     urgent_paths: frozenset[str] = frozenset()
     """Methods whose streams have a share of their own, such as lease renewals."""
     connections: int = 0
     streams: int = 0
-    scheduler: Scheduler = field(default_factory=Scheduler)
     prefaces: Prefaces = field(default_factory=Prefaces)
-
-    def account_of(self, scope: Scope) -> Account:
-        """Return the account of a request's connection, or a new one if its server keeps none."""
-        account: Account | None = scope.get(ACCOUNT)
-        return account or Account(self.memory)
 
     def group_for(self, path: str) -> Group:
         """Return the group that starts and ends the streams of a method."""

@@ -1,4 +1,4 @@
-"""Validation of the headers of HTTP/2 requests, and their conversion to ASGI scopes."""
+"""The head of a request, and the decoding and validation of HTTP/2's request headers."""
 
 import asyncio
 import re
@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from raftkv.load.accounts import Account
-from raftkv.transport.http.asgi import ACCOUNT, CERTIFICATE_USER, IDENTITY, UNIX_SOCKET, Headers, Scope
+from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
 
 MAX_HEADER_BYTES: Final = 256 << 10
@@ -20,8 +20,10 @@ HEADER_COPIES: Final = 3
 """Memory of decoded headers, as a multiple of their size. A call has them as a list and as its metadata."""
 MAX_CACHE_BYTES: Final = 64 << 10
 """Memory of a connection's decoded headers, at which they are forgotten."""
+UNIX_SOCKET: Final = "unix:"
+"""The identity of a connection to a Unix socket, which the file system has admitted."""
 
-_SCOPE_BYTES: Final = 1 << 10
+_REQUEST_BYTES: Final = 1 << 10
 _CACHED_BLOCK_BYTES: Final = 512
 _FORBIDDEN: Final = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
 _PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
@@ -31,11 +33,49 @@ _NAME_BYTES: Final = 1 << 10
 _LENGTH_DIGITS: Final = 18
 
 
-class Request(NamedTuple):
-    """The decoded headers of a request."""
+class ConnectionInfo(NamedTuple):
+    """What all requests of a connection have in common."""
 
-    scope: Scope
-    """The ASGI scope. Requests with the same headers share it, so do not change it."""
+    account: Account
+    client: tuple[str, int] | None = None
+    server: tuple[str, int] | None = None
+    """The hosts and ports of both ends, if known."""
+    certificate_user: str = ""
+    """The user named by the client's certificate, or an empty string."""
+    identity: str = ""
+    """What the connection has proved: `UNIX_SOCKET`, or else its certificate's user, even for the JSON gateway."""
+
+
+class Request:
+    """A request without its body. Requests with the same headers share one, so do not change it."""
+
+    __slots__ = ("connection", "fields", "headers", "method", "path", "query")
+
+    def __init__(
+        self, connection: ConnectionInfo, method: str, path: str, query: bytes, headers: list[tuple[bytes, bytes]]
+    ) -> None:
+        """Describe a request.
+
+        Args:
+            connection: the connection on which it has arrived.
+            method: the HTTP method.
+            path: the decoded path.
+            query: the percent-encoded query.
+            headers: pairs of a lower-case name and a value, without pseudo-headers.
+        """
+        self.connection = connection
+        self.method = method
+        self.path = path
+        self.query = query
+        self.headers = headers
+        self.fields = dict(headers)
+        """The values of the headers by name. Of a repeated name, the last one applies."""
+
+
+class DecodedBlock(NamedTuple):
+    """The header block of an HTTP/2 request."""
+
+    request: Request
     content_length: int | None
     """Announced size of the body."""
     header_bytes: int
@@ -49,17 +89,16 @@ class HeaderReader:
     ProtocolError means that a block cannot be decoded and the connection must end.
     """
 
-    def __init__(self, connection: Scope) -> None:
-        """`connection` holds the entries that all scopes of the connection share."""
+    def __init__(self, connection: ConnectionInfo) -> None:
         self._connection = connection
         self._decoder = Decoder(MAX_HEADER_BYTES)
-        self._cache: dict[bytes, Request] = {}
-        self._without_timeout: dict[Headers, Request] = {}
+        self._cache: dict[bytes, DecodedBlock] = {}
+        self._without_timeout: dict[Headers, DecodedBlock] = {}
         self._cached_bytes = 0
         self._counted_bytes = 0
         """Highest `_cached_bytes` so far."""
 
-    def request(self, block: bytes) -> Request | None:
+    def request(self, block: bytes) -> DecodedBlock | None:
         """Decode the header block of a request. Return None if it is malformed (RFC 9113, section 8.1.1)."""
         found = self._cache.get(block)
         if found is None:
@@ -70,7 +109,7 @@ class HeaderReader:
                 self._cache[block] = found
         return found
 
-    def _parse(self, headers: list[tuple[bytes, bytes]]) -> Request | None:
+    def _parse(self, headers: list[tuple[bytes, bytes]]) -> DecodedBlock | None:
         """Validate decoded headers, and return their request; None if they are malformed.
 
         Results are cached without `grpc-timeout`, which is usually all that differs between calls of one method.
@@ -88,22 +127,22 @@ class HeaderReader:
                 return None
             if self._make_room(found):
                 self._without_timeout[others] = found
-        scope = {**found.scope, "headers": [*found.scope["headers"], headers[at]]}
-        return Request(scope, found.content_length, found.header_bytes + _size(headers[at][0], headers[at][1]))
+        same = found.request
+        request = Request(self._connection, same.method, same.path, same.query, [*same.headers, headers[at]])
+        return DecodedBlock(request, found.content_length, found.header_bytes + _size(headers[at][0], headers[at][1]))
 
-    def _make_room(self, request: Request) -> bool:
+    def _make_room(self, decoded: DecodedBlock) -> bool:
         """Count a request that is about to be cached. Return False if it is too large for that."""
-        if request.header_bytes > SMALL_HEADER_BYTES:
+        if decoded.header_bytes > SMALL_HEADER_BYTES:
             return False
-        size = _memory(request)
+        size = _memory(decoded)
         if self._cached_bytes + size > MAX_CACHE_BYTES:
             self._cache.clear()
             self._without_timeout.clear()
             self._cached_bytes = 0
         self._cached_bytes += size
-        account: Account | None = self._connection.get(ACCOUNT)
-        if account is not None and self._cached_bytes > self._counted_bytes:
-            account.count_fixed(self._cached_bytes - self._counted_bytes)
+        if self._cached_bytes > self._counted_bytes:
+            self._connection.account.count_fixed(self._cached_bytes - self._counted_bytes)
             self._counted_bytes = self._cached_bytes
         return True
 
@@ -121,7 +160,7 @@ class HeaderReader:
         return headers
 
 
-def _request(headers: Iterable[tuple[bytes, bytes]], connection: Scope) -> Request | None:
+def _request(headers: Iterable[tuple[bytes, bytes]], connection: ConnectionInfo) -> DecodedBlock | None:
     pseudo: dict[bytes, bytes] = {}
     regular: list[tuple[bytes, bytes]] = []
     lengths = set()
@@ -138,19 +177,20 @@ def _request(headers: Iterable[tuple[bytes, bytes]], connection: Scope) -> Reque
             regular.append((name, value))
             if name == b"content-length":
                 lengths.add(value)
-    method, scheme, path = (pseudo.get(name, b"") for name in (b":method", b":scheme", b":path"))
-    if not method or not scheme or not path.startswith((b"/", b"*")) or _NO_VALUE.search(b"".join(pseudo.values())):
+    method, scheme, target = (pseudo.get(name, b"") for name in (b":method", b":scheme", b":path"))
+    if not method or not scheme or not target.startswith((b"/", b"*")) or _NO_VALUE.search(b"".join(pseudo.values())):
         return None
     if len(lengths) > 1 or any(not length.isdigit() or len(length) > _LENGTH_DIGITS for length in lengths):
         return None
     if b":authority" in pseudo:
         regular.insert(0, (b"host", pseudo[b":authority"]))
-    scope = request_scope("2", method, scheme.decode("latin-1"), path, regular, connection)
-    return Request(scope, int(lengths.pop()) if lengths else None, size)
+    path, query = split_target(target)
+    request = Request(connection, method.decode("latin-1"), path, query, regular)
+    return DecodedBlock(request, int(lengths.pop()) if lengths else None, size)
 
 
-def _memory(request: Request) -> int:
-    return _SCOPE_BYTES + HEADER_COPIES * request.header_bytes
+def _memory(decoded: DecodedBlock) -> int:
+    return _REQUEST_BYTES + HEADER_COPIES * decoded.header_bytes
 
 
 def _size(name: bytes, value: bytes) -> int:
@@ -168,12 +208,12 @@ def _is_name(name: bytes) -> bool:
     return name not in _FORBIDDEN and _NAME.fullmatch(name) is not None
 
 
-def connection_scope(transport: asyncio.BaseTransport, user: str, account: Account) -> Scope:
-    """Return the entries of an ASGI scope that are the same for all requests of a connection."""
+def connection_info(transport: asyncio.BaseTransport, user: str, account: Account) -> ConnectionInfo:
+    """Describe an accepted connection, whose client certificate names `user`."""
     client, server = address_of(transport, "peername"), address_of(transport, "sockname")
     # A TCP connection that has been reset may lack addresses too, but only a Unix socket has a path.
     identity = UNIX_SOCKET if isinstance(transport.get_extra_info("sockname"), str | bytes) else user
-    return {"client": client, "server": server, CERTIFICATE_USER: user, IDENTITY: identity, ACCOUNT: account}
+    return ConnectionInfo(account, client, server, user, identity)
 
 
 def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] | None:
@@ -186,33 +226,7 @@ def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] 
     return (host.removeprefix("::ffff:") if "." in host else host), name[1]
 
 
-def request_scope(
-    version: str, method: bytes, scheme: str, target: bytes, headers: list[tuple[bytes, bytes]], connection: Scope
-) -> Scope:
-    """Return the ASGI scope of a request.
-
-    Args:
-        version: the HTTP version, such as `1.1` or `2`.
-        method: the HTTP method.
-        scheme: `http` or `https`.
-        target: the percent-encoded path, with any query.
-        headers: the headers, without pseudo-headers.
-        connection: the result of `connection_scope`.
-    """
-    raw_path, _, query = target.partition(b"?")
-    path = raw_path.decode("latin-1")
-    return {
-        "type": "http",
-        "asgi": {"version": "3.0", "spec_version": "2.3"},
-        "http_version": version,
-        "method": method.decode("latin-1"),
-        "scheme": scheme,
-        "path": unquote(path) if "%" in path else path,
-        "raw_path": raw_path,
-        "query_string": query,
-        "root_path": "",
-        "headers": headers,
-        # Trailers are sent even without `te: trailers`, because some proxies drop this header.
-        "extensions": {"http.response.trailers": {}} if version == "2" else {},
-        **connection,
-    }
+def split_target(target: bytes) -> tuple[str, bytes]:
+    """Return the decoded path and the encoded query of a request target."""
+    path, _, query = target.partition(b"?")
+    return unquote(path.decode("latin-1")), query

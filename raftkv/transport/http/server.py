@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import socket
+from collections.abc import Sequence
 from functools import partial
 from typing import TypeAlias, cast
 
@@ -10,13 +11,13 @@ from raftkv.load.accounts import Account
 from raftkv.load.connections import ConnectionBudget
 from raftkv.load.policy import ACCEPT_COST
 from raftkv.system.timeouts import MAX_HAND_OVER_SECONDS
-from raftkv.transport.http.asgi import ASGIApp, Scope
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
+from raftkv.transport.http.exchange import Application
 from raftkv.transport.http.frames import PREFACE
 from raftkv.transport.http.handshakes import Handshake, Handshakes
 from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.limits import ServerLoad
-from raftkv.transport.http.requests import address_of
+from raftkv.transport.http.requests import address_of, connection_info
 from raftkv.transport.http.revocations import CertificateRefused
 from raftkv.transport.http.tls import ListenerTls, Tls
 from raftkv.transport.http.websocket import WebSocket
@@ -42,7 +43,7 @@ them."""
 
 
 class HttpServer:
-    """Serves an ASGI application on one address.
+    """Serves an application on one address.
 
     It accepts connections only as fast as their handshakes can run beside other work. The others wait in the kernel's
     backlog. asyncio's own servers accept all pending ones, which delays everything else.
@@ -50,14 +51,14 @@ class HttpServer:
 
     def __init__(
         self,
-        app: ASGIApp,
+        app: Application,
         listener: socket.socket,
+        load: ServerLoad,
+        budget: ConnectionBudget,
         *,
         max_concurrent_streams: int = MAX_STREAMS,
         grace_seconds: float = 3.0,
         tls: Tls | ListenerTls | None = None,
-        load: ServerLoad | None = None,
-        budget: ConnectionBudget | None = None,
         ping_seconds: float = 0.0,
     ) -> None:
         """Take ownership of a bound socket.
@@ -65,12 +66,12 @@ class HttpServer:
         Args:
             app: the application that handles the requests.
             listener: a socket from `raftkv.system.listening`.
+            load: the limits and counters, which can be shared with other servers.
+            budget: the descriptors and the memory that all servers of a member share.
             max_concurrent_streams: the limit on open streams of each HTTP/2 connection.
             grace_seconds: how long `stop` waits for requests.
             tls: the TLS settings, if any. A `ListenerTls` has already loaded its files, and can be passed from one
                 server to the next.
-            load: the limits and counters, which can be shared with other servers.
-            budget: the descriptors and the memory that all servers of a member share.
             ping_seconds: the minimum time between a client's pings; 0: no limit.
 
         Raises:
@@ -84,8 +85,8 @@ class HttpServer:
         self._listener = listener
         self._max_streams = max_concurrent_streams
         self._grace_seconds = grace_seconds
-        self.load = load or ServerLoad()
-        self.budget = budget or ConnectionBudget(self.load.memory)
+        self.load = load
+        self.budget = budget
         self._ping_seconds = ping_seconds
         self._tls = ListenerTls(tls) if isinstance(tls, Tls) else tls
         self._started = self._stopping = False
@@ -133,8 +134,7 @@ class HttpServer:
             return
         for connection in tuple(self._connections):
             connection.shutdown()
-        if hasattr(self._app, "stop_streams"):
-            self._app.stop_streams()
+        self._app.stop_streams()
         if await self._all_closed(self._grace_seconds / 3):
             return
         self._drop_new_connections()
@@ -231,10 +231,10 @@ class HttpServer:
             self.budget.promote(account, self.load.trust)
         return user
 
-    def _identify(self, account: Account, scope: Scope) -> None:
+    def _identify(self, account: Account, headers: Sequence[tuple[bytes, bytes]]) -> None:
         has_credentials = self.load.has_credentials
         certified = self._tls is not None and self._tls.requires_certificate
-        if certified or has_credentials is None or has_credentials(scope):
+        if certified or has_credentials is None or has_credentials(headers):
             self.budget.promote(account, self.load.trust)
 
     def detect_protocol(
@@ -248,24 +248,15 @@ class HttpServer:
             user: the name in the client's certificate.
             account: counts the connection's memory.
         """
-        tls = transport.get_extra_info("ssl_object")
+        tls, info = transport.get_extra_info("ssl_object"), connection_info(transport, user, account)
         # After ALPN has selected HTTP/2, anything but its preface is a connection error (RFC 9113, section 3.4).
         if data.startswith(PREFACE[:16]) or (tls is not None and tls.selected_alpn_protocol() == "h2"):
             # gRPC clients connect to every member in advance. If no credentials are needed, no request is either.
-            account.identify({"headers": []})
-            return Connection(
-                self._app,
-                transport,
-                self._max_streams,
-                self.remove,
-                user,
-                self.load,
-                self._ping_seconds,
-                account=account,
-            )
+            account.identify(())
+            return Connection(self._app, transport, info, self.load, self._max_streams, self.remove, self._ping_seconds)
         if PREFACE.startswith(data):
             return None
-        return Http1(self._app, transport, self.add, self.remove, user, account)
+        return Http1(self._app, transport, info, self.add, self.remove)
 
     def add(self, connection: ServerConnection) -> None:
         """Track and count a connection. Shut it down if the server is stopping."""

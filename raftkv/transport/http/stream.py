@@ -1,15 +1,14 @@
-"""One request and its response: a stream of an HTTP/2 connection, as an ASGI application sees it."""
+"""One request and its response: a stream of an HTTP/2 connection."""
 
 import asyncio
-import logging
 from abc import abstractmethod
-from collections.abc import Coroutine, MutableMapping
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import CALL_BYTES, ITERATION_BYTES, MAX_UNSENT_BYTES, READ_SECONDS
 from raftkv.protocol.shared import SharedMessage
-from raftkv.transport.http.asgi import BodyCallback, Headers
+from raftkv.transport.http.exchange import BODILESS, Disconnected, Work, log_failure
 from raftkv.transport.http.frames import (
     DATA,
     END_HEADERS,
@@ -17,28 +16,24 @@ from raftkv.transport.http.frames import (
     FRAME_HEADER,
     HEADERS,
     ErrorCode,
+    Headers,
     header_block,
     header_frames,
 )
 from raftkv.transport.http.http2 import Http2Connection, SendQueue
-from raftkv.transport.http.requests import Request
+from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.requests import DecodedBlock
 
-logger = logging.getLogger(__name__)
-
+BodyCallback = Callable[[bytes, bool], None]
+"""Called with a chunk of a request's body and whether it is the last one. Must not raise."""
 
 _JOINED_BYTES: Final = 1 << 10
 """Size below which chunks of a body are joined, because each object has an overhead that is not counted."""
 _INTERNAL_ERROR: Final = ((b":status", b"500"), (b"content-length", b"0"))
-BODILESS: Final = frozenset((204, 304))
-"""Statuses whose responses have no body."""
-DISCONNECT: Final = {"type": "http.disconnect"}
 
 
 class Stream(SendQueue):
-    """A request that arrives and a response that is sent.
-
-    An application may use the ASGI functions `receive` and `send`, or the faster methods without a task: `on_body`,
-    `write`, `try_respond` and `respond_shared`. If it handles the request inline, it must call `run` or `finish`, once.
+    """The `Exchange` of HTTP/2. Its further methods need no task: `on_body`, `try_respond` and `respond_shared`.
 
     Invariants:
     1. `unsent` holds, in order, the data that flow control or the socket do not allow yet. `_last_frame`, which ends
@@ -46,19 +41,18 @@ class Stream(SendQueue):
     2. After `close`, nothing is written, and no received data is kept.
     """
 
-    def __init__(self, connection: "StreamOwner", stream_id: int, receive_window: int, request: Request) -> None:
+    def __init__(self, connection: "StreamOwner", stream_id: int, receive_window: int, block: DecodedBlock) -> None:
         """Open a stream whose request headers have arrived.
 
         Args:
             connection: the connection that carries the stream.
             stream_id: the ID that the client chose.
             receive_window: the initial flow-control window for the request's body (bytes).
-            request: the decoded headers.
+            block: the decoded headers.
         """
         super().__init__(stream_id)
         self._connection = connection
-        self.scope = request.scope
-        """The ASGI scope of the request; shared, so do not change it."""
+        self.request = block.request
         self.task: asyncio.Future[Any] | None = None
         """The task or future that handles the request. It is cancelled when the client disconnects."""
         self.closed = False
@@ -73,7 +67,7 @@ class Stream(SendQueue):
         """Bytes that the client may still send."""
         self.request_ended = False
         """Whether the whole body has arrived."""
-        self.remaining_body = request.content_length
+        self.remaining_body = block.content_length
         """Bytes of the body that have not arrived; None if the request has no content-length."""
         self.unread_bytes = 0
         """Bytes received but not yet read by the application."""
@@ -87,10 +81,8 @@ class Stream(SendQueue):
         self.started = False
         self._sent_without_waiting = 0
         self._headers: Headers | None = None
-        """Response headers that are not sent yet; trailers may join them."""
-        self._bodiless = request.scope["method"] == "HEAD"
-        self._trailers: Headers | None = None
-        """Trailers received so far from the application; None if it announced none."""
+        """Response headers that are not sent yet."""
+        self._bodiless = block.request.method == "HEAD"
         self._last_frame = b""
         self._progress_timer: asyncio.TimerHandle | None = None
         self._response_allocation: ResponseAllocation | None = None
@@ -123,16 +115,16 @@ class Stream(SendQueue):
     def on_body(self, callback: BodyCallback) -> None:
         """Call `callback` with each chunk of the body in the event-loop iteration that receives it.
 
-        Afterwards `receive` only waits for the client to disconnect.
+        Afterwards `read` only waits for the client to disconnect.
         """
         self._body_callback, self.untouched = callback, False
         if self._body or (self.request_ended and not self._body_delivered):
-            callback(self._read_body(), self._body_delivered)
+            callback(self.take_body(), self._body_delivered)
         if self._body_callback is not None:
             self._body_delivered = True
 
     def end_on_body(self) -> None:
-        """Undo `on_body`, so that `receive` returns the rest of the body. The callback may call this."""
+        """Undo `on_body`, so that `read` returns the rest of the body. The callback may call this."""
         if self._body_callback is not None:
             self._body_callback = None
             self._body_delivered = self.request_ended
@@ -143,19 +135,18 @@ class Stream(SendQueue):
         return b"".join(self._body) if self.request_ended and not self._body_delivered else b""
 
     def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
-        """Mark the body as read, and cancel `future` if the client disconnects."""
-        self._read_body()
+        """Cancel `future` if the client disconnects, or has done so."""
         self.task = future
+        if self.closed:
+            future.cancel()
 
-    def run(self, call: Coroutine[Any, Any, None]) -> None:
-        """Run the application, or the rest of it, in a task."""
+    def run(self, call: Work) -> None:
+        """Run the application, or the rest of it, in a task. The end of the task calls `finish`."""
         task = self.task = asyncio.get_running_loop().create_task(call)
         task.add_done_callback(self._task_done)
 
     def _task_done(self, task: "asyncio.Task[None]") -> None:
-        error = None if task.cancelled() else task.exception()
-        if error is not None and not (self.closed and isinstance(error, OSError)):
-            logger.error("the application failed to handle a request", exc_info=error)
+        log_failure(task)
         self.finish()
 
     def finish(self) -> None:
@@ -166,19 +157,24 @@ class Stream(SendQueue):
             if self.started:
                 self._connection.reset(self, ErrorCode.INTERNAL_ERROR)
             else:
-                self._end_with_headers(_INTERNAL_ERROR)
+                self.end_with_headers(_INTERNAL_ERROR)
         self._connection.finished(self)
 
-    async def receive(self) -> MutableMapping[str, Any]:
-        """Wait for the next ASGI event of the request."""
+    async def read(self) -> bytes:
+        await self.wait_for_body()
+        return self.take_body()
+
+    async def wait_for_body(self) -> None:
+        """Wait until `take_body` has a chunk, or the end of the body. Raise Disconnected if the stream is closed."""
         while not self.closed:
             if (self._body or self.request_ended) and not self._body_delivered:
-                return {"type": "http.request", "body": self._read_body(), "more_body": not self._body_delivered}
+                return
             self._receive_waiter = asyncio.get_running_loop().create_future()
             await self._receive_waiter
-        return DISCONNECT
+        raise Disconnected
 
-    def _read_body(self) -> bytes:
+    def take_body(self) -> bytes:
+        """Return what has arrived of the body, and open the flow-control window for more."""
         data, self._body = b"".join(self._body), []
         self._body_delivered = self.request_ended
         if data:
@@ -189,56 +185,42 @@ class Stream(SendQueue):
 
     # Response
 
-    async def send(self, event: MutableMapping[str, Any]) -> None:
-        """Send the next ASGI event of the response. Wait while too much of the response waits for the client.
+    def start(self, status: int, headers: Headers) -> None:
+        if self._headers is not None or self.started:
+            raise RuntimeError("the response has started already")
+        self._headers = ((b":status", b"%d" % status), *headers)
+        self._bodiless = self._bodiless or status in BODILESS
 
-        Raises:
-            ConnectionError: the client disconnected, or the response is complete.
-            RuntimeError: the event is out of order.
-        """
+    def write(self, body: bytes) -> None:
         if self.closed:
-            raise ConnectionResetError("the client disconnected")
-        kind = event["type"]
-        if self._last_frame or (self.started or self._headers is not None) == (kind == "http.response.start"):
-            raise RuntimeError(f"unexpected ASGI event {kind}")
-        if kind == "http.response.body":
-            body, more = event.get("body", b""), event.get("more_body", False)
-            self._send_body(body, more)
-            if not (self.closed or self._last_frame):
-                await self.drain(MAX_UNSENT_BYTES)
-        elif kind == "http.response.start":
-            status = event["status"]
-            self._headers = ((b":status", b"%d" % status), *event.get("headers", ()))
-            self._bodiless = self._bodiless or status in BODILESS
-            self._trailers = () if event.get("trailers", False) else None
-        elif kind == "http.response.trailers" and self._trailers is not None:
-            self._trailers = (*self._trailers, *event.get("headers", ()))
-            if not event.get("more_trailers", False):
-                # A response without a body is a single header block, which gRPC calls "Trailers-Only".
-                self._end_with_headers((*(self._headers or ()), *self._trailers))
-        else:
-            raise RuntimeError(f"unexpected ASGI event {kind}")
+            return
+        if not self.started:
+            assert self._headers is not None, "a response starts with its headers"
+            self._connection.write_frames(self._header_frames(self._headers, 0))
+            self.started, self._headers = True, None
+        if body and not self._bodiless:
+            self._sent_without_waiting += len(body)
+            self._connection.send(self, body)
 
-    def _send_body(self, body: bytes, more: bool) -> None:
-        if self._bodiless:
-            body = b""
-        if body or more or self._trailers is None:
-            if self._headers is not None:
-                headers, self._headers = self._headers, None
-                self.started = True
-                self._connection.write_frames(self._header_frames(headers, 0))
-            if body:
-                self.write(body)
-        if not more and self._trailers is None:
-            self._end(FRAME_HEADER.pack(0, 0, DATA, END_STREAM, self.id))
+    def try_write(self, chunks: Sequence[bytes]) -> bool:
+        body = b"".join(chunks)
+        if len(body) > self.available_window():
+            return False
+        self._connection.send(self, body)
+        return True
+
+    def end(self, body: bytes = b"") -> None:
+        self.write(body)
+        self._end(FRAME_HEADER.pack(0, 0, DATA, END_STREAM, self.id))
+
+    def end_with_headers(self, headers: Headers) -> None:
+        """Complete the response with trailers. If it has not started, they are all of it, and begin with `:status`."""
+        if not self.closed:
+            self.started = True
+            self._end(self._header_frames(headers, END_STREAM))
 
     def _header_frames(self, headers: Headers, flags: int) -> bytes:
         return header_frames(self._connection.header_prefix() + header_block(headers), self.id, flags)
-
-    def _end_with_headers(self, headers: Headers) -> None:
-        self._headers = None
-        self.started = True
-        self._end(self._header_frames(headers, END_STREAM))
 
     def _end(self, last_frame: bytes) -> None:
         if self.unsent:
@@ -266,14 +248,14 @@ class Stream(SendQueue):
         """Whether data waits for the client, or the stream is closed."""
         return self.closed or bool(self.unsent)
 
-    async def drain(self, max_bytes: int = 0) -> None:
-        """Wait until at most `max_bytes` wait for the client. Raise ConnectionError if the stream is closed."""
+    async def drain(self, max_bytes: int = MAX_UNSENT_BYTES) -> None:
+        """Wait until at most `max_bytes` wait for the client. Raise Disconnected if the stream is closed."""
         while self.unsent_bytes > max_bytes:
             self._sent_without_waiting = 0
             self._send_waiter = asyncio.get_running_loop().create_future()
             await self._send_waiter
         if self.closed:
-            raise ConnectionResetError("the client disconnected")
+            raise Disconnected
         if self._sent_without_waiting >= ITERATION_BYTES:
             # Yield regularly, or a client that reads as fast as we write would monopolize the event loop.
             self._sent_without_waiting = 0
@@ -282,28 +264,13 @@ class Stream(SendQueue):
             if not group.has_room():
                 await asyncio.sleep(0)
 
-    def write(self, body: bytes) -> None:
-        """Send a chunk of the body of a started response. What exceeds the window is queued."""
-        if not self.closed:
-            self._sent_without_waiting += len(body)
-            self._connection.send(self, body)
-
-    def try_send(self, body: bytes) -> bool:
-        """Send a chunk of the body of a started response, or return False if the window does not allow all of it."""
-        if len(body) > self.available_window():
-            return False
-        self._connection.send(self, body)
-        return True
-
     def try_respond(self, headers: bytes, body: bytes, trailers: bytes) -> bool:
-        """Send a complete response. Return False if flow control does not allow it; then use `send`.
+        """Send a complete response on an open stream. Return False if flow control does not allow it.
 
         `headers` and `trailers` are small encoded blocks (`header_block`).
         """
-        if self.closed:
-            return True
         size = len(body)
-        if self._headers is not None or self.started or not self._connection.reserve_window(self, size):
+        if not self._connection.reserve_window(self, size):
             return False
         head = self._connection.header_prefix() + headers
         pack, stream = FRAME_HEADER.pack, self.id
@@ -389,6 +356,8 @@ class StreamOwner(Http2Connection[Stream]):
 
     This is a base class instead of a protocol, because mypyc looks up the methods of a protocol by name at each call.
     """
+
+    load: ServerLoad
 
     @abstractmethod
     def consume(self, stream: Stream, size: int) -> None:

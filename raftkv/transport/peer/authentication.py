@@ -6,7 +6,7 @@ and forced start begins a new history. A member of another history is a stranger
 
 import asyncio
 import logging
-from collections.abc import AsyncIterable, AsyncIterator, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from typing import Protocol
 from urllib.parse import quote, unquote
 
@@ -16,6 +16,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
 from raftkv.transport.grpc import Context
+from raftkv.transport.grpc.method import parse_metadata
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.histories import is_agreed, same_history
 
@@ -79,6 +80,13 @@ def claimed_cluster(context: Context) -> int:
 def claimed_sender(context: Context) -> NodeId:
     """Return the member ID in a caller's metadata; 0 if there is none."""
     return _hexadecimal(context.metadata.get(FROM))
+
+
+def claims_membership(cluster_id: int, headers: Sequence[tuple[bytes, bytes]]) -> bool:
+    """Return whether the headers of a request name this cluster, and a member as their sender."""
+    metadata = parse_metadata(headers)
+    is_own = cluster_id != 0 and _hexadecimal(metadata.get(CLUSTER_ID)) == cluster_id
+    return is_own and _hexadecimal(metadata.get(FROM)) != 0
 
 
 def claimed_history(context: Context) -> str:

@@ -13,12 +13,13 @@ from functools import partial
 from typing import Final, cast
 from urllib.parse import unquote, urlsplit
 
+from raftkv.load.accounts import Account
 from raftkv.load.memory import unlimited_budget
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system import sockets
 from raftkv.transport.grpc import framing
-from raftkv.transport.grpc.inflight import within
-from raftkv.transport.http import ServerLoad, frames
+from raftkv.transport.grpc.timeouts import within
+from raftkv.transport.http import frames
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.http2 import Http2Connection, SendQueue, unpadded
@@ -83,7 +84,7 @@ class PeerConnection(Http2Connection[PeerStream]):
     def __init__(self, authority: str, on_round_trip: Callable[[float], None] = lambda seconds: None) -> None:
         """`on_round_trip` is called with the duration of each answered ping (seconds)."""
         # The lanes bound the messages that this member sends, and flow control bounds the responses.
-        super().__init__(ServerLoad(unlimited_budget()))
+        super().__init__(Account(unlimited_budget()))
         self.open = True
         self.ready: asyncio.Future[str] = self._loop.create_future()
         """Completes when the flow-control windows of the server are known. If the connection ends first, the result is

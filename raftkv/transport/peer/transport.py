@@ -45,7 +45,7 @@ from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.system.backoff import Backoff
 from raftkv.system.histogram import Histogram, doubling
 from raftkv.transport.grpc import Context, Requests
-from raftkv.transport.grpc.inflight import within
+from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import (

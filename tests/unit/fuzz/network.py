@@ -4,21 +4,25 @@ import asyncio
 import atexit
 import json
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 
 import hpack
 
 from raftkv.protocol.status import Code
-from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.json_messages import decode, encode
 from raftkv.server.gateway.json_paths import Route, json_routes
-from raftkv.transport.grpc import App, Context, Method
+from raftkv.transport.grpc import Context, Method
+from raftkv.transport.http import frames
 from raftkv.transport.http.frames import DEFAULT_TABLE_BYTES, ProtocolError
 from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
 from raftkv.transport.http.http1 import Http1
+from raftkv.transport.http.requests import ConnectionInfo
+from tests.support.budgets import unlimited_account
+from tests.support.serving import MemoryExchange, grpc_app
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.target import Target
+from tests.unit.server.gateway.service import port
 from tests.unit.transport.http import memory
 from tests.unit.transport.http.conversations import REQUESTS, conversation, converse, mixed
 from tests.unit.transport.http.websocket_frames import UPGRADE, accept, frame
@@ -116,7 +120,9 @@ def http1(data: bytes) -> None:
         choices = Choices(data)
         app = memory.App(choices.choose((mixed, accept)))
         transport = memory.Transport()
-        transport.protocol = Http1(app, transport, lambda socket: None, lambda connection: None)
+        transport.protocol = Http1(
+            app, transport, ConnectionInfo(unlimited_account()), lambda socket: None, lambda connection: None
+        )
         for chunk in choices.chunks():
             if transport.ended or transport.closing:
                 break
@@ -157,7 +163,7 @@ async def respond_often(request: bytes, context: Context) -> AsyncIterator[bytes
         yield request
 
 
-CALLS = App(
+CALLS = grpc_app(
     {
         "/s/Unary": Method.unary(respond),
         "/s/Bidi": Method.bidi(respond_each),
@@ -167,30 +173,6 @@ CALLS = App(
     max_receive_bytes=MESSAGE_BYTES,
     max_send_bytes=MESSAGE_BYTES,
 )
-Serve = Callable[[dict[str, Any], Any, Any], Awaitable[None]]
-
-
-async def exchange(app: Serve, scope: dict[str, Any], chunks: list[bytes]) -> list[dict[str, Any]]:
-    """Return what an application sends to a client that sends these chunks, waits for the response, and disconnects."""
-    events = [{"type": "http.request", "body": chunk, "more_body": True} for chunk in chunks]
-    events.append({"type": "http.request", "body": b"", "more_body": False})
-    coming, sent = iter(events), list[dict[str, Any]]()
-
-    async def receive() -> dict[str, Any]:
-        event = next(coming, None)
-        if event is None:
-            await asyncio.Event().wait()
-        return event or {}
-
-    async def send(event: dict[str, Any]) -> None:
-        sent.append(event)
-
-    await app(scope, receive, send)
-    return sent
-
-
-def request_scope(path: str) -> dict[str, Any]:
-    return {"type": "http", "method": "POST", "path": path, "headers": [], "client": ("127.0.0.1", 1)}
 
 
 def grpc(data: bytes) -> None:
@@ -199,7 +181,8 @@ def grpc(data: bytes) -> None:
     async def scenario() -> None:
         choices = Choices(data)
         path = choices.choose(("/s/Unary", "/s/Bidi", "/s/Client", "/s/Server", "/s/Nothing", "/x", ""))
-        headers = [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
+        headers = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", path.encode() or b"/")]
+        headers += [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
         if encoding := choices.choose((b"", b"", b"gzip", b"identity", b"snappy")):
             headers.append((b"grpc-encoding", encoding))
         flags = choices.byte()
@@ -209,9 +192,22 @@ def grpc(data: bytes) -> None:
             headers.append((b"grpc-timeout", b"0" * (timeout[-1:] in (b"m", b"u", b"n")) + timeout))
         if flags & 2:
             headers.append((choices.choose((b"token", b"x-bin", b"authorization")), choices.text()))
-        scope = {**request_scope(path), "headers": headers, "extensions": {"http.response.trailers": {}}}
-        sent = await exchange(CALLS, scope, list(choices.chunks()))
-        status = [value for event in sent for name, value in event.get("headers", ()) if name == b"grpc-status"]
+        client = memory.Client(CALLS)
+        client.send(frames.header_frames(frames.header_block(tuple(headers)), 1, 0))
+        for chunk in choices.chunks():
+            client.send(frames.frame(frames.DATA, 0, 1, chunk))
+            await memory.run_iterations(1)
+        client.send(frames.frame(frames.DATA, frames.END_STREAM, 1))
+        while client.connection._running or client.connection._streams or client.connection._deferred:
+            await memory.run_iterations(1)
+        await memory.run_iterations(1)
+        sent = [one for one in client.received() if one.stream]
+        client.transport.abort()
+        if sent[0].kind == frames.RST_STREAM:
+            assert int.from_bytes(sent[0].payload, "big") == frames.ErrorCode.PROTOCOL_ERROR, "a header is malformed"
+            return
+        blocks = [client.decoder.decode(one.payload, raw=True) for one in sent if one.kind == frames.HEADERS]
+        status = [value for block in blocks for name, value in block if name == b"grpc-status"]
         assert len(status) == 1
         assert Code(int(status[0])) not in (Code.UNKNOWN, Code.DATA_LOSS)
 
@@ -258,9 +254,9 @@ def handler_for(route: Route) -> Method:
     return Method.server_stream(several) if route.response_streams else Method.unary(one)
 
 
-GATEWAY = Gateway(
-    App({route.call: handler_for(route) for route in ROUTES.values()}, max_receive_bytes=MESSAGE_BYTES),
-    max_receive_bytes=MESSAGE_BYTES,
+GATEWAY = port(
+    grpc_app({route.call: handler_for(route) for route in ROUTES.values()}, max_receive_bytes=MESSAGE_BYTES),
+    MESSAGE_BYTES,
 )
 
 
@@ -271,12 +267,16 @@ def gateway(data: bytes) -> None:
         choices = Choices(data)
         path = choices.choose(PATHS)
         chunks = list(choices.chunks())
-        start, *bodies = await exchange(GATEWAY, request_scope(path), chunks)
-        body = b"".join(event.get("body", b"") for event in bodies)
-        assert start["status"] in (200, 400, 408, 429, 500, 501)
+        exchange = MemoryExchange(path)
+        for chunk in chunks:
+            exchange.send(chunk, more=True)
+        exchange.send(b"")
+        await exchange.serve(GATEWAY)
+        body = exchange.take_body()
+        assert exchange.status in (200, 400, 408, 429, 500, 501)
         for line in body.splitlines():
             json.loads(line)
-        if start["status"] == 200 and not ROUTES[path].request_streams:
+        if exchange.status == 200 and not ROUTES[path].request_streams:
             message = decode(ROUTES[path].request, b"".join(chunks))
             assert decode(ROUTES[path].request, encode(message)) == message
 

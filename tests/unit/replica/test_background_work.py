@@ -29,17 +29,22 @@ from raftkv.replica.leases.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService
-from raftkv.server.gateway import Gateway, json_events
+from raftkv.server.gateway import json_events
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.transport.grpc import App, Method
+from raftkv.transport.grpc import Method
 from raftkv.transport.grpc.framing import Deframer, frame
-from raftkv.transport.http import ServerLoad, frames
+from raftkv.transport.http import frames
+from raftkv.transport.http.exchange import Application
 from raftkv.transport.http.http1 import Http1
+from raftkv.transport.http.requests import ConnectionInfo
+from tests.support.budgets import server_load, unlimited_account
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.environment import make_environment
+from tests.support.serving import MemoryExchange, grpc_app
+from tests.unit.server.gateway.service import port
 from tests.unit.transport.http.memory import POST, Client, Transport, run_iterations
 
 WATCH = "/etcdserverpb.Watch/Watch"
@@ -94,9 +99,9 @@ class Member:
             environment=make_environment(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
             options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
         )
-        self.server_load = ServerLoad(scheduler=self.replica.api.scheduler.groups)
+        self.server_load = server_load(scheduler=self.replica.api.scheduler.groups)
         service = WatchService(self.replica.api, progress_seconds=1e6)
-        self.app = App({WATCH: Method.bidi(service.watch)}, load=self.server_load)
+        self.app = grpc_app({WATCH: Method.bidi(service.watch)}, load=self.server_load)
         self.readers: list[Reader] = []
         self.new_keys = count()
 
@@ -278,28 +283,27 @@ async def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> 
         assert prompt.lag <= 2
 
 
-class JsonReader:
+class JsonReader(MemoryExchange):
     """A watcher of the JSON gateway, of the keys from "k" to `range_end`."""
 
-    def __init__(self, gateway: Gateway, range_end: bytes = b"l") -> None:
+    def __init__(self, gateway: Application, range_end: bytes = b"l") -> None:
         keys = {"key": base64.b64encode(b"k").decode(), "range_end": base64.b64encode(range_end).decode()}
         body = json.dumps({"create_request": {**keys, "prev_kv": True, "start_revision": 2}}).encode()
-        requests: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-        requests.put_nowait({"type": "http.request", "body": body})
+        super().__init__("/v3/watch")
+        self.send(body)
         self.revision = 0
         """Last revision received."""
-        scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
-        self.call = asyncio.create_task(gateway(scope, requests.get, self._send))
+        self.call = asyncio.create_task(self.serve(gateway))
 
-    async def _send(self, event: Any) -> None:
-        if events := json.loads(event.get("body") or "{}").get("result", {}).get("events"):
+    def write(self, body: bytes) -> None:
+        if events := json.loads(body or "{}").get("result", {}).get("events"):
             self.revision = int(events[-1]["kv"]["mod_revision"])
 
 
 @pytest.mark.slow
 async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member: Member) -> None:
     await member.iterate(3)
-    reader = JsonReader(Gateway(member.app, max_receive_bytes=1 << 20))
+    reader = JsonReader(port(member.app))
     await member.iterate(30)
     assert member.store.revision - reader.revision <= 2 * member.load.requests
     reader.call.cancel()
@@ -308,7 +312,7 @@ async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member:
 @pytest.mark.slow
 async def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tmp_path: Path) -> None:
     async with running(tmp_path, LOADS["large transactions"]) as member:
-        gateway = Gateway(member.app, max_receive_bytes=1 << 20)
+        gateway = port(member.app)
         readers = [JsonReader(gateway) for _ in range(20)]
         await member.iterate(8)
         readers.append(JsonReader(gateway, b"k1"))
@@ -321,7 +325,7 @@ async def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tm
 class JsonConnection:
     """A watcher of all keys through the JSON gateway, on a connection of its own."""
 
-    def __init__(self, gateway: Gateway, http2: bool) -> None:
+    def __init__(self, gateway: Application, http2: bool) -> None:
         body = json.dumps({"create_request": {"key": "aw==", "range_end": "bA=="}}).encode()
         self._client = Client(gateway) if http2 else None
         self._received = b""
@@ -331,7 +335,8 @@ class JsonConnection:
             self._client.send(headers, frames.frame(frames.DATA, frames.END_STREAM, 1, body))
         else:
             self.transport = Transport()
-            self.transport.protocol = Http1(gateway, self.transport, lambda _: None, lambda _: None)
+            info = ConnectionInfo(unlimited_account())
+            self.transport.protocol = Http1(gateway, self.transport, info, lambda _: None, lambda _: None)
             head = b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
             self.transport.protocol.data_received(head + body)
 
@@ -351,7 +356,7 @@ async def test_json_watchers_share_a_conversion_and_need_no_task(
     http2: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(tmp_path, Load(requests=1, puts=1, value_bytes=500)) as member:
-        gateway = Gateway(member.app, max_receive_bytes=1 << 20)
+        gateway = port(member.app)
         clients = [JsonConnection(gateway, http2) for _ in range(20)]
         await run_iterations()
         encode = Mock(wraps=json_events.encode_watch_response)
@@ -370,7 +375,7 @@ async def test_json_watchers_share_a_conversion_and_need_no_task(
 async def test_json_responses_share_writes_but_not_chunks(puts: int, tmp_path: Path) -> None:
     """200 responses exceed what is sent without the task of the call."""
     async with running(tmp_path, Load(puts, 1, 500)) as member:
-        client = JsonConnection(Gateway(member.app, max_receive_bytes=1 << 20), http2=False)
+        client = JsonConnection(port(member.app), http2=False)
         await run_iterations()
         write = client.transport.write = Mock(wraps=client.transport.write)  # type: ignore[method-assign]
         await member.iterate()
@@ -386,7 +391,7 @@ async def test_json_responses_share_writes_but_not_chunks(puts: int, tmp_path: P
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_json_watcher_that_stops_reading_holds_little_and_loses_nothing(http2: bool, tmp_path: Path) -> None:
     async with running(tmp_path, Load(requests=1, puts=1, value_bytes=20_000)) as member:
-        client = JsonConnection(Gateway(member.app, max_receive_bytes=1 << 20), http2)
+        client = JsonConnection(port(member.app), http2)
         await run_iterations()
         client.transport.stuck = True
         for _ in range(40):

@@ -34,6 +34,7 @@ from raftkv.transport.grpc import Context
 from tests.support.builders.store_steps import apply_delete, apply_put
 from tests.support.line_counts import counting_lines
 from tests.support.replica.idle import leading_replica
+from tests.support.serving import call_context
 
 pytestmark = [pytest.mark.plain_python("counts the lines that are executed"), pytest.mark.loop("virtual")]
 
@@ -59,7 +60,7 @@ class FilledServices:
     def __init__(self, replica: Replica, seed: int) -> None:
         self.replica, self.rng = replica, random.Random(seed)
         self.kv, self.leases = KVService(replica.api, RequestLimits()), LeaseService(replica.api)
-        self.context = Context([], None, None)
+        self._caller: Caller | None = None
         self.old_revision = 0
         self._put_waits = False
         replica.state.leases.grant(LEASE, 600)
@@ -86,21 +87,22 @@ class FilledServices:
             permission = auth_pb2.Permission(permType=kind, key=first, range_end=end)
             auth.role_grant_permission(pb.AuthRoleGrantPermissionRequest(name="user", perm=permission))
         auth.enable()
-        self.context.caller = Caller("user", auth.revision)
+        self._caller = Caller("user", auth.revision)
 
     async def check(self, handler: Callable[[bytes, Context], Any], request: Message, *, calls: int = 1) -> None:
         """Make calls, and check the work of each iteration. For some calls, each iteration also has a write."""
         encoded = request.SerializeToString()
 
-        async def call() -> None:
-            result = handler(encoded, self.context)
+        async def call(context: Context) -> None:
+            context.caller = self._caller
+            result = handler(encoded, context)
             if hasattr(result, "__anext__"):
                 async for _ in result:
                     pass
             else:
                 await result
 
-        writing, done = self.rng.random() < 0.5, asyncio.gather(*[call() for _ in range(calls)])
+        writing, done = self.rng.random() < 0.5, asyncio.gather(*[call(call_context()) for _ in range(calls)])
         with counting_lines() as lines:
             while not done.done():
                 await asyncio.sleep(0)

@@ -274,11 +274,11 @@ async def test_the_table_has_every_route_that_a_member_serves(tmp_path, monkeypa
     def record(module, name):
         build = getattr(module, name)
 
-        def recording(routes, **options):
+        def recording(routes, *load, **options):
             # Only the metrics port has no options for its pages, and no limit on the size of its calls.
-            listener = "peer" if module is peer_port else "metrics" if options.keys() <= {"load"} else "client"
+            listener = "peer" if module is peer_port else "client" if options else "metrics"
             served.update((listener, path) for path in routes)
-            return build(routes, **options)
+            return build(routes, *load, **options)
 
         monkeypatch.setattr(module, name, recording)
 

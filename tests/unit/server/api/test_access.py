@@ -18,6 +18,7 @@ from raftkv.store.auth import Caller
 from raftkv.store.auth.tokens import SimpleTokens
 from raftkv.transport.grpc import Context, Kind, Method
 from tests.support.replica.idle import idle_replica
+from tests.support.serving import call_context
 
 RANGE = "/etcdserverpb.KV/Range"
 LOGIN = "/etcdserverpb.Auth/Authenticate"
@@ -46,7 +47,7 @@ class MemberWithUsers:
 
 
 def context(user: str = "") -> Context:
-    return Context([(b"token", user.encode())] if user else [], None, None)
+    return call_context([(b"token", user.encode())] if user else [])
 
 
 async def caller_name(request: bytes, context: Context) -> bytes:
@@ -161,7 +162,7 @@ async def test_a_learner_refuses_calls_of_every_kind(kind: Kind, monkeypatch: py
 
 
 def requiring_leader() -> Context:
-    return Context([(b"hasleader", b"true")], None, None)
+    return call_context([(b"hasleader", b"true")])
 
 
 async def test_a_unary_call_that_requires_a_leader_is_refused_without_one(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,7 @@ from raftkv.server.api.audit import AUDIT_LOG_FAILING, with_audit
 from raftkv.server.api.audit_log import AuditLog
 from raftkv.server.api.drain import ClientDrain
 from raftkv.transport.grpc import Context, Method
+from tests.support.serving import call_context
 
 PUT, WATCH, RANGES = "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch", "/etcdserverpb.KV/RangeStream"
 
@@ -62,7 +63,7 @@ class Call:
 
 
 def context(deadline: float | None = None) -> Context:
-    return Context([], ("10.0.0.1", 5), deadline)
+    return call_context(client=("10.0.0.1", 5), deadline=deadline)
 
 
 def wrapped(path: str, method: Method, log: Log) -> Callable[..., Any]:
@@ -139,8 +140,8 @@ async def test_calls_are_refused_while_the_audit_log_fails(kind: str) -> None:
 def request_callback(log: Log) -> Callable[[Any, Code], None]:
     """Return a callback that passes each request to a stream of its kind."""
     contexts = {pb.WatchRequest: context(), pb.LeaseKeepAliveRequest: context()}
-    for path, call_context in zip((WATCH, "/etcdserverpb.Lease/LeaseKeepAlive"), contexts.values(), strict=True):
-        wrapped(path, Method.bidi(Call().stream), log)(b"", call_context)
+    for path, each_context in zip((WATCH, "/etcdserverpb.Lease/LeaseKeepAlive"), contexts.values(), strict=True):
+        wrapped(path, Method.bidi(Call().stream), log)(b"", each_context)
     return lambda request, code: contexts[type(request)].report_request(request, code)
 
 

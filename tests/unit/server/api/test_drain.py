@@ -16,6 +16,7 @@ from raftkv.server.api.access import RULES
 from raftkv.server.api.drain import KEEP_ALIVE, MAX_PAUSE_SECONDS, MAX_RETURNS, WATCH, ClientDrain
 from raftkv.server.api.local_calls import STATUS, is_local
 from raftkv.transport.grpc import Context
+from tests.support.serving import call_context
 
 GO = {b"user-agent": b"grpc-go/1.83.2", b"client-api-version": b"3.7"}
 OWN = {b"user-agent": f"{USER_AGENT} grpc-python/1.70".encode()}
@@ -29,7 +30,7 @@ PORTS = itertools.count(1)
 
 def context(headers: dict[bytes, bytes], deadline: float | None = None) -> Context:
     """Return the context of an attempt. Each has a new connection, as behind nginx."""
-    return Context(headers.items(), ("127.0.0.1", next(PORTS)), deadline)
+    return call_context(headers.items(), client=("127.0.0.1", next(PORTS)), deadline=deadline)
 
 
 def draining(cause: Outage = Outage.CUT_OFF) -> ClientDrain:

@@ -18,6 +18,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context, Method
 from tests.support.replica.idle import leading_replica
+from tests.support.serving import call_context
 from tests.unit.server.api.streams import writes_of
 
 KV = "/etcdserverpb.KV/"
@@ -45,7 +46,7 @@ class ClosedMember:
 
 
 def connection_of(user: str) -> Context:
-    return Context([], None, None, user, identity=user)
+    return call_context(user=user)
 
 
 @pytest.fixture
@@ -100,7 +101,7 @@ async def test_an_open_stream_gets_no_new_watcher(world: ClosedMember) -> None:
         yield pb.WatchRequest(create_request={"key": b"/payroll/ann"}).SerializeToString()
 
     watch = world.methods["/etcdserverpb.Watch/Watch"].handler
-    async with aclosing(writes_of(watch, requests(), certificate_user="ann", identity="ann")) as responses:
+    async with aclosing(writes_of(watch, requests(), user="ann")) as responses:
         assert errors.AuthenticationOff.TEXT.encode() in await anext(responses)
 
 

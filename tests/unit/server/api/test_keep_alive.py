@@ -15,11 +15,13 @@ from raftkv.server.api.keep_alive import ORDER_SECONDS
 from raftkv.server.api.lease import LeaseService
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.transport.grpc import App, Context, Method, Requests
+from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.grpc.framing import Deframer, frame
-from raftkv.transport.http import ServerLoad, frames
+from raftkv.transport.http import frames
+from tests.support.budgets import server_load
 from tests.support.replica.alone import settle
 from tests.support.replica.idle import leading_replica
+from tests.support.serving import grpc_app
 from tests.unit.transport.http.memory import POST, Client
 
 pytestmark = pytest.mark.loop("virtual")
@@ -39,7 +41,7 @@ async def test_responses_keep_their_order(
         return renewals[-1]
 
     monkeypatch.setattr(replica.api.leases, "renew", renew)
-    client = Client(App({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}))
+    client = Client(grpc_app({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}))
     client.send(client.headers(1, CALL, end=False))
     await settle()
     for lease_id in range(1, count + 1):
@@ -82,7 +84,7 @@ async def test_interceptors_see_the_error_and_nothing_is_renewed_after_it(
             raise
 
     monkeypatch.setattr(replica.api.leases, "renew", renew)
-    client = Client(App({"/s/M": Method.bidi(intercepted)}))
+    client = Client(grpc_app({"/s/M": Method.bidi(intercepted)}))
     client.send(client.headers(1, CALL, end=False))
     await settle()
     request = frame(pb.LeaseKeepAliveRequest(ID=7).SerializeToString(), 100)
@@ -115,7 +117,7 @@ async def test_only_a_stalled_log_changes_the_order(
         return [pb.LeaseKeepAliveResponse.FromString(message).ID for message in Deframer(b"", 100).feed(body)]
 
     monkeypatch.setattr(replica.api.leases, "renew", renew)
-    client = Client(App({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}))
+    client = Client(grpc_app({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}))
     client.send(client.headers(1, CALL, end=False))
     await settle()
     assert await exchange([slow] * count + [fast], ORDER_SECONDS / 2) == []
@@ -136,10 +138,10 @@ async def test_only_a_stalled_log_changes_the_order(
 async def test_the_repeats_of_a_late_renewal_share_the_next_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    replica, load = await leading_replica(tmp_path, Store(Backend())), ServerLoad()
+    replica, load = await leading_replica(tmp_path, Store(Backend())), server_load()
     renewals = [asyncio.get_running_loop().create_future() for _ in range(2)]
     monkeypatch.setattr(replica.api.leases, "renew", Mock(side_effect=renewals))
-    client = Client(App({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}, load=load), load=load)
+    client = Client(grpc_app({"/s/M": Method.bidi(LeaseService(replica.api).lease_keep_alive)}, load=load), load=load)
     client.send(client.headers(1, CALL, end=False))
     await settle()
     client.send(frames.frame(frames.DATA, 0, 1, 10 * frame(pb.LeaseKeepAliveRequest(ID=7).SerializeToString(), 100)))

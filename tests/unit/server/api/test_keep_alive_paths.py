@@ -13,16 +13,17 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.lease import LeaseService
-from raftkv.server.gateway import Gateway
+from raftkv.server.gateway.json_responses import JsonResponses
 from raftkv.store.auth import Caller
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
+from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.grpc.framing import Deframer, frame
 from raftkv.transport.http import frames
-from raftkv.transport.http.asgi import Receive, Scope, Send
 from tests.support.replica.idle import leading_replica
-from tests.unit.transport.http.memory import POST, Client, Event, run_iterations
+from tests.support.serving import grpc_app
+from tests.unit.server.gateway.service import port
+from tests.unit.transport.http.memory import POST, Client, run_iterations
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -37,16 +38,8 @@ class KeepAliveCall:
         api.leases.renew = Mock(side_effect=self._renew)  # type: ignore[method-assign]
         self.renewed: list[int] = []
         self.audited: list[Code] = []
-        app = App({KEEP_ALIVE: Method.bidi(self._serve)})
-        self._gateway = Gateway(app, max_receive_bytes=1 << 20)
-        self.client = Client(Multiplexer(app, self._slow_gateway), settings=[(frames.INITIAL_WINDOW_SIZE, 0)])
-
-    async def _slow_gateway(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def send_later(event: Event) -> None:
-            await asyncio.sleep(0.01)
-            await send(event)
-
-        await self._gateway(scope, receive, send_later)
+        app = grpc_app({KEEP_ALIVE: Method.bidi(self._serve)})
+        self.client = Client(port(app), settings=[(frames.INITIAL_WINDOW_SIZE, 0)])
 
     def _serve(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         context.observe_requests(lambda _, code: self.audited.append(code))
@@ -100,7 +93,16 @@ async def test_a_congested_stream_keeps_renewing_up_to_a_limit(tmp_path: Path) -
     assert await call.answered() == lease_ids
 
 
-async def test_the_json_gateway_sends_all_responses_before_the_call_ends(tmp_path: Path) -> None:
+async def test_the_json_gateway_sends_all_responses_before_the_call_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send_lines = JsonResponses._send_lines
+
+    async def send_later(self: JsonResponses, lines: list[bytes]) -> None:
+        await asyncio.sleep(0.01)
+        await send_lines(self, lines)
+
+    monkeypatch.setattr(JsonResponses, "_send_lines", send_later)
     call = await open_call(tmp_path, "/v3/lease/keepalive", "application/json")
     call.open_window()
     call.client.send(frames.frame(frames.DATA, frames.END_STREAM, 1, b'{"ID":1}{"ID":2}{"ID":3}'))

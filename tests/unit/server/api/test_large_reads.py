@@ -16,10 +16,10 @@ from raftkv.server.api.kv import KVService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.transport.grpc import Context
 from tests.support.budgets import read_scheduler
 from tests.support.builders.store_steps import apply_delete, apply_put
 from tests.support.replica.idle import leading_replica
+from tests.support.serving import call_context
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -27,7 +27,6 @@ KEYS = 6000
 ALL = pb.RangeRequest(key=b"k", range_end=b"l")
 NEWEST = pb.RangeRequest(key=b"k", range_end=b"l", limit=1, sort_target="MOD", sort_order="DESCEND")
 UNCHANGED = pb.Compare(key=b"k", range_end=b"l", target="VERSION", version=1)
-CONTEXT = Context([], None, None)
 
 
 def filled(value: bytes = b"v") -> Store:
@@ -55,13 +54,17 @@ class SoleKV:
 
     def range(self, request: pb.RangeRequest) -> "asyncio.Task[pb.RangeResponse]":
         async def call() -> pb.RangeResponse:
-            return pb.RangeResponse.FromString(joined(await self.service.range(request.SerializeToString(), CONTEXT)))
+            return pb.RangeResponse.FromString(
+                joined(await self.service.range(request.SerializeToString(), call_context()))
+            )
 
         return asyncio.create_task(call())
 
     def txn(self, request: pb.TxnRequest) -> "asyncio.Task[pb.TxnResponse]":
         async def call() -> pb.TxnResponse:
-            return pb.TxnResponse.FromString(joined(await self.service.txn(request.SerializeToString(), CONTEXT)))
+            return pb.TxnResponse.FromString(
+                joined(await self.service.txn(request.SerializeToString(), call_context()))
+            )
 
         return asyncio.create_task(call())
 
@@ -96,7 +99,7 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
     await asyncio.sleep(0)
     apply_delete(store, pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
     apply_put(store, pb.PutRequest(key=b"k-later"))
-    await world.service.compact(pb.CompactionRequest(revision=store.revision).SerializeToString(), CONTEXT)
+    await world.service.compact(pb.CompactionRequest(revision=store.revision).SerializeToString(), call_context())
     for response in await asyncio.gather(*reads):
         assert (response.header.revision, response.kvs, response.count) == (revision, expected.kvs, KEYS)
     await world.replica.components.compaction.wait()

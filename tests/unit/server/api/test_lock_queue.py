@@ -34,14 +34,13 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub, WatchStream
 from raftkv.system.resources import UNLIMITED
-from raftkv.transport.grpc import Context
 from tests.support.budgets import read_scheduler, unlimited_budget
 from tests.support.builders.store_steps import apply_put
+from tests.support.serving import call_context
 
 BOUND_SECONDS = 90.0
 
 pytestmark = pytest.mark.deadline(BOUND_SECONDS)
-CONTEXT = Context([], None, None)
 A, B = 0xA, 0xB
 
 
@@ -146,10 +145,14 @@ async def two_participants(member: Member) -> tuple[v3lock_pb2.LockResponse, "as
     service = LockService(member.replica(), RequestLimits())
     for lease_id in (A, B):
         await member.do("lease_grant", rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=60))
-    first = await begin(member, service.lock(v3lock_pb2.LockRequest(name=b"n", lease=A).SerializeToString(), CONTEXT))
+    first = await begin(
+        member, service.lock(v3lock_pb2.LockRequest(name=b"n", lease=A).SerializeToString(), call_context())
+    )
     member.commit()
     held = v3lock_pb2.LockResponse.FromString(await first)
-    second = await begin(member, service.lock(v3lock_pb2.LockRequest(name=b"n", lease=B).SerializeToString(), CONTEXT))
+    second = await begin(
+        member, service.lock(v3lock_pb2.LockRequest(name=b"n", lease=B).SerializeToString(), call_context())
+    )
     return held, second
 
 
@@ -183,7 +186,7 @@ async def test_observe_continues_after_a_compaction() -> None:
 
     service = ElectionService(member.replica(), RequestLimits())
     await member.do("put", elect(b"first"))
-    responses = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
+    responses = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), call_context())
     assert b"first" in await anext(responses)
     next_one = asyncio.ensure_future(cast("asyncio.Future[bytes]", anext(responses)))
     await asyncio.sleep(0)
@@ -209,16 +212,18 @@ async def test_a_full_store_refuses_leases_locks_and_campaigns() -> None:
     key = v3election_pb2.LeaderKey(key=b"n/a", rev=1)
     lock, election = LockService(member.replica(), RequestLimits()), ElectionService(member.replica(), RequestLimits())
     with pytest.raises(errors.NoSpace):
-        await LeaseService(member.replica()).lease_grant(rpc_pb2.LeaseGrantRequest(TTL=60).SerializeToString(), CONTEXT)
+        await LeaseService(member.replica()).lease_grant(
+            rpc_pb2.LeaseGrantRequest(TTL=60).SerializeToString(), call_context()
+        )
     for call in (
-        anext(lock.lock(v3lock_pb2.LockRequest(lease=A).SerializeToString(), CONTEXT)),
-        anext(election.campaign(v3election_pb2.CampaignRequest(lease=A).SerializeToString(), CONTEXT)),
-        election.proclaim(v3election_pb2.ProclaimRequest(leader=key, value=b"v").SerializeToString(), CONTEXT),
+        anext(lock.lock(v3lock_pb2.LockRequest(lease=A).SerializeToString(), call_context())),
+        anext(election.campaign(v3election_pb2.CampaignRequest(lease=A).SerializeToString(), call_context())),
+        election.proclaim(v3election_pb2.ProclaimRequest(leader=key, value=b"v").SerializeToString(), call_context()),
     ):
         with pytest.raises(StatusError, match="database space exceeded"):
             await call
     resigned = await begin_unary(
-        member, election.resign(v3election_pb2.ResignRequest(leader=key).SerializeToString(), CONTEXT)
+        member, election.resign(v3election_pb2.ResignRequest(leader=key).SerializeToString(), call_context())
     )
     member.commit()
     assert await resigned
@@ -231,11 +236,13 @@ async def test_requests_that_are_too_large_are_refused() -> None:
     lock, election = LockService(member.replica(), limits), ElectionService(member.replica(), limits)
     key = v3election_pb2.LeaderKey(key=large)
     for call in (
-        anext(lock.lock(v3lock_pb2.LockRequest(name=large, lease=A).SerializeToString(), CONTEXT)),
-        lock.unlock(v3lock_pb2.UnlockRequest(key=large).SerializeToString(), CONTEXT),
-        anext(election.campaign(v3election_pb2.CampaignRequest(value=large, lease=A).SerializeToString(), CONTEXT)),
-        election.proclaim(v3election_pb2.ProclaimRequest(value=large).SerializeToString(), CONTEXT),
-        election.resign(v3election_pb2.ResignRequest(leader=key).SerializeToString(), CONTEXT),
+        anext(lock.lock(v3lock_pb2.LockRequest(name=large, lease=A).SerializeToString(), call_context())),
+        lock.unlock(v3lock_pb2.UnlockRequest(key=large).SerializeToString(), call_context()),
+        anext(
+            election.campaign(v3election_pb2.CampaignRequest(value=large, lease=A).SerializeToString(), call_context())
+        ),
+        election.proclaim(v3election_pb2.ProclaimRequest(value=large).SerializeToString(), call_context()),
+        election.resign(v3election_pb2.ResignRequest(leader=key).SerializeToString(), call_context()),
     ):
         with pytest.raises(StatusError, match="request is too large"):
             await call
@@ -247,8 +254,10 @@ async def test_a_leader_key_without_a_key_is_refused() -> None:
     election = ElectionService(member.replica(), RequestLimits())
     for leader in (v3election_pb2.LeaderKey(name=b"n", lease=A), v3election_pb2.LeaderKey(rev=5)):
         for call in (
-            election.proclaim(v3election_pb2.ProclaimRequest(leader=leader, value=b"v").SerializeToString(), CONTEXT),
-            election.resign(v3election_pb2.ResignRequest(leader=leader).SerializeToString(), CONTEXT),
+            election.proclaim(
+                v3election_pb2.ProclaimRequest(leader=leader, value=b"v").SerializeToString(), call_context()
+            ),
+            election.resign(v3election_pb2.ResignRequest(leader=leader).SerializeToString(), call_context()),
         ):
             with pytest.raises(StatusError, match="etcdserver: key is not provided"):
                 await call
@@ -308,9 +317,9 @@ async def test_waiting_for_a_lock_works_when_watches_have_reached_their_limit(ki
 
     def call(lease_id: int) -> AsyncIterator[bytes]:
         if kind == "lock":
-            return locks.lock(v3lock_pb2.LockRequest(name=b"n", lease=lease_id).SerializeToString(), CONTEXT)
+            return locks.lock(v3lock_pb2.LockRequest(name=b"n", lease=lease_id).SerializeToString(), call_context())
         request = v3election_pb2.CampaignRequest(name=b"n", lease=lease_id)
-        return elections.campaign(request.SerializeToString(), CONTEXT)
+        return elections.campaign(request.SerializeToString(), call_context())
 
     for lease_id in (A, B):
         await member.do("lease_grant", rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=60))
@@ -331,7 +340,7 @@ async def test_observe_works_when_watches_have_reached_their_limit() -> None:
     member = Member(max_watch_bytes=1000)
     service = ElectionService(member.replica(), RequestLimits())
     member.use_up_watch_limit(most=4)
-    observed = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
+    observed = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), call_context())
 
     async def next_value() -> bytes:
         return v3election_pb2.LeaderResponse.FromString(await anext(observed)).kv.value
@@ -372,7 +381,7 @@ async def test_observers_share_a_search_whose_leader_resigns(
 
     async def observe() -> None:
         began = member.store.revision
-        responses = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), CONTEXT)
+        responses = service.observe(v3election_pb2.LeaderRequest(name=b"n").SerializeToString(), call_context())
         assert v3election_pb2.LeaderResponse.FromString(await anext(responses)).header.revision >= began
 
     monkeypatch.setattr(lock_queue, "oldest_key", slow_search)

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import WAIT_SECONDS, Limits
 from raftkv.pb import rpc_pb2 as pb
@@ -19,10 +20,10 @@ from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
-from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.responses import close_stream
 from tests.support.builders.store_steps import apply_put
 from tests.support.replica.idle import idle_replica, leading_replica
+from tests.support.serving import call_context
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -47,8 +48,11 @@ class LimitedKV:
         self._service = KVService(replica.api, RequestLimits())
 
     async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
-        context = Context([], None, None)
-        chunks: Any = await self._service.txn(request.SerializeToString(), context)
+        context = call_context(account=Account(self.memory))
+        try:
+            chunks: Any = await self._service.txn(request.SerializeToString(), context)
+        finally:
+            context.allocation.release()
         assert context.writes
         return pb.TxnResponse.FromString(b"".join(chunks))
 
@@ -133,7 +137,7 @@ async def test_a_cancelled_snapshot_makes_room_for_another(monkeypatch: pytest.M
     service = MaintenanceService(api)
     monkeypatch.setattr(service, "_catch_up", asyncio.Event().wait)
     for _ in range(2):
-        first, second = [service.snapshot(b"", Context([], None, None)) for _ in range(2)]
+        first, second = [service.snapshot(b"", call_context(account=Account(api.memory))) for _ in range(2)]
         waiting = asyncio.ensure_future(anext(first))
         await asyncio.sleep(0)
         started = asyncio.get_running_loop().time()

@@ -9,7 +9,6 @@ from typing import Any, cast
 import pytest
 
 from raftkv.load.accounts import Account
-from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.evictor import Evictor
 from raftkv.load.policy import MAX_ABANDONED_STREAMS
 from raftkv.pb import auth_pb2
@@ -103,9 +102,7 @@ async def test_a_watcher_that_the_server_cancels_no_longer_counts_against_its_co
 
     async with follower(tmp_path) as member:
         account, source = unlimited_account(), cast(Any, requests())
-        call: Any = writes_of(
-            WatchService(member.api, progress_seconds=60).watch, source, allocation=ResponseAllocation(account)
-        )
+        call: Any = writes_of(WatchService(member.api, progress_seconds=60).watch, source, account=account)
         async with aclosing(call):
             await anext(call)
             assert account.watcher_bytes == member.api.hub.memory.watcher_bytes > 0
@@ -140,7 +137,7 @@ async def test_a_half_closed_stream_stays_open_if_the_member_ended_its_watcher(t
 @pytest.mark.loop("virtual")
 async def test_each_connection_may_abandon_a_limited_number_of_streams(tmp_path: Path) -> None:
     async def abandon(account: Account) -> "asyncio.Future[object]":
-        call: Any = writes_of(service.watch, cast(Any, refused_request()), allocation=ResponseAllocation(account))
+        call: Any = writes_of(service.watch, cast(Any, refused_request()), account=account)
         await anext(call)
         end = asyncio.ensure_future(anext(call))
         opened.push_async_callback(asyncio.wait, [end])

@@ -7,8 +7,9 @@ from raftkv import errors
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway import Gateway
-from raftkv.transport.grpc import App, Context, Method
+from raftkv.transport.grpc import App, Context, Method, Multiplexer
 from raftkv.transport.http import ServerLoad
+from tests.support.serving import grpc_app
 
 LIMIT = 1000
 
@@ -53,8 +54,8 @@ class Service:
         yield rpc_pb2.SnapshotResponse(remaining_bytes=1).SerializeToString()
         yield rpc_pb2.SnapshotResponse().SerializeToString()
 
-    def gateway(self, load: ServerLoad | None = None) -> tuple[Gateway, App]:
-        app = App(
+    def app(self, load: ServerLoad | None = None) -> App:
+        return grpc_app(
             {
                 "/etcdserverpb.KV/Range": Method.unary(self.range),
                 "/etcdserverpb.Watch/Watch": Method.bidi(self.watch),
@@ -64,4 +65,8 @@ class Service:
             max_receive_bytes=self.limit,
             load=load,
         )
-        return Gateway(app, max_receive_bytes=self.limit), app
+
+
+def port(app: App, max_receive_bytes: int = LIMIT) -> Multiplexer:
+    """Return the application of a port that has only gRPC and the gateway."""
+    return Multiplexer(app, Gateway(app, max_receive_bytes=max_receive_bytes))

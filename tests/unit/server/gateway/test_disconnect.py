@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.system.listening import listen
-from raftkv.transport.grpc import Multiplexer
 from raftkv.transport.http import HttpServer
-from tests.unit.server.gateway.service import Service
+from tests.support.serving import http_server
+from tests.unit.server.gateway.service import Service, port
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
@@ -21,8 +21,7 @@ async def test_a_call_ends_when_its_client_disconnects(
     served = []
     try:
         for one in (service, staying):
-            gateway, app = one.gateway()
-            served.append(HttpServer(Multiplexer(app, gateway), listen(host, 0), grace_seconds=1.0))
+            served.append(http_server(port(one.app()), listen(host, 0), grace_seconds=1.0))
             await served[-1].start()
         writers = [await watch(host, server) for server in served]
         leave(writers[0])
@@ -37,8 +36,7 @@ async def test_a_call_ends_when_its_client_disconnects(
 
 
 async def watch(host: str, server: HttpServer) -> asyncio.StreamWriter:
-    port = int(server.address.rpartition(":")[2])
-    reader, writer = await asyncio.open_connection(host, port)
+    reader, writer = await asyncio.open_connection(host, int(server.address.rpartition(":")[2]))
     body = b'{"create_request":{}}'
     writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body) + body)
     line = b""

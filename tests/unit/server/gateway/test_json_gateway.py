@@ -1,4 +1,4 @@
-"""The JSON gateway in front of a gRPC application with every kind of handler, at the level of ASGI events."""
+"""The JSON gateway in front of a gRPC application with every kind of handler, without sockets."""
 
 import asyncio
 import json
@@ -9,73 +9,52 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.gateway import Gateway, json_events
-from raftkv.server.gateway import json_gateway as app_module
-from raftkv.transport.grpc import App, Method
-from tests.unit.server.gateway.service import LIMIT, Service
+from raftkv.pb import v3lock_pb2
+from raftkv.protocol.status import Code
+from raftkv.server.gateway import json_events, json_requests, json_responses
+from raftkv.transport.grpc import App, Context, Method
+from raftkv.transport.http.exchange import Application
+from tests.support.serving import MemoryExchange, grpc_app
+from tests.support.waiting import until
+from tests.unit.server.gateway.service import LIMIT, Service, port
+from tests.unit.transport.http.http1_client import Client
+from tests.unit.transport.http.websocket_frames import UPGRADE, frame
 
 
-class Exchange:
-    """An HTTP request in progress, with the events sent by the client and by the server."""
+class Asked(MemoryExchange):
+    """An HTTP request in progress."""
 
-    def __init__(self, gateway: Gateway, path: str, method: str, headers: dict[str, str]) -> None:
-        self._incoming: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-        self._outgoing: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-        scope = {
-            "type": "http",
-            "method": method,
-            "path": path,
-            "headers": [(name.encode(), value.encode()) for name, value in headers.items()],
-            "client": ("127.0.0.1", 1),
-        }
-        self.task = asyncio.create_task(gateway(scope, self._incoming.get, self._outgoing.put))
-
-    def send(self, body: bytes, *, more: bool = False) -> None:
-        self._incoming.put_nowait({"type": "http.request", "body": body, "more_body": more})
-
-    def leave(self) -> None:
-        self._incoming.put_nowait({"type": "http.disconnect"})
-
-    async def event(self) -> dict[str, Any]:
-        return await asyncio.wait_for(self._outgoing.get(), 90)
-
-    async def start(self) -> tuple[int, dict[bytes, bytes]]:
-        event = await self.event()
-        assert event["type"] == "http.response.start"
-        return event["status"], dict(event["headers"])
+    def __init__(self, app: Application, path: str, method: str, headers: dict[str, str]) -> None:
+        super().__init__(path, method, [(name.encode(), value.encode()) for name, value in headers.items()])
+        self.task = asyncio.create_task(self.serve(app))
 
     async def line(self) -> Any:
-        event = await self.event()
-        value = json.loads(event["body"])
-        assert event["body"].endswith(b"\n")
-        return value
+        chunk = await asyncio.wait_for(self.chunks.get(), 90)
+        assert chunk.endswith(b"\n")
+        return json.loads(chunk)
 
     async def answer(self) -> tuple[int, bytes]:
-        status, headers = await self.start()
-        body = b""
-        while True:
-            event = await self.event()
-            body += event["body"]
-            if not event.get("more_body"):
-                break
-        if b"content-length" in headers:
-            assert int(headers[b"content-length"]) == len(body)
-        return status, body
+        await asyncio.wait_for(self.task, 90)
+        assert self.ended
+        body = self.take_body()
+        assert int(self.headers.get(b"content-length", len(body))) == len(body)
+        return self.status, body
 
 
-Ask = Callable[..., Exchange]
+Ask = Callable[..., Asked]
 
 
 @asynccontextmanager
 async def gateway_of_service() -> AsyncIterator[tuple[Service, Ask, App]]:
     """Yield a service, a function that calls its gateway, and its app. Every exchange must finish at the end."""
     service = Service()
-    gateway, app = service.gateway()
-    exchanges: list[Exchange] = []
+    app = service.app()
+    gateway = port(app, service.limit)
+    exchanges: list[Asked] = []
 
-    def ask(path: str, body: bytes | None = b"", *, method: str = "POST", **headers: str) -> Exchange:
+    def ask(path: str, body: bytes | None = b"", *, method: str = "POST", **headers: str) -> Asked:
         named = {name.replace("_", "-"): value for name, value in headers.items()}
-        exchange = Exchange(gateway, path, method, named)
+        exchange = Asked(gateway, path, method, named)
         exchanges.append(exchange)
         if body is not None:
             exchange.send(body)
@@ -85,17 +64,16 @@ async def gateway_of_service() -> AsyncIterator[tuple[Service, Ask, App]]:
     await asyncio.wait_for(asyncio.gather(*(exchange.task for exchange in exchanges)), 90)
 
 
-async def test_a_unary_call_returns_json() -> None:
+@pytest.mark.parametrize("path", ["/v3/kv/range", "/v3beta/kv/range"])
+async def test_a_unary_call_returns_json(path: str) -> None:
     async with gateway_of_service() as (_, ask, _):
-        exchange = ask("/v3/kv/range", b'{"key":"Zm9v"}')
-        status, headers = await exchange.start()
-        assert status == 200
-        assert headers == {
+        exchange = ask(path, b'{"key":"Zm9v"}')
+        assert await exchange.answer() == (200, b'{"count":"3"}')
+        assert exchange.headers == {
             b"content-type": b"application/json",
             b"grpc-metadata-content-type": b"application/grpc",
             b"content-length": b"13",
         }
-        assert (await exchange.event())["body"] == b'{"count":"3"}'
 
 
 async def test_a_body_may_arrive_in_several_parts() -> None:
@@ -166,14 +144,7 @@ async def test_headers_become_metadata_except_those_of_grpc() -> None:
         ).answer()
         assert status == 200
         assert service.context is not None
-        metadata = dict(service.context.metadata)
-        assert metadata.pop("grpcgateway-accept")
-        assert metadata == {
-            "authorization": "token",
-            "hasleader": "true",
-            "content-type": "application/grpc",
-            "te": "trailers",
-        }
+        assert service.context.metadata == {"authorization": "token", "hasleader": "true"}
 
 
 async def test_a_timeout_ends_the_call() -> None:
@@ -188,8 +159,8 @@ async def test_responses_are_streamed_while_requests_arrive() -> None:
     async with gateway_of_service() as (_, ask, _):
         exchange = ask("/v3/watch", None)
         exchange.send(b'{"create_request":{"watch_id":1}} {"create_', more=True)
-        assert (await exchange.start())[0] == 200
         assert await exchange.line() == {"result": {"watch_id": "1", "created": True}}
+        assert exchange.status == 200
         exchange.send(b'request":{"watch_id":"2"}}\n', more=True)
         assert await exchange.line() == {"result": {"watch_id": "2", "created": True}}
         exchange.send(b'{"cancel_request":{}}', more=True)
@@ -202,7 +173,6 @@ async def test_responses_are_streamed_while_requests_arrive() -> None:
 async def test_a_stream_continues_after_its_last_request_until_the_client_disconnects() -> None:
     async with gateway_of_service() as (service, ask, _):
         exchange = ask("/v3/watch", b'{"create_request":{}}')
-        await exchange.start()
         assert await exchange.line() == {"result": {"created": True}}
         assert not service.ended.is_set()
         exchange.leave()
@@ -212,8 +182,8 @@ async def test_a_stream_continues_after_its_last_request_until_the_client_discon
 async def test_an_error_before_the_first_response_sets_the_http_status() -> None:
     async with gateway_of_service() as (_, ask, _):
         exchange = ask("/v3/watch", b'{"cancel_request":{}}')
-        assert (await exchange.start())[0] == 400
         assert (await exchange.line())["error"]["code"] == 11
+        assert exchange.status == 400
 
 
 async def test_requests_after_an_invalid_one_are_ignored() -> None:
@@ -238,7 +208,11 @@ async def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.Monk
 
         return recorded
 
-    for module, name in ((app_module, "decode"), (app_module, "transcode"), (json_events, "encode_watch_response")):
+    for module, name in (
+        (json_requests, "decode"),
+        (json_responses, "transcode"),
+        (json_events, "encode_watch_response"),
+    ):
         monkeypatch.setattr(module, name, recording(getattr(module, name)))
     monkeypatch.setattr(Service, "limit", 1 << 20)
     async with gateway_of_service() as (_, ask, _):
@@ -256,7 +230,6 @@ async def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.Monk
         # In several parts, none of which is large.
         for chunk in (b'{"create_request":{"x":[', *[b"[]," * 500] * 4, b"[]]}}"):
             exchange.send(chunk, more=True)
-        await exchange.start()
         assert await exchange.line() == {"result": {"created": True}}
         assert threads == [True, False]
         exchange.leave()
@@ -268,10 +241,19 @@ async def test_each_response_of_a_stream_is_one_line() -> None:
         assert (status, body) == (200, b'{"result":{"remaining_bytes":"1"}}\n{"result":{}}\n')
 
 
+async def test_a_unary_method_that_is_served_as_a_stream_returns_a_plain_object() -> None:
+    async def lock(request: bytes, context: Context) -> AsyncIterator[bytes]:
+        yield v3lock_pb2.LockResponse(key=b"a").SerializeToString()
+
+    exchange = Asked(port(grpc_app({"/v3lockpb.Lock/Lock": Method.server_stream(lock)})), "/v3/lock/lock", "POST", {})
+    exchange.send(b"{}")
+    assert await exchange.answer() == (200, b'{"key":"YQ=="}')
+    assert b"content-length" in exchange.headers
+
+
 async def test_stopping_the_server_ends_streams() -> None:
     async with gateway_of_service() as (_, ask, app):
         exchange = ask("/v3/watch", b'{"create_request":{}}')
-        await exchange.start()
         await exchange.line()
         app.stop_streams()
         assert (await exchange.line())["error"]["code"] == 14
@@ -285,39 +267,45 @@ async def test_a_client_that_disconnects_early_leaves_no_call_running() -> None:
             exchange.leave()
 
 
-async def test_a_websocket_passes_its_token_on_and_ends_with_its_client() -> None:
-    await _serve_websockets()
-
-
-async def _serve_websockets() -> None:
+async def test_a_client_that_disconnects_cancels_its_unary_call() -> None:
     service = Service()
-    app = App(
-        {"/etcdserverpb.Watch/Watch": Method.bidi(service.watch), "/etcdserverpb.KV/Range": Method.unary(service.range)}
-    )
-    gateway = Gateway(app, max_receive_bytes=LIMIT)
-    sent: list[Any] = []
-    arriving: asyncio.Queue[Any] = asyncio.Queue()
+    app = service.app()
+    client = Client(port(app))
+    await client.ask(b'POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: 18\r\n\r\n{"key":"d2FpdA=="}')
+    assert len(app.running_calls()) == 1
+    client.transport.abort()
+    await until(lambda: not app.running_calls())
+    assert app.methods["/etcdserverpb.KV/Range"].calls.handled[Code.CANCELED] == 1
+    assert service.context is not None
+    assert not service.context.account.memory.used_bytes
 
-    async def send(event: Any) -> None:
-        sent.append(event)
-        if "created" in event.get("text", ""):
-            arriving.put_nowait({"type": "websocket.disconnect"})
 
-    def scope(path: str) -> Any:
-        return {"type": "websocket", "path": path, "headers": [(b"host", b"h")], "subprotocols": ["Bearer", "t1"]}
+async def websocket(service: Service, path: bytes) -> Client:
+    """Open a WebSocket with a token."""
+    client = Client(port(service.app()))
+    upgrade = UPGRADE.replace(b"/v3/watch", path).replace(b"Host", b"Sec-WebSocket-Protocol: Bearer, t1\r\nHost")
+    assert b"Sec-WebSocket-Protocol: Bearer\r\n" in await client.ask(upgrade)
+    return client
 
-    arriving.put_nowait({"type": "websocket.connect"})
-    arriving.put_nowait({"type": "websocket.receive", "text": '{"key":"YQ=="}'})
-    await gateway(scope("/v3/kv/range"), arriving.get, send)
+
+def text_frame(text: bytes) -> bytes:
+    return b"\x81%c%b" % (len(text), text)
+
+
+async def test_a_websocket_passes_its_token_on_and_closes_after_the_response() -> None:
+    service = Service()
+    client = await websocket(service, b"/v3/kv/range")
+    assert await client.ask(frame(1, b'{"key":')) == b""
+    assert await client.ask(frame(1, b'"YQ=="}')) == text_frame(b'{"count":"1"}') + b"\x88\x02\x03\xe8"
     assert service.context is not None
     assert service.context.metadata["authorization"] == "Bearer t1"
-    assert sent == [
-        {"type": "websocket.accept", "subprotocol": "Bearer", "headers": []},
-        {"type": "websocket.send", "text": '{"count":"1"}'},
-        {"type": "websocket.close", "code": 1000},
-    ]
-    for event in ("connect", "receive"):
-        arriving.put_nowait({"type": f"websocket.{event}", "bytes": b'{"create_request":{"watch_id":3}}'})
-    await gateway(scope("/v3/watch"), arriving.get, send)
-    assert sent[4] == {"type": "websocket.send", "text": '{"result":{"watch_id":"3","created":true}}'}
-    assert service.ended.is_set()
+    assert not service.context.account.memory.used_bytes
+
+
+async def test_a_stream_on_a_websocket_ends_with_its_client() -> None:
+    service = Service()
+    client = await websocket(service, b"/v3/watch")
+    answer = await client.ask(frame(2, b'{"create_request":{"watch_id":3}}'))
+    assert answer == text_frame(b'{"result":{"watch_id":"3","created":true}}')
+    client.transport.abort()
+    await asyncio.wait_for(service.ended.wait(), 90)

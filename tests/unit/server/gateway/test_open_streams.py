@@ -13,7 +13,9 @@ from raftkv.server.gateway import Gateway
 from raftkv.server.gateway.router import PageResponse, Router
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import Multiplexer
-from raftkv.transport.http import HttpServer, ServerLoad
+from raftkv.transport.http import ServerLoad
+from tests.support.budgets import server_load
+from tests.support.serving import http_server
 from tests.support.waiting import until
 from tests.unit.server.gateway.service import LIMIT, Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect
@@ -31,15 +33,15 @@ RANGE = b'{"key":"YQ=="}'
 @contextlib.asynccontextmanager
 async def serving(reserve_bytes: int = 0, **settings: int) -> AsyncIterator[tuple[ServerLoad, str, Wire]]:
     """Run a server with everything that the client port serves. Yield its load, its address and a connection."""
-    load = ServerLoad(MemoryBudget(Limits(1 << 20, reserve_bytes)))
-    _, app = Service().gateway(load)
-    gateway = Gateway(app, max_receive_bytes=LIMIT, load=load)
+    load = server_load(MemoryBudget(Limits(1 << 20, reserve_bytes)))
+    app = Service().app(load)
+    gateway = Gateway(app, max_receive_bytes=LIMIT)
 
     async def page(query: object) -> PageResponse:
         return PageResponse(200, b"%d open" % load.streams)
 
     http = Router({"/page": page}, gateway=gateway, origins=["*"])
-    server = HttpServer(Multiplexer(app, http), listen("127.0.0.1", 0), grace_seconds=1.0, load=load)
+    server = http_server(Multiplexer(app, http), listen("127.0.0.1", 0), grace_seconds=1.0, load=load)
     await server.start()
     try:
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
@@ -83,7 +85,7 @@ async def test_requests_with_endless_bodies_count_as_streams(method: str, path: 
 
 @pytest.mark.parametrize(("method", "path"), PATHS)
 async def test_requests_with_endless_bodies_time_out(method: str, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.transport.grpc.inflight.BODY_SECONDS", 0.05)
+    monkeypatch.setattr("raftkv.transport.grpc.timeouts.BODY_SECONDS", 0.05)
     async with serving() as (load, _, wire):
         stream = await begin(wire, method, path)
         # Receiving a few bytes does not extend the timeout.

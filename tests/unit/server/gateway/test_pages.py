@@ -3,13 +3,18 @@
 import asyncio
 import json
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 from raftkv import __version__, errors
 from raftkv.server.gateway import HealthChecks, Router, client_pages, metrics_pages
-from raftkv.transport.http.asgi import CERTIFICATE_USER
+from raftkv.transport.grpc import Admission, Multiplexer
+from raftkv.transport.http.exchange import Exchange, respond
+from raftkv.transport.http.frames import Headers
+from raftkv.transport.http.websocket import WebSocket
+from tests.support.serving import MemoryExchange, grpc_app
+from tests.unit.transport.http.http1_client import Client
+from tests.unit.transport.http.websocket_frames import UPGRADE
 
 
 class HealthReplica:
@@ -45,28 +50,19 @@ class Site:
         )
         self.monitoring = Router(metrics_pages(self.checks, lambda: b"metrics\n"))
 
-    async def _gateway(self, scope: Any, receive: Any, send: Any) -> None:
-        await send({"type": "http.response.start", "status": 200, "headers": []})
-        await send({"type": "http.response.body", "body": scope["path"].encode()})
+    async def _gateway(self, exchange: Exchange, admission: Admission, cors: Headers) -> None:
+        if isinstance(exchange, WebSocket):
+            exchange.accept()
+        respond(exchange, 200, exchange.request.path.encode(), cors)
 
     def ask(
         self, target: str, method: str = "GET", router: Router | None = None, origin: str = ""
     ) -> tuple[int, bytes, dict[str, str]]:
-        path, _, query = target.partition("?")
-        scope = {"type": "http", "method": method, "path": path, "query_string": query.encode(), "headers": []}
-        if origin:
-            scope["headers"] = [(b"origin", origin.encode())]
-        events: list[dict[str, Any]] = []
-
-        async def send(event: Any) -> None:
-            events.append(event)
-
-        async def receive() -> Any:
-            return {"type": "http.request", "body": b"", "more_body": False}
-
-        asyncio.run((router or self.client)(scope, receive, send))
-        headers = {name.decode(): value.decode() for name, value in events[0]["headers"]}
-        return events[0]["status"], events[1]["body"], headers
+        exchange = MemoryExchange(target, method, [(b"origin", origin.encode())] if origin else [])
+        exchange.send(b"")
+        asyncio.run(exchange.serve(Multiplexer(grpc_app({}), router or self.client)))
+        headers = {name.decode(): value.decode() for name, value in exchange.headers.items()}
+        return exchange.status, exchange.take_body(), headers
 
     def get(self, target: str) -> tuple[int, bytes]:
         return self.ask(target)[:2]
@@ -198,10 +194,10 @@ def test_cors_headers_allow_all_origins_with_an_asterisk() -> None:
     assert site.ask("/health")[2]["access-control-allow-methods"] == "POST, GET, OPTIONS, PUT, DELETE"
 
 
-def test_the_gateway_serves_v3_and_v3beta() -> None:
+def test_the_gateway_gets_v3_and_v3beta() -> None:
     site = Site()
     assert site.get("/v3/kv/range") == (200, b"/v3/kv/range")
-    assert site.get("/v3beta/kv/range") == (200, b"/v3/kv/range")
+    assert site.get("/v3beta/kv/range") == (200, b"/v3beta/kv/range")
     assert site.get("/v3alpha/kv/range")[0] == 404
 
 
@@ -237,34 +233,22 @@ def test_stack_traces_contain_no_values() -> None:
     assert secret.encode() not in body
 
 
-def test_the_gateway_refuses_certificates_with_a_common_name_while_authentication_is_enabled() -> None:
+async def test_the_gateway_refuses_certificates_with_a_common_name_while_authentication_is_enabled() -> None:
     """The gateway cannot use the name to authenticate clients, so it refuses them over HTTP and WebSockets."""
     site, users = Site(), [True]
     router = Router({}, gateway=site._gateway, auth_enabled=lambda: users[0])
 
-    def events(kind: str, user: str) -> list[dict[str, Any]]:
-        sent: list[dict[str, Any]] = []
+    async def statuses(user: str) -> list[int]:
+        found = []
+        for request in (b"POST /v3/watch HTTP/1.1\r\nHost: x\r\n\r\n", UPGRADE):
+            answer = await Client(Multiplexer(grpc_app({}), router), user).ask(request)
+            found.append(int(answer.split()[1]))
+        return found
 
-        async def send(event: Any) -> None:
-            sent.append(event)
-
-        async def receive() -> Any:
-            return {"type": "websocket.connect" if kind == "websocket" else "http.request", "body": b""}
-
-        scope = {"type": kind, "method": "POST", "path": "/v3/watch", "headers": [], CERTIFICATE_USER: user}
-        asyncio.run(router(scope, receive, send))
-        return sent
-
-    def refused(kind: str, user: str) -> bool:
-        sent = events(kind, user)
-        return sent == [{"type": "websocket.close"}] if kind == "websocket" else sent[0]["status"] == 400
-
-    for kind in ("http", "websocket"):
-        assert refused(kind, "ann")
-        assert not refused(kind, "")
+    assert await statuses("ann") == [400, 403]
+    assert await statuses("") == [200, 101]
     users[0] = False
-    for kind in ("http", "websocket"):
-        assert not refused(kind, "ann")
+    assert await statuses("ann") == [200, 101]
 
 
 def test_a_waiting_member_logs_its_reason_once_for_all_checks_and_probes(caplog: pytest.LogCaptureFixture) -> None:

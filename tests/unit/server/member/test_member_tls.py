@@ -11,8 +11,9 @@ from raftkv.protocol.tls_report import describe_pem
 from raftkv.server.config import Config
 from raftkv.server.member import member_tls
 from raftkv.server.member.listeners import Listeners
-from tests.support.budgets import unlimited_budget
+from tests.support.budgets import server_load, unlimited_budget
 from tests.support.certificates import Authority, trusting
+from tests.unit.transport.http.memory import App
 from tests.unit.transport.http.tls_server import WAIT_SECONDS, tell_user
 
 
@@ -39,7 +40,7 @@ async def test_both_lists_are_recorded_before_the_next_check(
         budget = ConnectionBudget(unlimited_budget())
         listeners = Listeners(config, "listen-client-urls", "client", budget, closing, tls=tls)
         closing.push_async_callback(listeners.stop)
-        await listeners.serve(tell_user)
+        await listeners.serve(App(tell_user), server_load())
         authority.revoke(stolen)
         if event == "stop":
             tls.stop()

@@ -6,6 +6,7 @@ from typing import Any
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc import App, Context, Deferred, Method, Requests
+from tests.support.serving import grpc_app
 
 LIMIT = 1 << 20
 
@@ -132,4 +133,4 @@ class Service:
             "/test.Service/Forever": Method.server_stream(self.forever),
         }
         limits = {"max_receive_bytes": LIMIT, "max_send_bytes": LIMIT, **options}
-        return App(methods, **limits)
+        return grpc_app(methods, **limits)

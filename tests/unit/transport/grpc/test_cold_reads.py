@@ -3,13 +3,12 @@
 import asyncio
 from pathlib import Path
 
-import pytest
-
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
-from raftkv.transport.grpc import App, Method
+from raftkv.transport.grpc import Method
 from tests.support.replica.controlled import damage, follower, put
-from tests.unit.transport.grpc.hosting import hosted, through_asgi
+from tests.support.serving import grpc_app
+from tests.unit.transport.grpc.hosting import hosted
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, connect, message
 
 RANGE = "/etcdserverpb.KV/Range"
@@ -19,15 +18,14 @@ def get(key: bytes) -> bytes:
     return message(rpc_pb2.RangeRequest(key=key).SerializeToString())
 
 
-@pytest.mark.parametrize("asgi", [False, True], ids=["direct", "asgi"])
-async def test_a_cold_get_delays_no_other_call_and_reports_damage(tmp_path: Path, asgi: bool) -> None:
+async def test_a_cold_get_delays_no_other_call_and_reports_damage(tmp_path: Path) -> None:
     async with asyncio.timeout(WAIT_SECONDS), follower(tmp_path) as member:
         await member.apply(put(b"cold", b"on disk"), put(b"damaged", b"precious"))
         await member.flush()
         damage(member.directory, b"precious")
         read = Method.unary(lambda data, _: member.api.reader.read(rpc_pb2.RangeRequest.FromString(data), None, True))
-        app = App({RANGE: read}, max_receive_bytes=1000, max_send_bytes=1000)
-        async with hosted(through_asgi(app) if asgi else app) as address, connect(address) as wire:
+        app = grpc_app({RANGE: read}, max_receive_bytes=1000, max_send_bytes=1000)
+        async with hosted(app) as address, connect(address) as wire:
             member.reads.held = True
             cold = await wire.open(RANGE, body=get(b"cold"), end=True)
             assert (await wire.call(RANGE, get(b"missing"))).status[0] == Code.OK

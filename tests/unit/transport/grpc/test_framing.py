@@ -14,6 +14,7 @@ from raftkv.transport.grpc.framing import (
     frame_response,
     parse_timeout,
     percent_encode,
+    response_bytes,
     single_message,
 )
 
@@ -83,7 +84,7 @@ def test_a_large_response_is_sent_in_chunks(parts: list[list[bytes]]) -> None:
     body = b"".join(message)
     assert len(body) == message.bytes
     whole = frame(body, 1 << 30)
-    for answer in (frame_response(message, 1 << 30), frame_response([body], 1 << 30), frame_response(body, 1 << 30)):
+    for answer in [frame_response(one, len(body)) for one in (message, [body], body)]:
         assert isinstance(answer, ChunkedMessage)
         assert len(answer) == len(whole)
         chunks = list(answer.chunks())
@@ -95,10 +96,10 @@ def test_a_large_response_is_sent_in_chunks(parts: list[list[bytes]]) -> None:
 def test_a_small_response_is_one_chunk() -> None:
     fits = b"x" * (CHUNK_BYTES - 11)
     for message in (b"header" + fits, [b"header", fits], gathered([fits])):
-        assert frame_response(message, 1 << 30) == frame(b"header" + fits, 1 << 30)
+        assert frame_response(message, response_bytes(message, 1 << 30)) == frame(b"header" + fits, 1 << 30)
     for message in (b"header" + fits, [b"header", fits], gathered([fits])):
         with pytest.raises(StatusError, match=rf"larger than max \({CHUNK_BYTES - 5} vs. 9\)"):
-            frame_response(message, 9)
+            response_bytes(message, 9)
 
 
 def test_a_message_may_be_as_large_as_the_limit() -> None:

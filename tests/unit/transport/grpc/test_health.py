@@ -9,8 +9,9 @@ import grpc.aio
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from raftkv.transport.grpc import App, health
+from raftkv.transport.grpc import health
 from tests.support.replica.conditions import poll_until
+from tests.support.serving import grpc_app
 from tests.unit.transport.grpc.hosting import hosted
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
@@ -26,7 +27,7 @@ class State:
 @contextlib.asynccontextmanager
 async def channel() -> AsyncIterator[tuple[State, grpc.aio.Channel]]:
     state = State()
-    app = App(health.methods(lambda: state.serving, poll_until))
+    app = grpc_app(health.methods(lambda: state.serving, poll_until))
     async with hosted(app) as address, grpc.aio.insecure_channel(address) as opened:
         yield state, opened
 

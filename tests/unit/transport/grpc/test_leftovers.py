@@ -2,26 +2,29 @@
 
 import asyncio
 import gc
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from raftkv.system.listening import listen
-from raftkv.transport.http import HttpServer, Tls, frames
-from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
+from raftkv.transport.grpc import App as GrpcApp
+from raftkv.transport.http import Tls, frames
+from raftkv.transport.http.exchange import Exchange
 from tests.support.certificates import Authority, trusting
+from tests.support.serving import http_server
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import message
-from tests.unit.transport.http.memory import GET, POST, plain, read_all, wait
+from tests.unit.transport.http.memory import GET, POST, App, plain, read_all, wait
 from tests.unit.transport.http.sockets import HANDSHAKE, requests
 
 
-async def begin(scope: Scope, receive: Receive, send: Send) -> None:
+async def begin(exchange: Exchange) -> None:
     """Respond with a part of the body, and wait until the client disconnects."""
-    await send({"type": "http.response.start", "status": 200, "headers": []})
-    await send({"type": "http.response.body", "body": b"x", "more_body": True})
-    await wait(scope, receive, send)
+    exchange.start(200, ())
+    exchange.write(b"x")
+    await exchange.drain()
+    await wait(exchange)
 
 
 CLOSED = frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
@@ -35,7 +38,7 @@ def data(body: bytes) -> Callable[[int], bytes]:
     return lambda stream: frames.frame(frames.DATA, frames.END_STREAM, stream, body)
 
 
-TALKS: dict[str, tuple[ASGIApp, bytes, bool]] = {
+TALKS: dict[str, tuple[Callable[[Exchange], Awaitable[None]] | GrpcApp, bytes, bool]] = {
     "answered": (plain(b"ok"), HANDSHAKE + requests(5, GET), True),
     "gone before the application runs": (plain(b"ok"), HANDSHAKE + requests(5, GET), False),
     "gone while the application waits": (wait, HANDSHAKE + requests(5, GET), True),
@@ -72,13 +75,14 @@ def garbage() -> Iterator[list[object]]:
 async def test_connections_are_freed_without_the_garbage_collector(
     name: str, secure: bool, garbage: list[object], tmp_path: Path
 ) -> None:
-    app, said, hears = TALKS[name]
+    handler, said, hears = TALKS[name]
+    app = handler if isinstance(handler, GrpcApp) else App(handler)
     tls = context = None
     if secure:
         authority = Authority(tmp_path)
         certificate, key = authority.issue("server")
         tls, context = Tls(certificate=certificate, key=key), trusting(authority.file)
-    server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=5.0, tls=tls)
+    server = http_server(app, listen("127.0.0.1", 0), grace_seconds=5.0, tls=tls)
     await server.start()
     reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
     writer.write(said)

@@ -16,14 +16,14 @@ from raftkv.load.policy import BODY_SECONDS, STREAM_BYTES, Limits, Priority
 from raftkv.load.waiting import queue_of
 from raftkv.protocol.status import Code
 from raftkv.system.listening import listen
-from raftkv.transport.grpc import App, ChunkedMessage, Context, Deferred, Method, responses
-from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import Deframer
-from raftkv.transport.grpc.requests import Requests
-from raftkv.transport.http import HttpServer, ServerLoad
+from raftkv.transport.grpc import ChunkedMessage, Context, Deferred, Method, http2_call, responses
+from raftkv.transport.http import frames
+from tests.support.budgets import server_load
+from tests.support.serving import grpc_app, http_server
 from tests.support.waiting import until
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import Answer, Wire, connect, message
+from tests.unit.transport.http.memory import POST, Client
 
 SLOW = "/test.Service/Slow"
 URGENT = "/test.Service/Urgent"
@@ -43,7 +43,7 @@ class LoadedServer:
     """A server whose load the test controls."""
 
     def __init__(self, max_bytes: int) -> None:
-        self.load = ServerLoad(MemoryBudget(Limits(max_bytes, RESERVE)))
+        self.load = server_load(MemoryBudget(Limits(max_bytes, RESERVE)))
         self.release = asyncio.Event()
         self.all: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Future that all calls of `later` wait for."""
@@ -61,7 +61,7 @@ class LoadedServer:
             FIRST: Method.server_stream(self.first),
             TRUSTED: Method.client_stream(service.total, limited=False),
         }
-        self.app = App(methods, load=self.load, urgent=(URGENT,), locks=(FIRST,))
+        self.app = grpc_app(methods, load=self.load, urgent=(URGENT,), locks=(FIRST,))
 
     async def slow(self, request: bytes, context: Context) -> bytes:
         self.running += 1
@@ -97,7 +97,7 @@ class LoadedServer:
 @contextlib.asynccontextmanager
 async def serving(max_bytes: int, **settings: int) -> AsyncIterator[tuple[LoadedServer, Wire]]:
     world = LoadedServer(max_bytes)
-    server = HttpServer(world.app, listen("127.0.0.1", 0), grace_seconds=1.0, load=world.load)
+    server = http_server(world.app, listen("127.0.0.1", 0), grace_seconds=1.0, load=world.load)
     await server.start()
     try:
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
@@ -213,25 +213,22 @@ async def test_waiting_requests_of_a_complete_stream_count_as_in_flight() -> Non
 async def test_a_busy_stream_does_not_time_out() -> None:
     """Every read may end inside a message, even for hours."""
     body = message(b"x" * 10)
-    events = [body[:7], *[body[7:] + body[:7]] * 100, body[7:]]
-
-    async def receive() -> dict[str, object]:
+    client = Client(Service().app())
+    call = [*POST[:2], (":path", TOTAL), ("content-type", "application/grpc")]
+    client.send(client.headers(1, call, end=False))
+    for chunk in (body[:7], *[body[7:] + body[:7]] * 100):
+        client.send(frames.frame(frames.DATA, 0, 1, chunk))
         await asyncio.sleep(BODY_SECONDS * 0.9)
-        if not events:
-            return {"type": "http.disconnect"}
-        return {"type": "http.request", "body": events.pop(0), "more_body": bool(events)}
-
-    requests = Requests(receive, Deframer(b"", 100), lambda error: None, MethodCounters())
-    reader = asyncio.create_task(requests.read())
-    assert [one async for one in requests] == [b"x" * 10] * 101
-    await reader
+    client.send(frames.frame(frames.DATA, frames.END_STREAM, 1, body[7:]))
+    await asyncio.sleep(1)
+    assert [one.payload for one in client.received() if one.kind == frames.DATA] == [message(b"1010")]
 
 
 @pytest.mark.deadline(60)
 async def test_an_incomplete_request_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """This includes a request that never starts, and a message of a stream. A stream may be idle between two
     messages."""
-    monkeypatch.setattr("raftkv.transport.grpc.inflight.BODY_SECONDS", 0.2)
+    monkeypatch.setattr("raftkv.transport.grpc.timeouts.BODY_SECONDS", 0.2)
     async with serving(1 << 20) as (_, wire):
         idle = await wire.open("/test.Service/Total")
         await wire.data(idle, message(b"12345"))
@@ -257,7 +254,7 @@ async def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pyte
         wire.h2.increment_flow_control_window(2_000_000)
         await wire.flush()
         assert len((await wire.end_of(taken[0])).messages[0]) == 1_000_000
-        monkeypatch.setattr(responses, "READ_SECONDS", 0.2)
+        monkeypatch.setattr(http2_call, "READ_SECONDS", 0.2)
         await wire.data(taken[3], message(b"1000000"), end=True)
         assert (await wire.end_of(taken[3])).reset is not None
         # Only the last chunk of this response has to wait.

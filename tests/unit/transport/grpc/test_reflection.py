@@ -16,6 +16,7 @@ from raftkv.server.api.services import client_methods
 from raftkv.server.config import Config
 from raftkv.transport.grpc import App
 from tests.support.replica.idle import idle_replica
+from tests.support.serving import grpc_app
 from tests.unit.transport.grpc.hosting import hosted
 
 VERSIONS = ["v1", "v1alpha"]
@@ -23,7 +24,7 @@ VERSIONS = ["v1", "v1alpha"]
 
 async def member_app() -> App:
     """Return an application with the methods of a member. None is called, so the member is not started."""
-    return App(client_methods(Config(), (await idle_replica()).api))
+    return grpc_app(client_methods(Config(), (await idle_replica()).api))
 
 
 @asynccontextmanager

@@ -10,10 +10,12 @@ from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import CALL_BYTES, Limits
 from raftkv.protocol.shared import SharedBody, SharedMessage
-from raftkv.transport.grpc import App, Context, Method
+from raftkv.transport.grpc import Context, Method
 from raftkv.transport.grpc.framing import frame
-from raftkv.transport.grpc.unary_call import DIRECT_SHARED_BYTES
+from raftkv.transport.grpc.http2_call import DIRECT_SHARED_BYTES
 from raftkv.transport.http import ServerLoad, frames
+from tests.support.budgets import server_load
+from tests.support.serving import grpc_app
 from tests.unit.transport.http.memory import Client, run_iterations
 
 CALL = [
@@ -31,13 +33,12 @@ def waiting_clients(count: int, body: SharedBody, load: ServerLoad) -> list[Clie
     shared.share(body.bytes)
 
     async def handler(request: bytes, context: Context) -> SharedMessage:
-        assert context.allocation is not None
         context.allocation.join(shared)
         if int(request) == count - 1:
             shared.release()
         return SharedMessage(request, body)
 
-    app = App({"/s/M": Method.unary(handler)}, load=load)
+    app = grpc_app({"/s/M": Method.unary(handler)}, load=load)
     clients = [Client(app, settings=[(frames.INITIAL_WINDOW_SIZE, 100)], load=load) for _ in range(count)]
     for number, client in enumerate(clients):
         request = frames.frame(frames.DATA, frames.END_STREAM, 1, frame(b"%d" % number, 10))
@@ -47,7 +48,7 @@ def waiting_clients(count: int, body: SharedBody, load: ServerLoad) -> list[Clie
 
 @pytest.mark.parametrize("size", [100, 100_000, 2 * DIRECT_SHARED_BYTES])
 async def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -> None:
-    data, load = random.Random(1).randbytes(size), ServerLoad()
+    data, load = random.Random(1).randbytes(size), server_load()
     body = SharedBody([data[at : at + 70_000] for at in range(0, size, 70_000)])
     leaving, *clients = waiting_clients(3, body, load)
     await run_iterations()
@@ -64,7 +65,7 @@ async def test_each_client_receives_its_own_head_and_the_whole_body(size: int) -
 
 @pytest.mark.parametrize("chunks", [10, 20], ids=["queued at once", "sent by a task"])
 async def test_slow_clients_hold_one_body(chunks: int) -> None:
-    body, load = SharedBody([bytes(100_000)] * chunks), ServerLoad(MemoryBudget(Limits(chunks * 200_000)))
+    body, load = SharedBody([bytes(100_000)] * chunks), server_load(MemoryBudget(Limits(chunks * 200_000)))
     tracemalloc.start()
     try:
         clients = waiting_clients(50, body, load)

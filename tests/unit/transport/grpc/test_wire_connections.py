@@ -13,6 +13,7 @@ from raftkv.protocol.status import Code
 from raftkv.system.listening import listen
 from raftkv.transport.http import MAX_STREAMS, HttpServer
 from tests.support.descriptors import open_files
+from tests.support.serving import http_server
 from tests.unit.transport.grpc.hosting import wired
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect, message
@@ -94,7 +95,7 @@ async def test_thousands_of_resets_affect_only_their_connection() -> None:
 @contextlib.asynccontextmanager
 async def serving() -> AsyncIterator[tuple[Service, HttpServer]]:
     service = Service()
-    server = HttpServer(service.app(), listen("127.0.0.1", 0), grace_seconds=20)
+    server = http_server(service.app(), listen("127.0.0.1", 0), grace_seconds=20)
     await server.start()
     try:
         yield service, server

@@ -1,17 +1,17 @@
 """Valid HTTP conversations that fuzzers mutate, and the check that a connection survives them."""
 
 from raftkv.transport.http import frames
-from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.http.exchange import Exchange
 from tests.unit.transport.http.memory import GET, POST, App, Client, plain, read_all, run_iterations
 
 
-async def mixed(scope: Scope, receive: Receive, send: Send) -> None:
+async def mixed(exchange: Exchange) -> None:
     """Read the request or not, and respond with much data or little."""
-    kind = len(scope["headers"]) % 3
+    kind = len(exchange.request.headers) % 3
     if kind == 0:
-        await read_all(scope, receive, send)
+        await read_all(exchange)
     else:
-        await plain(b"x" * (100_000 if kind == 1 else 1))(scope, receive, send)
+        await plain(b"x" * (100_000 if kind == 1 else 1))(exchange)
 
 
 async def converse(chunks: list[bytes]) -> None:

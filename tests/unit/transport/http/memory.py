@@ -1,16 +1,20 @@
 """An HTTP/2 connection without a socket: the test is the client, and the server's output is kept."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, MutableMapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
 import hpack
 
 from raftkv.load.accounts import Account
+from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.http import ServerLoad, frames
-from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
 from raftkv.transport.http.connection import Connection
+from raftkv.transport.http.exchange import Application, Exchange
+from raftkv.transport.http.requests import ConnectionInfo, Request
+from tests.support.budgets import server_load
+from tests.support.serving import application
 
 GET = [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "x")]
 POST = [(":method", "POST"), *GET[1:]]
@@ -90,7 +94,7 @@ class Frame:
 class Client:
     """Sends frames to a `Connection`."""
 
-    app: ASGIApp
+    app: Application | GrpcApp
     max_streams: int = 1 << 20
     settings: list[tuple[int, int]] = field(default_factory=list)
     forgotten: int = 0
@@ -100,8 +104,10 @@ class Client:
 
     def __post_init__(self) -> None:
         self.transport = Transport()
+        load = self.load or server_load()
+        info = ConnectionInfo(self.account or Account(load.memory), ("127.0.0.1", 1))
         self.connection = Connection(
-            self.app, self.transport, self.max_streams, self._forget, "", self.load, self.ping_seconds, self.account
+            application(self.app), self.transport, info, load, self.max_streams, self._forget, self.ping_seconds
         )
         self.transport.protocol = self.connection
         self.encoder = hpack.Encoder()
@@ -157,18 +163,21 @@ class Client:
 
 
 class App:
-    """Responds as each test needs; `requests` holds the scopes it was called with."""
+    """Responds as each test needs; `requests` holds those that it was called with."""
 
-    def __init__(self, answer: Callable[[Scope, Receive, Send], Awaitable[None]] | None = None) -> None:
+    def __init__(self, answer: Callable[[Exchange], Awaitable[None]] | None = None) -> None:
         self.answer = answer or plain(b"ok")
-        self.requests: list[Scope] = []
+        self.requests: list[Request] = []
         self.ended = 0
         self.cancelled = 0
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        self.requests.append(scope)
+    def stop_streams(self) -> None:
+        pass
+
+    async def start(self, exchange: Exchange) -> None:
+        self.requests.append(exchange.request)
         try:
-            await self.answer(scope, receive, send)
+            await self.answer(exchange)
         except asyncio.CancelledError:
             self.cancelled += 1
             raise
@@ -176,31 +185,28 @@ class App:
             self.ended += 1
 
 
-def plain(body: bytes, status: int = 200) -> Callable[[Scope, Receive, Send], Awaitable[None]]:
+def plain(body: bytes, status: int = 200) -> Callable[[Exchange], Awaitable[None]]:
     """Return an application that responds immediately."""
 
-    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-        await send({"type": "http.response.start", "status": status, "headers": []})
-        await send({"type": "http.response.body", "body": body})
+    async def answer(exchange: Exchange) -> None:
+        exchange.start(status, ())
+        exchange.end(body)
 
     return answer
 
 
-async def read_all(scope: Scope, receive: Receive, send: Send) -> None:
+async def read_all(exchange: Exchange) -> None:
     """Read the whole request, and respond with its size."""
-    size, event = 0, await receive()
-    while event["type"] == "http.request":
-        size += len(event["body"])
-        if not event["more_body"]:
-            await plain(b"%d" % size)(scope, receive, send)
-            return
-        event = await receive()
+    size = len(await exchange.read())
+    while not exchange.request_ended:
+        size += len(await exchange.read())
+    await plain(b"%d" % size)(exchange)
 
 
-async def wait(scope: Scope, receive: Receive, send: Send) -> None:
+async def wait(exchange: Exchange) -> None:
     """Wait until the client disconnects."""
-    while (await receive())["type"] != "http.disconnect":
-        pass
+    while True:
+        await exchange.read()
 
 
 async def run_iterations(count: int = 5) -> None:
@@ -215,22 +221,20 @@ async def all_processed(client: Client) -> None:
         await asyncio.sleep(0)
 
 
-Event = MutableMapping[str, Any]
-
-
-async def silent(scope: Scope, receive: Receive, send: Send) -> None:
+async def silent(exchange: Exchange) -> None:
     return
 
 
-async def broken(scope: Scope, receive: Receive, send: Send) -> None:
+async def broken(exchange: Exchange) -> None:
     raise ZeroDivisionError
 
 
-async def started(scope: Scope, receive: Receive, send: Send) -> None:
-    await send({"type": "http.response.start", "status": 200, "headers": []})
+async def started(exchange: Exchange) -> None:
+    exchange.start(200, ())
 
 
-async def broken_later(scope: Scope, receive: Receive, send: Send) -> None:
-    await started(scope, receive, send)
-    await send({"type": "http.response.body", "body": b"x", "more_body": True})
+async def broken_later(exchange: Exchange) -> None:
+    await started(exchange)
+    exchange.write(b"x")
+    await exchange.drain()
     raise ZeroDivisionError

@@ -9,15 +9,16 @@ import hpack
 
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, Tls, frames
-from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http.exchange import Application
+from tests.support.serving import http_server
 
 WAIT_SECONDS = 90.0
 HANDSHAKE = frames.PREFACE + frames.settings([])
 
 
 @contextlib.asynccontextmanager
-async def serving(app: ASGIApp, tls: Tls | None = None) -> AsyncIterator[HttpServer]:
-    server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
+async def serving(app: Application, tls: Tls | None = None) -> AsyncIterator[HttpServer]:
+    server = http_server(app, listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
     await server.start()
     try:
         yield server

@@ -8,8 +8,9 @@ import pytest
 
 from raftkv.transport.http import connection as module
 from raftkv.transport.http import frames, http2
-from raftkv.transport.http.asgi import DIRECT, Receive, Scope, Send
+from raftkv.transport.http.exchange import Exchange
 from raftkv.transport.http.frames import ErrorCode
+from raftkv.transport.http.stream import Stream
 from tests.unit.transport.http.memory import (
     GET,
     POST,
@@ -205,7 +206,7 @@ async def test_the_authority_replaces_the_host_header() -> None:
     client = Client(app)
     client.send(client.headers(1, [*GET, ("host", "other")]))
     await run_iterations()
-    assert app.requests[0]["headers"] == [(b"host", b"x")]
+    assert app.requests[0].headers == [(b"host", b"x")]
 
 
 async def test_cached_blocks_follow_the_dynamic_table() -> None:
@@ -222,7 +223,7 @@ async def test_cached_blocks_follow_the_dynamic_table() -> None:
         client.send(raw(H, WHOLE | END, stream, b"\x82\x86\x84" + entry(b"?") + entry(new)))
         client.send(raw(H, WHOLE | END, stream + 2, ask))
         await run_iterations()
-        assert app.requests[-1]["headers"][-1] == (b"n", new * 4016)
+        assert app.requests[-1].headers[-1] == (b"n", new * 4016)
 
 
 async def test_a_block_is_not_cached_while_the_table_is_too_small_for_it() -> None:
@@ -233,7 +234,7 @@ async def test_a_block_is_not_cached_while_the_table_is_too_small_for_it() -> No
     client.send(raw(H, WHOLE | END, 5, b"\x3f\xe1\x1f\x82\x86\x84"), raw(H, WHOLE | END, 7, keep))
     client.send(raw(H, WHOLE | END, 9, b"\x82\x86\x84\xbe"))
     await run_iterations()
-    assert [scope["headers"] for scope in app.requests[-2:]] == [[(b"n", b"v")]] * 2
+    assert [request.headers for request in app.requests[-2:]] == [[(b"n", b"v")]] * 2
 
 
 async def test_repeated_malformed_requests_use_no_memory() -> None:
@@ -252,21 +253,16 @@ async def test_repeated_malformed_requests_use_no_memory() -> None:
 # Unusual responses
 
 
-async def twice(scope: Scope, receive: Receive, send: Send) -> None:
-    await started(scope, receive, send)
-    await started(scope, receive, send)
+async def twice(exchange: Exchange) -> None:
+    await started(exchange)
+    await started(exchange)
 
 
-async def body_first(scope: Scope, receive: Receive, send: Send) -> None:
-    await send({"type": "http.response.body", "body": b"x"})
+async def body_first(exchange: Exchange) -> None:
+    exchange.end(b"x")
 
 
-async def surprise(scope: Scope, receive: Receive, send: Send) -> None:
-    await started(scope, receive, send)
-    await send({"type": "http.response.push", "path": "/"})
-
-
-@pytest.mark.parametrize("answer", [silent, broken, started, twice, body_first, surprise])
+@pytest.mark.parametrize("answer", [silent, broken, started, twice, body_first])
 async def test_a_failure_before_the_response_is_status_500(answer: Callable[..., Awaitable[None]]) -> None:
     client = Client(App(answer))
     client.send(client.headers(1, GET))
@@ -294,8 +290,8 @@ async def test_responses_without_a_body(method: str, status: int) -> None:
 # Windows
 
 
-async def large(scope: Scope, receive: Receive, send: Send) -> None:
-    await plain(b"x" * 1000)(scope, receive, send)
+async def large(exchange: Exchange) -> None:
+    await plain(b"x" * 1000)(exchange)
 
 
 def data_of(client: Client) -> dict[int, int]:
@@ -325,14 +321,15 @@ async def test_large_answers_starved_a_watch_on_the_same_connection() -> None:
     """etcd 15402. All streams share a window that the client opens, however much data some of them have."""
     begun = asyncio.Event()
 
-    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["path"] == "/large":
-            await plain(bytes(1 << 20))(scope, receive, send)
+    async def answer(exchange: Exchange) -> None:
+        if exchange.request.path == "/large":
+            await plain(bytes(1 << 20))(exchange)
             return
-        await send({"type": "http.response.start", "status": 200, "headers": []})
+        exchange.start(200, ())
         await begun.wait()
-        await send({"type": "http.response.body", "body": b"event", "more_body": True})
-        await wait(scope, receive, send)
+        exchange.write(b"event")
+        await exchange.drain()
+        await wait(exchange)
 
     client = Client(App(answer), settings=[(frames.INITIAL_WINDOW_SIZE, MAX)])
     ask = [(name, "/large" if name == ":path" else value) for name, value in GET]
@@ -349,11 +346,12 @@ async def test_a_response_that_never_waits_yields_to_the_event_loop() -> None:
     """Neither a window nor the socket makes the application wait."""
     chunk = b"x" * (128 << 10)
 
-    async def much(scope: Scope, receive: Receive, send: Send) -> None:
-        await send({"type": "http.response.start", "status": 200, "headers": []})
+    async def much(exchange: Exchange) -> None:
+        exchange.start(200, ())
         for _ in range(100):
-            await send({"type": "http.response.body", "body": chunk, "more_body": True})
-        await send({"type": "http.response.body", "body": chunk})
+            exchange.write(chunk)
+            await exchange.drain()
+        exchange.end(chunk)
 
     app = App(much)
     client = Client(app, settings=[(frames.INITIAL_WINDOW_SIZE, MAX)])
@@ -482,9 +480,9 @@ async def test_a_client_that_ignores_the_ping_gets_the_final_goaway_later() -> N
 async def test_requests_after_the_final_goaway_are_ignored() -> None:
     release = asyncio.Event()
 
-    async def held(scope: Scope, receive: Receive, send: Send) -> None:
+    async def held(exchange: Exchange) -> None:
         await release.wait()
-        await plain(b"ok")(scope, receive, send)
+        await plain(b"ok")(exchange)
 
     app = App(held)
     client = Client(app)
@@ -533,9 +531,9 @@ async def test_a_client_that_sends_goaway_receives_its_responses_and_a_goaway() 
 async def test_a_lost_connection_is_closed_after_its_requests_have_ended() -> None:
     release = asyncio.Event()
 
-    async def tidy(scope: Scope, receive: Receive, send: Send) -> None:
+    async def tidy(exchange: Exchange) -> None:
         try:
-            await wait(scope, receive, send)
+            await wait(exchange)
         finally:
             await release.wait()
 
@@ -571,10 +569,9 @@ async def test_requests_reset_in_the_same_read_never_start() -> None:
 
 
 async def test_long_response_headers_are_not_cached() -> None:
-    async def long(scope: Scope, receive: Receive, send: Send) -> None:
-        headers = [(b"echo", scope["raw_path"])]
-        await send({"type": "http.response.start", "status": 200, "headers": headers})
-        await send({"type": "http.response.body"})
+    async def long(exchange: Exchange) -> None:
+        exchange.start(200, ((b"echo", exchange.request.path.encode()),))
+        exchange.end()
 
     client = Client(App(long))
     before = frames.cached_header_block.cache_info().currsize
@@ -587,9 +584,10 @@ async def test_long_response_headers_are_not_cached() -> None:
 async def test_the_body_callback_runs_in_the_iteration_that_receives_the_data() -> None:
     taken: list[tuple[bytes, bool]] = []
 
-    async def fed(scope: Scope, receive: Receive, send: Send) -> None:
-        scope["extensions"][DIRECT].on_body(lambda data, last: taken.append((data, last)))
-        await wait(scope, receive, send)
+    async def fed(exchange: Exchange) -> None:
+        assert isinstance(exchange, Stream)
+        exchange.on_body(lambda data, last: taken.append((data, last)))
+        await wait(exchange)
 
     app = App(fed)
     client = Client(app)

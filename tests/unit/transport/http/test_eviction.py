@@ -9,8 +9,9 @@ from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.connections import CONNECTION_BYTES, ConnectionBudget
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import READ_SECONDS, STALLED_SECONDS, Limits
-from raftkv.transport.http import ServerLoad, frames
-from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.http import frames
+from raftkv.transport.http.exchange import Exchange
+from tests.support.budgets import server_load
 from tests.unit.transport.http.memory import GET, POST, App, Client, plain, run_iterations, wait
 
 pytestmark = pytest.mark.loop("virtual")
@@ -25,14 +26,14 @@ async def connect(*sizes: int, connection_window: int = 1 << 30) -> Client:
     """Open streams whose responses have these sizes, and are not read. A size of 0 is a quiet watch."""
     responses = [plain(bytes(size)) if size else wait for size in sizes]
 
-    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-        await responses.pop(0)(scope, receive, send)
+    async def answer(exchange: Exchange) -> None:
+        await responses.pop(0)(exchange)
 
     budget = ConnectionBudget(MemoryBudget(Limits(BUDGET, BUDGET // 8)), 10)
     account = budget.open(("port", "proxy"), lambda: client.transport.abort())
     budget.promote(account, Trust.CLIENT)
     settings = [(frames.INITIAL_WINDOW_SIZE, WINDOW)]
-    client = Client(App(answer), settings=settings, load=ServerLoad(budget.memory), account=account)
+    client = Client(App(answer), settings=settings, load=server_load(budget.memory), account=account)
     if connection_window:
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 0, connection_window))
     for number, size in enumerate(sizes):

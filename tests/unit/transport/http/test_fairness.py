@@ -19,7 +19,9 @@ from raftkv.load.policy import (
     REQUEST_COST,
 )
 from raftkv.system.listening import listen
-from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
+from raftkv.transport.http import connection, frames
+from tests.support.budgets import server_load
+from tests.support.serving import http_server
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 
@@ -34,7 +36,7 @@ def answered(client: Client) -> int:
 
 
 async def test_floods_share_one_batch_and_take_turns() -> None:
-    load = ServerLoad()
+    load = server_load()
     floods = [Client(App(), load=load) for _ in range(3)]
     for flood in floods:
         flood.send(PING * (FRAMES + 7 * LATER_FRAMES))
@@ -50,7 +52,7 @@ async def test_floods_share_one_batch_and_take_turns() -> None:
 
 
 async def test_a_flood_does_not_delay_other_connections() -> None:
-    load = ServerLoad()
+    load = server_load()
     app = App()
     floods = [Client(App(), load=load) for _ in range(50)]
     other = Client(app, load=load)
@@ -85,7 +87,7 @@ async def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> Non
 
 
 async def test_connections_within_their_budgets_share_a_limit() -> None:
-    app, load = App(), ServerLoad()
+    app, load = App(), server_load()
     clients = [Client(app, load=load) for _ in range(100)]
     for first in (1, 41):
         for client in clients:
@@ -96,7 +98,7 @@ async def test_connections_within_their_budgets_share_a_limit() -> None:
 
 
 async def test_lone_requests_cost_more_than_pings() -> None:
-    load = ServerLoad()
+    load = server_load()
     clients = [Client(App(), load=load) for _ in range(400)]
     await run_iterations(10)
     for client in clients:
@@ -113,7 +115,7 @@ async def test_lone_requests_cost_more_than_pings() -> None:
 
 
 async def test_earlier_work_does_not_add_up_to_a_huge_batch() -> None:
-    load = ServerLoad()
+    load = server_load()
     flood = Client(App(), load=load)
     flood.send(PING * 100_000)
     load.scheduler.received(1_000_000)
@@ -169,8 +171,8 @@ async def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> No
 
 async def test_a_listener_that_uses_up_the_share_does_not_starve_another(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.transport.http.server.ACCEPT_COST", HANDSHAKES.cost)
-    load = ServerLoad()
-    servers = [HttpServer(App(), listen("127.0.0.1", 0), load=load) for _ in range(2)]
+    load = server_load()
+    servers = [http_server(App(), listen("127.0.0.1", 0), load=load) for _ in range(2)]
     async with contextlib.AsyncExitStack() as stack:
         for server in servers:
             stack.push_async_callback(server.stop)
@@ -202,7 +204,7 @@ def test_a_stopping_server_closes_connections_that_are_just_accepted(
     factory = asyncio.new_event_loop if name == "asyncio" else pytest.importorskip("uvloop").new_event_loop
 
     async def scenario(later: int) -> None:
-        server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS)
+        server = http_server(App(), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS)
         await server.start()
         dials = [socket.create_connection(server.address.split(":")) for _ in range(5)]
         for dial in dials:

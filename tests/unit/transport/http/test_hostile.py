@@ -20,8 +20,10 @@ from raftkv.load.connections import ConnectionBudget
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad, Tls, frames, handshakes
 from raftkv.transport.http import server as module
+from tests.support.budgets import server_load
 from tests.support.certificates import Authority, trusting
 from tests.support.paths import ROOT
+from tests.support.serving import http_server
 from tests.unit.transport.http.attacks import ATTACKS, FLOODS
 from tests.unit.transport.http.memory import GET, App, plain, wait
 from tests.unit.transport.http.sockets import (
@@ -231,8 +233,8 @@ async def test_handshakes_that_arrive_together_are_spread_over_iterations(
 async def test_handshakes_count_as_connections(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, they would use up the file descriptors that the member needs itself."""
     monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
-    context, load = secure(tls), ServerLoad()
-    server = HttpServer(
+    context, load = secure(tls), server_load()
+    server = http_server(
         App(wait),
         listen("127.0.0.1", 0),
         grace_seconds=1.0,
@@ -267,7 +269,7 @@ async def test_a_server_without_file_descriptors_accepts_again_later(tls: Tls, m
     plain = listen("127.0.0.1", 0)
     listener = Listener(fileno=plain.detach())
     listener.setblocking(False)
-    server = HttpServer(App(), listener, grace_seconds=1.0, tls=tls)
+    server = http_server(App(), listener, grace_seconds=1.0, tls=tls)
     await server.start()
     assert (await ask_securely(server, secure(tls))).endswith(b"ok\r\n0\r\n\r\n")
     await server.stop()
@@ -382,7 +384,7 @@ async def test_a_thousand_connections(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 async def test_a_stopping_server_does_not_wait_for_a_client_that_never_reads() -> None:
     app = App(plain(b"x" * (1 << 20)))
-    server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=0.5)
+    server = http_server(app, listen("127.0.0.1", 0), grace_seconds=0.5)
     await server.start()
     async with connect(server) as deaf:
         large = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 1 << 30)])

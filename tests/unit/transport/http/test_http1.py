@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftkv.transport.http import http1
-from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.http.exchange import Exchange
 from tests.unit.transport.http.http1_client import Client
 from tests.unit.transport.http.memory import (
     App,
@@ -157,7 +157,7 @@ async def test_responses_without_a_body(method: bytes, status: int) -> None:
 async def test_forms_of_a_request_target(target: bytes, path: str, query: bytes) -> None:
     app = App()
     await Client(app).ask(GET.replace(b" / ", b" " + target + b" "))
-    assert (app.requests[0]["path"], app.requests[0]["query_string"]) == (path, query)
+    assert (app.requests[0].path, app.requests[0].query) == (path, query)
 
 
 async def test_expect_100_continue() -> None:
@@ -173,9 +173,9 @@ async def test_expect_100_continue() -> None:
 async def test_an_unread_body_pauses_reading() -> None:
     release = asyncio.Event()
 
-    async def late(scope: Scope, receive: Receive, send: Send) -> None:
+    async def late(exchange: Exchange) -> None:
         await release.wait()
-        await read_all(scope, receive, send)
+        await read_all(exchange)
 
     client = Client(App(late))
     client.connection.data_received(post(bytes(20 << 20))[:200])
@@ -197,9 +197,9 @@ async def test_an_unread_body_pauses_reading() -> None:
 async def test_pipelined_requests_pause_reading() -> None:
     release = asyncio.Event()
 
-    async def late(scope: Scope, receive: Receive, send: Send) -> None:
+    async def late(exchange: Exchange) -> None:
         await release.wait()
-        await plain(b"ok")(scope, receive, send)
+        await plain(b"ok")(exchange)
 
     client = Client(App(late))
     sent = 0
@@ -216,11 +216,11 @@ async def test_pipelined_requests_pause_reading() -> None:
 async def test_a_client_has_a_limited_share_of_an_iteration() -> None:
     chunks = 0
 
-    async def counting(scope: Scope, receive: Receive, send: Send) -> None:
+    async def counting(exchange: Exchange) -> None:
         nonlocal chunks
-        while (event := await receive())["more_body"]:
-            chunks = max(chunks, len(event["body"]))
-        await plain(b"ok")(scope, receive, send)
+        while (body := await exchange.read()) and not exchange.request_ended:
+            chunks = max(chunks, len(body))
+        await plain(b"ok")(exchange)
 
     client = Client(App(counting))
     head = b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -244,9 +244,9 @@ async def test_a_client_that_disconnects_cancels_its_request() -> None:
 async def test_a_connection_that_shuts_down_responds_before_it_closes() -> None:
     release = asyncio.Event()
 
-    async def late(scope: Scope, receive: Receive, send: Send) -> None:
+    async def late(exchange: Exchange) -> None:
         await release.wait()
-        await plain(b"ok")(scope, receive, send)
+        await plain(b"ok")(exchange)
 
     client, idle = Client(App(late)), Client(App(plain(b"ok")))
     await idle.ask(GET)

@@ -6,8 +6,7 @@ import random
 import pytest
 
 from raftkv.load.policy import ITERATION_BYTES
-from raftkv.transport.http import ServerLoad, frames
-from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.http import frames
 from raftkv.transport.http.connection import (
     BDP_PING_SECONDS,
     BDP_SAMPLE_BYTES,
@@ -16,7 +15,9 @@ from raftkv.transport.http.connection import (
     IDLE_BDP_PING_SECONDS,
     SECOND_BDP_PING_SECONDS,
 )
+from raftkv.transport.http.exchange import Exchange
 from raftkv.transport.http.http2 import _WRITE_BYTES
+from tests.support.budgets import server_load
 from tests.unit.transport.http.memory import GET, App, Client, plain, run_iterations
 
 
@@ -58,12 +59,13 @@ async def test_a_write_exceeds_its_limit_by_at_most_one_frame() -> None:
 
 @pytest.mark.parametrize(("requests", "portions"), [(0, 1), (32, 3), (100, 7)])
 async def test_the_share_of_a_large_response_grows_with_other_requests(requests: int, portions: int) -> None:
-    async def endless(scope: Scope, receive: Receive, send: Send) -> None:
-        await send({"type": "http.response.start", "status": 200, "headers": []})
+    async def endless(exchange: Exchange) -> None:
+        exchange.start(200, ())
         while True:
-            await send({"type": "http.response.body", "body": bytes(ITERATION_BYTES // 4), "more_body": True})
+            exchange.write(bytes(ITERATION_BYTES // 4))
+            await exchange.drain()
 
-    load = ServerLoad()
+    load = server_load()
     reader = Client(App(endless), settings=[(frames.INITIAL_WINDOW_SIZE, 1 << 30)], load=load)
     reader.send(frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30), reader.headers(1, GET))
     busy, streams = Client(App(), load=load), iter(range(1, 1 << 20, 2))

@@ -9,13 +9,14 @@ from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import CALL_BYTES, FRAMES_PER_WORK, MAX_OUTPUT_BYTES, READ_SECONDS, Limits
 from raftkv.server.config import Config
 from raftkv.system.listening import listen
-from raftkv.transport.http import HttpServer, ServerLoad, connection, frames
+from raftkv.transport.http import connection, frames
 from raftkv.transport.http import limits as http_limits
-from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.http.exchange import Exchange
 from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.http2 import MAX_BLOCK_FRAMES
-from raftkv.transport.http.requests import MAX_CACHE_BYTES
-from tests.support.budgets import unlimited_account
+from raftkv.transport.http.requests import MAX_CACHE_BYTES, ConnectionInfo
+from tests.support.budgets import server_load, unlimited_account
+from tests.support.serving import http_server
 from tests.unit.transport.http.memory import GET, App, Client, Transport, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (
     HANDSHAKE,
@@ -108,7 +109,7 @@ def held(client: Client) -> int:
 
 @pytest.mark.loop("virtual")
 async def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not() -> None:
-    load = ServerLoad()
+    load = server_load()
     client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
     client.send(client.headers(1, GET), client.headers(3, GET))
     await run_iterations()
@@ -131,8 +132,8 @@ async def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not() -> N
 @pytest.mark.deadline(60)
 async def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftkv.transport.http.stream.READ_SECONDS", 0.2)
-    load = ServerLoad()
-    server = HttpServer(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load)
+    load = server_load()
+    server = http_server(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load)
     await server.start()
     async with connect(server) as wild:
         closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
@@ -149,7 +150,7 @@ async def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.deadline(60)
 async def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
-    load = ServerLoad()
+    load = server_load()
     client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
     client.send(client.headers(1, GET), client.headers(3, GET))
     await run_iterations()
@@ -162,7 +163,7 @@ async def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
 @pytest.mark.parametrize("name", ["x", "grpc-timeout"])
 @pytest.mark.deadline(60)
 async def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
-    load, large = ServerLoad(MemoryBudget(Limits(150_000))), [*GET, (name, "1" * 10_000)]
+    load, large = server_load(MemoryBudget(Limits(150_000))), [*GET, (name, "1" * 10_000)]
     client = Client(App(wait), load=load)
     for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
         client.send(client.headers(stream, headers))
@@ -252,10 +253,11 @@ async def test_pings_after_data_are_allowed() -> None:
     """A watch sends an event occasionally, and the client answers each with a WINDOW_UPDATE and a ping."""
     events: asyncio.Queue[bytes] = asyncio.Queue()
 
-    async def watch(scope: Scope, receive: Receive, send: Send) -> None:
-        await send({"type": "http.response.start", "status": 200, "headers": []})
+    async def watch(exchange: Exchange) -> None:
+        exchange.start(200, ())
         while True:
-            await send({"type": "http.response.body", "body": await events.get(), "more_body": True})
+            exchange.write(await events.get())
+            await exchange.drain()
 
     client = Client(App(watch), ping_seconds=5.0)
     client.send(client.headers(1, GET), ping())
@@ -320,7 +322,7 @@ async def test_pings_may_be_slightly_early() -> None:
 
 @pytest.mark.deadline(60)
 async def test_a_ping_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=1.0, ping_seconds=5.0)
+    server = http_server(App(), listen("127.0.0.1", 0), grace_seconds=1.0, ping_seconds=5.0)
     await server.start()
     async with connect(server) as wild:
         reading = asyncio.create_task(read_to_end(wild))
@@ -335,7 +337,9 @@ async def test_a_ping_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch)
 async def test_a_pipelined_request_waits_until_the_socket_has_taken_the_previous_response() -> None:
     transport, account = Transport(), unlimited_account()
     transport.stuck = True
-    transport.protocol = Http1(App(plain(bytes(300_000))), transport, lambda _: None, lambda _: None, "", account)
+    transport.protocol = Http1(
+        App(plain(bytes(300_000))), transport, ConnectionInfo(account), lambda _: None, lambda _: None
+    )
     transport.protocol.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 2)
     await run_iterations()
     assert transport.written.count(b"200 OK") == 1

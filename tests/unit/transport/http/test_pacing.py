@@ -18,9 +18,10 @@ from raftkv.load.policy import (
     Limits,
 )
 from raftkv.protocol.status import Code
-from raftkv.transport.grpc import App as GrpcApp
 from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.http import ServerLoad, frames
+from tests.support.budgets import server_load
+from tests.support.serving import grpc_app
 from tests.unit.transport.http.memory import GET, POST, App, Client, run_iterations, wait
 
 pytestmark = pytest.mark.deadline(90)
@@ -47,7 +48,7 @@ async def read_crowd(load: ServerLoad) -> None:
 
 async def test_streams_start_and_end_in_slices() -> None:
     app = App(wait)
-    clients = crowd(app, ServerLoad())
+    clients = crowd(app, server_load())
     while (before := len(app.requests)) < CLIENTS:
         await run_iterations(1)
         assert len(app.requests) - before <= PER_ITERATION
@@ -61,7 +62,7 @@ async def test_streams_start_and_end_in_slices() -> None:
 
 
 async def test_the_streams_of_one_lost_connection_end_in_slices() -> None:
-    app = GrpcApp({"/s/Plain": (method := Method.client_stream(read_forever))})
+    app = grpc_app({"/s/Plain": (method := Method.client_stream(read_forever))})
     client, streams = Client(app), 3 * SLICE_CALLS
     client.send(*[client.headers(2 * number + 1, call("/s/Plain"), end=False) for number in range(streams)])
     while method.calls.started < streams:
@@ -83,7 +84,7 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
             handled.append(await anext(requests))
 
     method = Method.client_stream(handle)
-    app = GrpcApp({"/s/Plain": method}, load=load)
+    app = grpc_app({"/s/Plain": method}, load=load)
     clients = [Client(app, load=load) for _ in range(CLIENTS)]
     for client in clients:
         client.send(client.headers(1, call("/s/Plain"), end=False))
@@ -97,9 +98,9 @@ async def send_bursts(load: ServerLoad) -> list[bytes]:
 @pytest.mark.parametrize("busy", [False, True])
 @pytest.mark.parametrize("streams", [1, 50])
 async def test_a_socket_read_pays_for_each_data_frame_but_at_least_the_minimum(streams: int, busy: bool) -> None:
-    load, ids = ServerLoad(), range(1, 2 * streams, 2)
+    load, ids = server_load(), range(1, 2 * streams, 2)
     method = Method.client_stream((lambda *_: asyncio.Event().wait()) if busy else read_forever)
-    client = Client(GrpcApp({"/s/Plain": method}, load=load), load=load)
+    client = Client(grpc_app({"/s/Plain": method}, load=load), load=load)
     client.send(*[client.headers(stream, call("/s/Plain"), end=False) for stream in ids])
     await run_iterations()
     for _ in range(2):
@@ -113,7 +114,7 @@ async def test_a_socket_read_pays_for_each_data_frame_but_at_least_the_minimum(s
 
 
 async def test_many_messages_on_many_streams_are_spread_over_iterations() -> None:
-    handled = await send_bursts(ServerLoad())
+    handled = await send_bursts(server_load())
     await run_iterations(1)
     assert len(handled) <= 2 * 200, "the share of an idle group, and its first renewal"
     while (before := len(handled)) < 50 * CLIENTS:
@@ -123,7 +124,7 @@ async def test_many_messages_on_many_streams_are_spread_over_iterations() -> Non
 
 
 async def test_splitting_bursts_counts_as_work_for_new_data() -> None:
-    load = ServerLoad()
+    load = server_load()
     handled = await send_bursts(load)
     assert load.scheduler.input.waiting
     while len(handled) < 50 * CLIENTS:
@@ -131,7 +132,7 @@ async def test_splitting_bursts_counts_as_work_for_new_data() -> None:
 
 
 async def test_new_data_overtakes_bursts_of_messages() -> None:
-    load = ServerLoad()
+    load = server_load()
     other = Client(App(), load=load)
     handled = await send_bursts(load)
     await run_iterations(3)
@@ -144,7 +145,7 @@ async def test_new_data_overtakes_bursts_of_messages() -> None:
 
 
 async def test_complete_requests_overtake_waiting_streams() -> None:
-    load = ServerLoad()
+    load = server_load()
     app = App(wait)
     clients = crowd(app, load)
     await read_crowd(load)
@@ -171,7 +172,7 @@ async def read_forever(requests: Requests, context: Context) -> bytes:
 
 @pytest.mark.parametrize("second", ["urgent", "large"])
 async def test_an_urgent_or_large_request_overtakes_waiting_streams_and_keeps_its_order(second: str) -> None:
-    load, app = ServerLoad(urgent_paths=frozenset({"/urgent"})), App(wait)
+    load, app = server_load(urgent_paths=frozenset({"/urgent"})), App(wait)
     crowd(App(wait), load)
     await read_crowd(load)
     client = Client(app, load=load)
@@ -180,16 +181,16 @@ async def test_an_urgent_or_large_request_overtakes_waiting_streams_and_keeps_it
     if second == "large":
         client.send(frames.frame(frames.DATA, 0, 3, bytes(MAX_PACED_BYTES + 1)))
     await run_iterations(1)
-    assert [scope["path"] for scope in app.requests] == ["/first", f"/{second}"]
+    assert [request.path for request in app.requests] == ["/first", f"/{second}"]
     while load.scheduler.streams.waiting:
         await run_iterations(1)
     assert len(app.requests) == 2
 
 
 async def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> None:
-    load = ServerLoad(urgent_paths=frozenset({"/s/Urgent"}))
+    load = server_load(urgent_paths=frozenset({"/s/Urgent"}))
     methods = {path: Method.client_stream(read_forever) for path in ("/s/Plain", "/s/Urgent")}
-    app = GrpcApp(methods, load=load)
+    app = grpc_app(methods, load=load)
     client = Client(app, load=load)
     client.send(client.headers(1, call("/s/Plain"), end=False), client.headers(3, call("/s/Urgent"), end=False))
     await run_iterations()
@@ -203,8 +204,8 @@ async def test_a_drain_ends_urgent_streams_without_waiting_for_the_others() -> N
 
 
 async def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
-    load = ServerLoad(MemoryBudget(Limits(1000)))
-    client = Client(GrpcApp({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
+    load = server_load(MemoryBudget(Limits(1000)))
+    client = Client(grpc_app({"/s/Plain": Method.client_stream(read_forever)}, load=load), load=load)
     client.send(client.headers(1, call("/s/Plain"), end=False))
     await run_iterations()
     load.memory.reserve(1 << 20)
@@ -215,7 +216,7 @@ async def test_a_partial_message_at_the_limit_ends_only_its_stream() -> None:
 
 
 async def test_complete_requests_wait_for_their_turn_if_their_path_is_paced() -> None:
-    app, load = App(), ServerLoad(paced_paths=frozenset({"/"}))
+    app, load = App(), server_load(paced_paths=frozenset({"/"}))
     for _ in range(CLIENTS):
         client = Client(app, load=load)
         client.send(client.headers(1, GET))

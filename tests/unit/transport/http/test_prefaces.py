@@ -5,6 +5,7 @@ import pytest
 from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.transport.http import ServerLoad, frames
 from raftkv.transport.http.prefaces import MAX_WITHHELD_BYTES
+from tests.support.budgets import server_load
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, run_iterations
 
 PING = frames.frame(frames.PING, 0, 0, bytes(8))
@@ -12,7 +13,7 @@ PING = frames.frame(frames.PING, 0, 0, bytes(8))
 
 @pytest.fixture
 def load() -> ServerLoad:
-    load = ServerLoad()
+    load = server_load()
     load.prefaces.withhold()
     return load
 
@@ -61,7 +62,7 @@ async def test_the_preface_comes_before_goaway(load: ServerLoad, cause: str) -> 
 
 
 async def test_ready_connections_are_sent_away_and_closed_ones_forgotten() -> None:
-    load = ServerLoad()
+    load = server_load()
     client = Client(App(), load=load)
     load.prefaces.withhold()
     assert frames.GOAWAY in await kinds(client)

@@ -11,6 +11,7 @@ import pytest
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, Tls, frames
 from tests.support.certificates import Authority, trusting
+from tests.support.serving import http_server
 from tests.unit.transport.http.memory import GET, App, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, read_to_end, serving
 from tests.unit.transport.http.tls_server import tell_user
@@ -29,7 +30,7 @@ async def start(authority: Authority | None, grace_seconds: float) -> HttpServer
     if authority is not None:
         certificate, key = authority.issue("server")
         tls = Tls(certificate=certificate, key=key)
-    server = HttpServer(tell_user, listen("127.0.0.1", 0), grace_seconds=grace_seconds, tls=tls)
+    server = http_server(App(tell_user), listen("127.0.0.1", 0), grace_seconds=grace_seconds, tls=tls)
     await server.start()
     return server
 

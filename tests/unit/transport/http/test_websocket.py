@@ -4,6 +4,8 @@ import pytest
 
 from raftkv.transport.http import websocket
 from raftkv.transport.http.http1 import Http1
+from raftkv.transport.http.requests import ConnectionInfo
+from tests.support.budgets import unlimited_account
 from tests.unit.transport.http.memory import App, Transport, run_iterations
 from tests.unit.transport.http.websocket_frames import UPGRADE, accept, frame
 
@@ -12,7 +14,9 @@ pytestmark = pytest.mark.deadline(90)
 
 async def opened(app: App) -> Transport:
     transport = Transport()
-    transport.protocol = Http1(app, transport, lambda socket: None, lambda connection: None)
+    transport.protocol = Http1(
+        app, transport, ConnectionInfo(unlimited_account()), lambda socket: None, lambda connection: None
+    )
     transport.protocol.data_received(UPGRADE)
     await run_iterations()
     assert transport.written.startswith(b"HTTP/1.1 101 ")

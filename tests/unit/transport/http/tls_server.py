@@ -7,21 +7,21 @@ from collections.abc import AsyncIterator
 
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, Tls
-from raftkv.transport.http.asgi import CERTIFICATE_USER, Receive, Scope, Send
+from raftkv.transport.http.exchange import Exchange, respond
 from raftkv.transport.http.tls import ListenerTls
+from tests.support.serving import http_server
+from tests.unit.transport.http.memory import App
 
 WAIT_SECONDS = 90.0
 
 
-async def tell_user(scope: Scope, receive: Receive, send: Send) -> None:
-    body = b"user=" + scope[CERTIFICATE_USER].encode()
-    await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"%d" % len(body))]})
-    await send({"type": "http.response.body", "body": body})
+async def tell_user(exchange: Exchange) -> None:
+    respond(exchange, 200, b"user=" + exchange.request.connection.certificate_user.encode(), ())
 
 
 @contextlib.asynccontextmanager
 async def serving(tls: Tls | ListenerTls) -> AsyncIterator[HttpServer]:
-    server = HttpServer(tell_user, listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
+    server = http_server(App(tell_user), listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
     await server.start()
     try:
         yield server

@@ -9,11 +9,10 @@ from typing import Any
 import pytest
 
 from raftkv.system.listening import listen
-from raftkv.transport.grpc import App
-from raftkv.transport.http import HttpServer
 from raftkv.transport.peer import happy_eyeballs, resolver
 from raftkv.transport.peer.connection import Dialer, UnaryConnection
 from raftkv.transport.peer.resolver import Resolver
+from tests.support.serving import grpc_app, http_server
 
 WAIT_SECONDS = 90.0
 
@@ -69,7 +68,7 @@ async def test_a_silent_address_is_not_waited_for_and_is_tried_last_afterwards(
     dial = Dialer()
     listener = listen("127.0.0.1", 0)
     port = listener.getsockname()[1]
-    server = HttpServer(App({}), listener, grace_seconds=1.0)
+    server = http_server(grpc_app({}), listener, grace_seconds=1.0)
     await server.start()
     # A listener whose backlog is full drops further packets.
     with (

@@ -17,12 +17,12 @@ from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
 from raftkv.system.listening import listen
-from raftkv.transport.grpc import App, Context, Method, Requests
-from raftkv.transport.http import HttpServer
+from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.peer import codec, snapshot
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.paths import SNAPSHOT
 from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
+from tests.support.serving import grpc_app, http_server
 
 MESSAGE = InstallSnapshot(
     sender=1, to=2, term=7, metadata=SnapshotMetadata(index=90, term=6, conf_state=ConfState(voters=(1, 2, 3)))
@@ -80,8 +80,8 @@ async def receiver(*, member_id: int = 2) -> AsyncIterator[tuple[str, list[Sink]
         return service.receive(parts, admitting(1), member_id)
 
     listener = listen("127.0.0.1", 0)
-    app = App({SNAPSHOT: Method.bidi(receive)}, max_receive_bytes=1 << 30)
-    server = HttpServer(app, listener, max_concurrent_streams=100)
+    app = grpc_app({SNAPSHOT: Method.bidi(receive)}, max_receive_bytes=1 << 30)
+    server = http_server(app, listener, max_concurrent_streams=100)
     await server.start()
     try:
         async with asyncio.timeout(BOUND_SECONDS):

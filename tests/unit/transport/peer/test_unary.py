@@ -15,14 +15,15 @@ import pytest
 
 from raftkv.protocol.status import StatusError
 from raftkv.system.listening import listen
-from raftkv.transport.grpc import App, Context, Method
-from raftkv.transport.http import HttpServer, Tls, frames
+from raftkv.transport.grpc import Context, Method
+from raftkv.transport.http import Tls, frames
 from raftkv.transport.http.tls import DialTls
 from raftkv.transport.peer import connection
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO, PeerAuthenticator
 from raftkv.transport.peer.connection import Dialer, PeerConnection, UnaryConnection
 from raftkv.transport.peer.unary import ConnectionPool
 from tests.support.certificates import Authority
+from tests.support.serving import grpc_app, http_server
 from tests.support.waiting import until
 from tests.unit.transport.http.memory import Transport
 
@@ -337,7 +338,7 @@ async def member(tls: Tls | None) -> AsyncIterator[str]:
     async def answer(request: bytes, context: Context) -> bytes:
         return request + b" " + " ".join(context.metadata[name] for name in (CLUSTER_ID, FROM, TO)).encode()
 
-    server = HttpServer(App({METHOD: Method.unary(answer)}), listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
+    server = http_server(grpc_app({METHOD: Method.unary(answer)}), listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
     await server.start()
     try:
         async with asyncio.timeout(WAIT_SECONDS):
@@ -440,7 +441,7 @@ async def test_a_reset_during_a_request_is_not_answered_with_a_reset() -> None:
 async def test_a_url_with_the_wrong_scheme_is_explained(tmp_path: Path, scheme: str, cause: str) -> None:
     certificate, key = Authority(tmp_path).issue("server")
     tls = Tls(certificate=certificate, key=key) if scheme == "http" else None
-    server = HttpServer(App({}), listen("127.0.0.1", 0), tls=tls, grace_seconds=1.0)
+    server = http_server(grpc_app({}), listen("127.0.0.1", 0), tls=tls, grace_seconds=1.0)
     await server.start()
     try:
         with contextlib.closing(UnaryConnection("peer")) as opened, pytest.raises(ConnectionError, match=cause):

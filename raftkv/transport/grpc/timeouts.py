@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from raftkv.load.policy import BODY_SECONDS
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.http.asgi import Receive
+from raftkv.transport.http.exchange import Exchange
 
 MAX_DISCARDED_BYTES = 1 << 20
 
@@ -44,17 +44,10 @@ async def in_time(deadline: float, part: Awaitable[T]) -> T:
         raise StatusError(Code.DEADLINE_EXCEEDED, text) from None
 
 
-def with_body_deadline(receive: Receive) -> Receive:
-    """Limit the time in which the body of a unary request must arrive."""
-    deadline = body_deadline()
-    return lambda: in_time(deadline, receive())
-
-
-async def discard_body(receive: Receive) -> None:
+async def discard_body(exchange: Exchange) -> None:
     """Read and discard a request, up to a limit, because clients treat an early response as an error."""
     deadline, size, more = body_deadline(), 0, True
     with contextlib.suppress(StatusError):
         while more and size < MAX_DISCARDED_BYTES:
-            event = await in_time(deadline, receive())
-            size += len(event.get("body", b""))
-            more = event.get("more_body", False)
+            size += len(await in_time(deadline, exchange.read()))
+            more = not exchange.request_ended
