@@ -19,7 +19,7 @@ from raftkv.server.assembly import publish
 from raftkv.server.member import lifecycle
 from raftkv.server.member.states import State
 from raftkv.store.engine import MANIFEST
-from raftkv.tools.simulation.calls import ClientConnection, Exchange, Metadata
+from raftkv.tools.simulation.calls import ClientCall, ClientConnection, Metadata
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import REPAIRS, Options
@@ -43,7 +43,7 @@ class Call:
         self.responses: list[bytes] = []
         self.status: tuple[int | None, str] | None = None
         self._cluster, self._streams = cluster, path in (WATCH, KEEP_ALIVE)
-        self._exchange = Exchange(cluster.caller(-1), 0, path, self.responses.append, self._end, metadata=metadata)
+        self._exchange = ClientCall(cluster.caller(-1), 0, path, self.responses.append, self._end, metadata=metadata)
         self.send(request)
 
     def send(self, request: Message | None) -> None:

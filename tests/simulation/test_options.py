@@ -49,6 +49,8 @@ FEATURES: dict[str, Callable[[Options], bool]] = {
     "rejoins": lambda options: bool(REJOINS & options.faults),
     "repairs": lambda options: options.repairs,
     "changes of roles": lambda options: options.roles,
+    "clients of the JSON gateway": lambda options: options.json,
+    "split requests": lambda options: options.split_requests,
     "overload": lambda options: "overload" in options.faults,
     "a long stall": lambda options: "long-stall" in options.faults,
     "the leader's death": lambda options: options.faults & {"leader-death", "long-stall"} == {"leader-death"},

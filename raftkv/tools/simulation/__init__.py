@@ -18,7 +18,7 @@ The simulated cluster:
     disk            a disk that loses unsynced data in a power failure
     network         links between members and clients
     sockets         connections over these links, which the real HTTP/2 server reads
-    calls           gRPC calls over these connections
+    calls           calls over these connections, as gRPC or JSON (`codecs`)
     transport       the Raft messages, calls and snapshots of one member
     hardware        the volumes of one machine, their speed and their faults
     threads         jobs that take virtual time
@@ -42,6 +42,7 @@ Checks:
     invariants      the safety properties of Raft
     durability      what members do with entries that their disks lack, according to `observed_wal`
     replay          the expected state, which follows from the committed log
+    answers         whether the responses of a call answer its requests
     liveness        the rule that says when a cluster must recover by itself
     rejoin_checks   when a leader may replace a member
     repair_checks   what a repair must preserve

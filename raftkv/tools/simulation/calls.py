@@ -1,16 +1,18 @@
-"""A minimal gRPC client for the simulated network. The member's side is the production code (`sockets`)."""
+"""An HTTP/2 client for the simulated network. The member's side is the production code (`sockets`).
+
+It checks the frames of each response, `codecs` its format, and `answers` its messages (I61).
+"""
 
 import asyncio
-import struct
 from collections.abc import Callable, Sequence
 from functools import partial
-from urllib.parse import unquote
 
 from raftkv.protocol.status import Code, StatusError
+from raftkv.tools.simulation.answers import Answers
+from raftkv.tools.simulation.codecs import Codec, Fields, GrpcCodec, JsonCodec, require
 from raftkv.tools.simulation.network import Channel, SimulatedNetwork
 from raftkv.tools.simulation.scheduler import ProcessLoop, ScheduledEvent
 from raftkv.tools.simulation.sockets import Server, ServerSocket
-from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.http import frames
 from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.hpack import Decoder
@@ -20,7 +22,6 @@ WINDOW_BYTES = 64 << 10
 """Size of the flow-control window for the responses of one call."""
 SNAPSHOT_SECONDS = 20.0
 """Time without a response after which the call of a snapshot counts as broken. It stands in for pings."""
-_PREFIX = struct.Struct(">BI")
 _MAX_BYTES = 1 << 30
 _HEADERS = ((b":method", b"POST"), (b":scheme", b"http"))
 
@@ -59,8 +60,10 @@ class ClientConnection:
         self._unsent += frames.number_frame(frames.WINDOW_UPDATE, 0, frames.MAX_WINDOW - frames.DEFAULT_WINDOW)
         self.window_bytes = window_bytes
         self._last_stream = -1
-        self.calls: dict[int, Exchange] = {}
+        self.calls: dict[int, ClientCall] = {}
         """The open calls, by the IDs of their streams."""
+        self._answered: dict[int, str] = {}
+        """The paths of the calls whose responses are complete, by the IDs of their streams."""
         self.closed = False
         self.is_ready = False
         """Whether the member's SETTINGS have arrived, for which real gRPC clients wait before their first call."""
@@ -75,7 +78,7 @@ class ClientConnection:
         else:
             self._socket = ServerSocket(server.ports[port], self._down, partial(self._caller.loop.run_in, self._read))
 
-    def open_stream(self, call: "Exchange", headers: Headers) -> int:
+    def open_stream(self, call: "ClientCall", headers: Headers) -> int:
         """Return the ID of a new stream. As with real clients, its headers share a write with its first message."""
         self._last_stream += 2
         self.calls[self._last_stream] = call
@@ -115,7 +118,13 @@ class ClientConnection:
                 assert not any(data[end - size + 4 : end]), f"the member reports an error: {data[end - size : end]!r}"
                 self.goes_away = True
             self.is_ready = self.is_ready or kind == frames.SETTINGS
+            require(size <= frames.FRAME_BYTES and stream <= self._last_stream + 1, "HTTP/2", "has an invalid frame")
+            is_response = kind in (frames.HEADERS, frames.DATA)
+            if is_response and stream in self._answered:
+                require(False, self._answered[stream], "responds after the end of its stream")
             if (call := self.calls.get(stream)) is not None:
+                if is_response and flags & frames.END_STREAM:
+                    self._answered[stream] = call.path
                 call.receive(kind, flags, data[end - size : end])
 
     def _lose(self, reason: str) -> None:
@@ -124,7 +133,7 @@ class ClientConnection:
             call.end(None, reason)
 
 
-class Exchange:
+class ClientCall:
     """One call.
 
     Invariants:
@@ -142,6 +151,7 @@ class Exchange:
         port: str = "client",
         metadata: Metadata = (),
         connection: ClientConnection | None = None,
+        json: bool = False,
     ) -> None:
         """Open a call, which reaches the member with its first request.
 
@@ -154,24 +164,38 @@ class Exchange:
             port: `client` or `peer`.
             metadata: the gRPC metadata of the request.
             connection: an open connection to that port; by default, the call has its own.
+            json: whether the call goes through the JSON gateway.
         """
         self._on_message = on_message
         self._on_end = on_end
         self._owns_connection = connection is None
         self.connection = connection or ClientConnection(caller, target, port, bulk=path == SNAPSHOT)
-        named = [(":path", path), ("content-type", "application/grpc"), *metadata]
+        self.path = path
+        self._codec: Codec = JsonCodec(path) if json else GrpcCodec(path)
+        self._answers = Answers(path)
+        named = [(":path", self._codec.target), ("content-type", self._codec.content_type), *metadata]
         headers = _HEADERS + tuple([(name.encode(), value.encode()) for name, value in named])
         self._id = self.connection.open_stream(self, headers)
-        self._deframer = Deframer(b"", _MAX_BYTES)
+        self._has_headers = False
+        self._window = self.connection.window_bytes
+        """Bytes that the member may still send."""
         self._read_bytes = 0
         """Bytes that have been read, but not returned to the window."""
-        self._held: list[bytes] | None = None
+        self._held: list[tuple[int, list[bytes]]] | None = None
+        """The sizes and the messages of the frames that are not read; None while the client reads."""
         self._over = False
         """Whether the client no longer waits for responses."""
 
-    def send(self, message: bytes, *, last: bool = False) -> None:
-        """Send a request message."""
-        body, parts = _PREFIX.pack(0, len(message)) + message, []
+    def send(self, message: bytes, *, last: bool = False, split: bool = False) -> None:
+        """Send a request message; if `split`, in two writes."""
+        self._answers.sent(message)
+        body = self._codec.encode(message)
+        if split:
+            self._write(body[: len(body) // 2], False)
+        self._write(body[len(body) // 2 :] if split else body, last)
+
+    def _write(self, body: bytes, last: bool) -> None:
+        parts = []
         for start in range(0, len(body), frames.FRAME_BYTES):
             end = start + frames.FRAME_BYTES
             flags = frames.END_STREAM if last and end >= len(body) else 0
@@ -197,37 +221,64 @@ class Exchange:
     def read_on(self) -> None:
         """Read the buffered responses and continue reading."""
         held, self._held = self._held or [], None
-        for body in held:
-            self._take(body)
+        for size, messages in held:
+            self._take(size, messages)
 
     def receive(self, kind: int, flags: int, payload: bytes) -> None:
         """Process a frame of this call's stream."""
+        last = bool(flags & frames.END_STREAM)
         if kind == frames.DATA:
-            self._take(payload)
+            self._receive_data(payload, last)
         elif kind == frames.RST_STREAM:
             code = frames.ErrorCode(int.from_bytes(payload, "big"))
             evicted = code is frames.ErrorCode.INTERNAL_ERROR and self._is_stalled()
             assert evicted or code.name in ("CANCEL", "REFUSED_STREAM"), f"a call ends with {code.name}"
             self.end(None, "the stream is reset")
-        elif kind == frames.HEADERS and flags & frames.END_STREAM:
+        elif kind == frames.HEADERS:
             # The member's header blocks do not depend on each other.
-            status = dict(Decoder(_MAX_BYTES).decode(payload))
-            self.end(int(status[b"grpc-status"]), unquote(status.get(b"grpc-message", b"").decode("latin-1")))
+            self._receive_headers(dict(Decoder(_MAX_BYTES).decode(payload)), last)
+
+    def _receive_headers(self, headers: Fields, last: bool) -> None:
+        if self._has_headers:
+            require(last and b":status" not in headers, self.path, f"has headers twice: {headers}")
+        else:
+            self._has_headers = True
+            self._codec.begin(headers)
+        if last:
+            self._finish(headers)
+
+    def _receive_data(self, body: bytes, last: bool) -> None:
+        require(self._has_headers, self.path, "has data before its headers")
+        self._window -= len(body)
+        require(self._window >= 0, self.path, "exceeds its flow-control window")
+        messages = list(self._codec.feed(body, last))
+        for message in messages:
+            self._answers.received(message)
+        self._take(len(body), messages)
+        if last:
+            self._finish(None)
+
+    def _finish(self, trailers: Fields | None) -> None:
+        code, details = self._codec.end(trailers)
+        if code == Code.OK:
+            self._answers.succeeded()
+        self.end(code, details)
 
     def _is_stalled(self) -> bool:
         return self._held is not None or not self.connection.window_bytes
 
-    def _take(self, body: bytes) -> None:
+    def _take(self, size: int, messages: list[bytes]) -> None:
         if self._over:
             return
         if self._held is not None:
-            self._held.append(body)
+            self._held.append((size, messages))
             return
-        self._read_bytes += len(body)
+        self._read_bytes += size
         if self._read_bytes > self.connection.window_bytes // 4:
             self.connection.write(frames.number_frame(frames.WINDOW_UPDATE, self._id, self._read_bytes))
+            self._window += self._read_bytes
             self._read_bytes = 0
-        for message in self._deframer.feed(body):
+        for message in messages:
             if not self._over:
                 self._on_message(message)
 
@@ -256,7 +307,7 @@ class SnapshotCall:
         self._sent_bytes = 0
         self._broken = False
         self.ended: asyncio.Future[tuple[int | None, str]] = caller.loop.create_future()
-        self._exchange = Exchange(caller, target, SNAPSHOT, self._responded, self._end, "peer", metadata)
+        self._exchange = ClientCall(caller, target, SNAPSHOT, self._responded, self._end, "peer", metadata)
         self._timer = self._start_timer()
 
     def write(self, message: bytes) -> None:
@@ -318,6 +369,8 @@ class SimulatedCaller:
         port: str = "client",
         metadata: Metadata = (),
         connection: ClientConnection | None = None,
+        json: bool = False,
+        split: bool = False,
     ) -> bytes:
         """Make a call, and return its single encoded response.
 
@@ -329,6 +382,8 @@ class SimulatedCaller:
             port: `client` or `peer`.
             metadata: the gRPC metadata of the request.
             connection: an open connection to that port; by default, the call has its own.
+            json: whether the call goes through the JSON gateway.
+            split: whether each request is sent in two writes.
 
         Raises:
             StatusError: the server returned an error.
@@ -341,11 +396,11 @@ class SimulatedCaller:
             if not ended.done():
                 ended.set_result((code, details))
 
-        exchange = Exchange(self, target, path, responses.append, on_end, port, metadata, connection)
+        exchange = ClientCall(self, target, path, responses.append, on_end, port, metadata, connection, json)
         timer = self.loop.call_later(timeout, on_end, None, "no answer in time")
         try:
             for number, request in enumerate(requests, 1):
-                exchange.send(request, last=number == len(requests))
+                exchange.send(request, last=number == len(requests), split=split)
             code, details = await ended
         finally:
             timer.cancel()
@@ -356,7 +411,9 @@ class SimulatedCaller:
             raise ConnectionError(details)
         return responses[0]
 
-    async def try_call(self, target: int, path: str, request: bytes, timeout: float) -> bytes | None:
+    async def try_call(
+        self, target: int, path: str, request: bytes, timeout: float, *, json: bool = False
+    ) -> bytes | None:
         """Make a unary call to a client port. Return the encoded response, or None if the call failed.
 
         Args:
@@ -364,8 +421,9 @@ class SimulatedCaller:
             path: the gRPC method.
             request: the encoded request.
             timeout: seconds to wait for the response.
+            json: whether the call goes through the JSON gateway.
         """
         try:
-            return await self.call(target, path, [request], timeout)
+            return await self.call(target, path, [request], timeout, json=json)
         except (StatusError, ConnectionError):
             return None

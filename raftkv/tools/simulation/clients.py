@@ -18,8 +18,9 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.testing.checkers.history import ClientOperation, FirstAnswer, History, WatchRecord, WatchSegment, marked
 from raftkv.testing.checkers.linearizability import FOREVER, Access
 from raftkv.testing.checkers.responses import LOGGED
-from raftkv.tools.simulation.calls import WINDOW_BYTES, Exchange
+from raftkv.tools.simulation.calls import WINDOW_BYTES, ClientCall
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.codecs import require
 from raftkv.tools.simulation.members import Operator
 from raftkv.tools.simulation.options import MEMBER_CHANGES
 from raftkv.transport.grpc.framing import PREFIX_BYTES
@@ -29,6 +30,7 @@ _AUTH = "/etcdserverpb.Auth/"
 _LEASE = "/etcdserverpb.Lease/"
 RPCS: dict[str, tuple[str, Any]] = {
     "put": (_KV + "Put", rpc_pb2.PutResponse),
+    "json-put": (_KV + "Put", rpc_pb2.PutResponse),
     "delete": (_KV + "DeleteRange", rpc_pb2.DeleteRangeResponse),
     "txn": (_KV + "Txn", rpc_pb2.TxnResponse),
     "read-txn": (_KV + "Txn", rpc_pb2.TxnResponse),
@@ -96,13 +98,16 @@ class Clients:
         for number in range(options.watchers):
             self.watch(100 + number)
         for number in range(options.lockers):
-            self.run(Locker(self, 200 + number).run())
+            self.run(Locker(self, 200 + number, json=options.json).run())
         for number in range(options.renewers):
             self.run(Renewer(self, 250 + number).run())
         for number in range(options.listers):
             self.run(Lister(self, 270 + number).run())
         for number in range(options.agents):
             self.run(Agent(self, 280 + number).run())
+        if options.json:
+            self.run(JsonClient(self, 290, json=True).run())
+            self.watch(291, json=True)
         if options.roles:
             self.run(RoleClient(self, 260).run())
         if MEMBER_CHANGES in options.faults:
@@ -125,9 +130,9 @@ class Clients:
             client = RandomClient(self, CROWD_NUMBER + len(self.tasks))
             self.run(client.run_once(rng.random() * seconds))
 
-    def watch(self, number: int) -> None:
+    def watch(self, number: int, *, json: bool = False) -> None:
         """Start a watcher at the first revision. Call it in the event loop."""
-        watcher = RandomWatcher(self, number)
+        watcher = RandomWatcher(self, number, json=json)
         self.watchers[watcher] = self.cluster.client_loop.create_task(watcher.run())
 
     def purge(self) -> None:
@@ -159,9 +164,11 @@ class Clients:
 
 
 class _Client:
-    def __init__(self, clients: Clients, number: int) -> None:
+    def __init__(self, clients: Clients, number: int, *, json: bool = False) -> None:
         self.clients = clients
         self.number = number
+        self.json = json
+        """Whether it uses the JSON gateway, except for the operations that are marked: JSON has no unknown fields."""
         self.cluster = clients.cluster
         self.rng = random.Random(f"{self.cluster.options.seed}/client/{number}")
         self.caller = self.cluster.caller(-1 - number)
@@ -188,9 +195,9 @@ class _Client:
         operations.append(operation)
         encoded = marked(request, number) if kind in LOGGED else request.SerializeToString()
         path, response = RPCS[kind]
-        answer = b""
+        answer, json, split = b"", self.json and kind not in LOGGED, self.cluster.options.split_requests
         try:
-            answer = await self.caller.call(self.member, path, [encoded], timeout)
+            answer = await self.caller.call(self.member, path, [encoded], timeout, json=json, split=split)
             operation.response = response.FromString(answer)
         except StatusError as error:
             operation.error = error
@@ -211,7 +218,7 @@ class _Client:
         """Renew a lease once. Return its time to live (s), or 0 if it has expired or there was no answer."""
         asked = self.now()
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-        answer = await self.caller.try_call(self.member, KEEP_ALIVE, request, timeout)
+        answer = await self.caller.try_call(self.member, KEEP_ALIVE, request, timeout, json=self.json)
         if answer is None:
             self.member = self.cluster.any_member(self.rng)
             return 0
@@ -401,6 +408,27 @@ class RandomClient(_Client):
             access.answer(operation.returned, operation.response)
 
 
+class JsonClient(RandomClient):
+    """Reads, writes and renews leases through the JSON gateway."""
+
+    async def run(self) -> None:
+        """Perform operations until `Clients.stop`."""
+        methods = (self._get, self._range, self._read_txn, self._lease, self._put_and_read, self._put_and_read)
+        while not self.clients.stopping:
+            await asyncio.sleep(self.rng.expovariate(3.0))
+            await self.rng.choice(methods)()
+
+    async def _put_and_read(self) -> None:
+        """Check a put by reading its revision, because it cannot be recognized in the log."""
+        request = rpc_pb2.PutRequest(key=b"json", value=self.value())
+        put = await self.call("json-put", request)
+        if put.ok:
+            read = await self.call("range", rpc_pb2.RangeRequest(key=b"json", revision=put.response.header.revision))
+            written = [(request.value, put.response.header.revision)]
+            found = [(kv.value, kv.mod_revision) for kv in read.response.kvs] if read.ok else written
+            require(found == written, "/v3/kv/put", "names a revision that does not have its value")
+
+
 class Locker(_Client):
     """Acquires a lock now and then, and writes while it holds it."""
 
@@ -497,7 +525,7 @@ class Agent(_Client):
                 ended.set()
                 stream.close()
 
-        stream = Exchange(self.caller, self.member, KEEP_ALIVE, on_message, lambda code, details: ended.set())
+        stream = ClientCall(self.caller, self.member, KEEP_ALIVE, on_message, lambda code, details: ended.set())
         try:
             while not ended.is_set() and not self.clients.stopping:
                 asked.append(self.now())
@@ -524,7 +552,7 @@ class Reconnector(_Client):
             record("watch", rpc_pb2.WatchResponse.FromString(message).header)
             watching.set()
 
-        stream = Exchange(self.caller, member, WATCH, on_message, lambda code, details: watching.set())
+        stream = ClientCall(self.caller, member, WATCH, on_message, lambda code, details: watching.set())
         stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"none")).SerializeToString())
         timer = asyncio.get_running_loop().call_later(self.TIMEOUT_SECONDS, watching.set)
         request = rpc_pb2.RangeRequest(key=b"none", serializable=True).SerializeToString()
@@ -561,8 +589,8 @@ class RoleClient(_Client):
 class RandomWatcher(_Client):
     """Watches a range over many streams, each of which resumes after the previous one."""
 
-    def __init__(self, clients: Clients, number: int) -> None:
-        super().__init__(clients, number)
+    def __init__(self, clients: Clients, number: int, *, json: bool = False) -> None:
+        super().__init__(clients, number, json=json)
         rng = self.rng
         key, end = rng.choice(((b"k/", b"k0"), (b"\0", b"\0"), (self.key(), b""), (b"k/002", b"k/006")))
         self._request = rpc_pb2.WatchCreateRequest(
@@ -603,7 +631,7 @@ class RandomWatcher(_Client):
         self._ended = loop.create_future()
         self._opened_at, self._received_bytes = loop.time(), 0
         self._request.start_revision = max(self._segment.reached + 1, self._segment.start)
-        exchange = Exchange(self.caller, self.member, WATCH, self._receive, self._stream_ended)
+        exchange = ClientCall(self.caller, self.member, WATCH, self._receive, self._stream_ended, json=self.json)
         exchange.send(rpc_pb2.WatchRequest(create_request=self._request).SerializeToString())
         loop.call_later(2.0 + rng.expovariate(0.1), self._leave, self._ended)
         loop.call_later(1.0, self._request_progress, exchange, self._ended)
@@ -621,7 +649,7 @@ class RandomWatcher(_Client):
         if ended is self._ended or not self.clients.final_revision:
             self._stream_ended(None, "enough")
 
-    def _request_progress(self, exchange: Exchange, ended: "asyncio.Future[None]") -> None:
+    def _request_progress(self, exchange: ClientCall, ended: "asyncio.Future[None]") -> None:
         if self.clients.stopping and self.caught_up():
             # End the stream here: a watcher that starts after the last revision would never receive a progress
             # notification.

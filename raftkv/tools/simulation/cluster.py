@@ -77,7 +77,7 @@ class SimulatedCluster:
         self.stops = 0
         """Number of members that stopped by themselves, as they must when their disk fails."""
         self.client_loop = ProcessLoop(
-            self.scheduler, CLIENTS, iteration_ns=0, on_error=lambda problem: self.fail(f"a client: {problem}")
+            self.scheduler, CLIENTS, iteration_ns=0, on_error=lambda problem: self.fail(f"{problem}, at a client")
         )
         cluster = [(f"m{number}", (f"http://m{number}:2380",)) for number in range(options.nodes)]
         configs = [self._config(number, urls, cluster) for number, (_, urls) in enumerate(cluster)]

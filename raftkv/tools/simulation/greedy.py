@@ -15,7 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.server.api.drain import WATCH
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.calls import ClientConnection, Exchange
+from raftkv.tools.simulation.calls import ClientCall, ClientConnection
 from raftkv.tools.simulation.failover import RANGE
 from raftkv.tools.simulation.ledger import audited, check_memory_at_rest
 from raftkv.tools.simulation.machine import Process
@@ -93,7 +93,7 @@ class GreedyTrial(StallTrial):
 
         def call() -> None:
             if not connection.closed:
-                Exchange(caller, number, RANGE, _ignore, repeat, connection=connection).send(request, last=True)
+                ClientCall(caller, number, RANGE, _ignore, repeat, connection=connection).send(request, last=True)
 
         def repeat(code: int | None, details: str) -> None:
             caller.loop.call_later(0.1, call)
@@ -107,7 +107,7 @@ class GreedyTrial(StallTrial):
         caller = self._cluster.caller(-3)
         connection = ClientConnection(caller, number, window_bytes=0)
         for _ in range(4 * CALLS):
-            Exchange(caller, number, RANGE, _ignore, _ignore, connection=connection).send(ESSENTIAL[RANGE], last=True)
+            ClientCall(caller, number, RANGE, _ignore, _ignore, connection=connection).send(ESSENTIAL[RANGE], last=True)
         return connection
 
     def _idle_streams(self, rng: random.Random, number: int) -> ClientConnection:
@@ -117,7 +117,7 @@ class GreedyTrial(StallTrial):
         watch = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k")).SerializeToString()
         path, request = rng.choice([(KEEP_ALIVE, RENEWAL), (WATCH, watch)])
         for _ in range(CALLS):
-            Exchange(caller, number, path, _ignore, _ignore, connection=connection).send(request)
+            ClientCall(caller, number, path, _ignore, _ignore, connection=connection).send(request)
         return connection
 
 

@@ -86,6 +86,7 @@ def _leftovers(process: Process) -> dict[str, int]:
     counts = {
         "bytes": memory.client_bytes - peers,
         "unauthenticated bytes": memory.unauthenticated_bytes,
+        "open streams": process.server.ports["client"].load.streams,
         "loans": len(memory.loans.current),
         "lent bytes": memory.loans.total_bytes,
         "waiting calls": sum(map(len, memory.queues.values())),

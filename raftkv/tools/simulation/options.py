@@ -59,7 +59,7 @@ SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
 """Highest seed that never draws a backup, a memory limit, a watch backlog or short queue, compression, small deltas,
-broken connections or small parts of snapshots.
+broken connections, small parts of snapshots, split requests or clients of the JSON gateway.
 
 They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """
@@ -89,6 +89,10 @@ class Options:
     """Number of clients that renew leases periodically on open streams, so that members collect their renewals."""
     listers: int = 0
     """Number of clients that list the same few keys again and again, so that members share their responses."""
+    json: bool = False
+    """Whether a further client, a further watcher and all lockers use the JSON gateway."""
+    split_requests: bool = False
+    """Whether the request of each operation arrives in two parts, so that its call has to wait for it."""
     roles: bool = False
     """Whether a client adds and deletes roles."""
     compactions: int = 1
@@ -158,6 +162,8 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "lockers": (0, 0, 2),
     "renewers": (0, 1, 2),
     "listers": (0, 0, 0, 2),
+    "json": (False, False, True),
+    "split_requests": (False, False, True),
     "roles": (False, False, True),
     "compactions": (1, 1, 8),
     "compares_changes": (False, True),
@@ -273,6 +279,7 @@ def draw(
         if (value := choose(label, (*small, None))) is not None:
             options.limits[name] = value
     if seed <= RECORDED_SEEDS:
+        options.json = options.split_requests = False
         for name in (
             "SMALL_GROUP",
             "DEEP_QUEUE_BYTES",

@@ -13,6 +13,8 @@ from contextvars import Context
 from heapq import heappop, heappush
 from typing import Any, cast
 
+from raftkv.testing.checkers.violation import Violation
+
 SECOND = 1_000_000_000
 """Nanoseconds in a second. The scheduler counts whole nanoseconds, a loop the seconds of its own clock."""
 NO_LOOP = -1
@@ -199,6 +201,8 @@ class ProcessLoop:
                 if callback is not None:
                     try:
                         callback(*event.args)
+                    except Violation as violation:
+                        self._on_error(str(violation))
                     except Exception as error:
                         self._on_error(f"a callback failed: {error!r}")
                 if self.dead:

@@ -13,7 +13,7 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code
 from raftkv.server.api.drain import WATCH
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.calls import WINDOW_BYTES, ClientConnection, Exchange, SimulatedCaller
+from raftkv.tools.simulation.calls import WINDOW_BYTES, ClientCall, ClientConnection, SimulatedCaller
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.failover import RANGE
 from raftkv.tools.simulation.machine import Process
@@ -37,7 +37,7 @@ class _Call:
         self.ended = False
         self.code: int | None = None
         self.details = ""
-        self.exchange = Exchange(caller, number, path, self.responses.append, self._end, connection=connection)
+        self.exchange = ClientCall(caller, number, path, self.responses.append, self._end, connection=connection)
 
     def _end(self, code: int | None, details: str) -> None:
         self.ended, self.code, self.details = True, code, details

@@ -5,7 +5,18 @@ Without a name, it lists them, each with the search that finds it.
 """
 
 # Importing a module registers its mutants.
-from tests.simulation.mutants import backup, consensus, deployment, load, log, recovery, services, space, store  # noqa: F401
+from tests.simulation.mutants import (  # noqa: F401
+    backup,
+    consensus,
+    deployment,
+    load,
+    log,
+    recovery,
+    responses,
+    services,
+    space,
+    store,
+)
 from tests.simulation.mutants.registry import MUTANTS
 
 __all__ = ["MUTANTS"]
