@@ -141,11 +141,14 @@ def _described(row: list[Pair], side: int) -> str:
 
 
 def table() -> str:
-    """Return the table in Markdown."""
+    """Return the table in Markdown, without the rows in which both sides always serve."""
     lines = ["", "| A | B | serves | serves once the other one is kept |", "|---|---|---|---|"]
     for relation, group in itertools.groupby(rows(), lambda row: row[0].relation):
         lines.append(f"| **{relation.value}** | | | |")
-        lines += ["| " + " | ".join([_described(row, A), _described(row, B), *_outcomes(row)]) + " |" for row in group]
+        for row in group:
+            serves, once_kept = _outcomes(row)
+            if serves != "**both**":
+                lines.append(f"| {_described(row, A)} | {_described(row, B)} | {serves} | {once_kept} |")
     return "\n".join([*lines, "", ""])
 
 
