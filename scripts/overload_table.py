@@ -1,6 +1,6 @@
-"""Update the tables in docs/explanations/overload.md, or check that they are up to date (--check).
+"""Update the table in docs/explanations/overload.md, or check that it is up to date (--check).
 
-They have the values and the docstrings of `raftkv.load.policy`.
+It has the values and the docstrings of `raftkv.load.policy`.
 """
 
 import inspect
@@ -14,33 +14,26 @@ from scripts.generated import write_or_check
 
 FILE = Path(__file__).parent.parent / "docs" / "explanations" / "overload.md"
 MIB = 1 << 20
+SHOWN = ("max_bytes", "reserve_bytes", "page_bytes", "max_event_bytes", "one_client_bytes")
 
 
 def main() -> int:
     """Replace the generated part of the page, and return the exit status."""
     before = FILE.read_text()
-    text = re.sub(r"(?s)(?<=<!-- generated -->\n).*(?=<!-- end -->)", lambda _: tables(), before)
+    text = re.sub(r"(?s)(?<=<!-- generated -->\n).*(?=<!-- end -->)", lambda _: table(), before)
     return write_or_check(FILE, text)
 
 
-def tables() -> str:
-    """Return the table of the limits and that of the shares, in Markdown."""
+def table() -> str:
+    """Return the table of the limits that clients meet, in Markdown."""
     members = [policy.limits_for(size) for size in (256 * MIB, 2048 * MIB, 0)]
     rows = ["", "| MiB, with a memory limit of | 256 MiB | 2 GiB | none | meaning |", "|---|--:|--:|--:|---|"]
-    for name, meaning in _documented(r"self\.(\w+_bytes) = "):
+    meanings = dict(re.findall(r'self\.(\w+_bytes) = .*\n *"""([^"]*)"""', inspect.getsource(policy)))
+    for name in SHOWN:
+        meaning = " ".join(meanings[name].split())
         sizes = " | ".join(_mib(getattr(limits, name)) for limits in members)
         rows.append(f"| `{name}` | {sizes} | {meaning} |")
-    rows += ["", "| group | share (ms) | grows to | work |", "|---|--:|--:|---|"]
-    for name, meaning in _documented(r"(\w+): Final = Share"):
-        share = getattr(policy, name)
-        most = f"{share.growth * share.cost / 1000:.1f}" if share.growth > 1 else ""
-        rows.append(f"| `{name}` | {share.cost / 1000:.1f} | {most} | {meaning} |")
     return "\n".join([*rows, "", ""])
-
-
-def _documented(assignment: str) -> list[tuple[str, str]]:
-    found = re.findall(assignment + r'.*\n *"""([^"]*)"""', inspect.getsource(policy))
-    return [(name, " ".join(text.split())) for name, text in found]
 
 
 def _mib(size: int) -> str:
