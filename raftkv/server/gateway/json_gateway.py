@@ -2,7 +2,9 @@
 
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
+from raftkv.load.policy import READ_SECONDS
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway import websocket
 from raftkv.server.gateway.json_call import JsonCall
@@ -14,7 +16,7 @@ from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import InvalidJson
 from raftkv.transport.grpc import Admission, App
 from raftkv.transport.grpc.framing import parse_timeout
-from raftkv.transport.grpc.timeouts import discard_body
+from raftkv.transport.grpc.timeouts import discard_body, within
 from raftkv.transport.http.exchange import Exchange
 from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.requests import Request
@@ -41,6 +43,9 @@ class Gateway:
         if isinstance(exchange, WebSocket):
             with websocket.accepted(exchange, route, self._max_body_bytes) as headers:
                 await self._call(exchange, admission, (), route, headers)
+            # The last line may be large, and a closing TLS connection gives its client little time to read.
+            with suppress(TimeoutError):
+                await within(READ_SECONDS, exchange.drain())
         elif route is None or exchange.request.method == "POST":
             await self._call(exchange, admission, cors, route, exchange.request.headers)
         else:

@@ -87,6 +87,8 @@ class UnaryCall(CancelScope):
         try:
             self.context.check_headers()
         except StatusError as error:
+            # A task sends the status.
+            self._shared.load.scheduler.input.spend(TASK_COST)
             self._fail(error)
             return
         message = self._call.try_receive(self._shared.max_receive_bytes, self._allocation)

@@ -37,6 +37,7 @@ class Http1(asyncio.Protocol):
     """
 
     request: Request
+    """Unset between requests, because the headers are no longer counted then."""
 
     def __init__(
         self,
@@ -216,6 +217,7 @@ class Http1(asyncio.Protocol):
     def _next_request(self) -> None:
         self._h11.start_next_cycle()
         self._body.clear()
+        del self.request
         self._header_bytes = 0
         self.request_ended = self._body_delivered = self._bodiless = False
         self._process_more()

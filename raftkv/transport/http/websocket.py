@@ -25,6 +25,7 @@ class WebSocket(asyncio.Protocol):
 
     It is an `Exchange` in which messages are lines. Each message of the client is a line of the request's body, and
     each line of the response is a text message. A response that starts before `accept` rejects the handshake.
+    The socket closes when the application returns.
     """
 
     def __init__(
@@ -183,7 +184,6 @@ class WebSocket(asyncio.Protocol):
         self.write(body)
         if self._unsent:
             self.write(b"\n")
-        self._close(_NORMAL)
 
     def _write(self, event: events.Event) -> None:
         if not (self._closed or self._account.closed or self._transport.is_closing()):

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.load.policy import READ_SECONDS
 from raftkv.pb import v3lock_pb2
 from raftkv.protocol.status import Code
 from raftkv.server.gateway import json_events, json_requests, json_responses
@@ -309,3 +310,17 @@ async def test_a_stream_on_a_websocket_ends_with_its_client() -> None:
     assert answer == text_frame(b'{"result":{"watch_id":"3","created":true}}')
     client.transport.abort()
     await asyncio.wait_for(service.ended.wait(), 90)
+
+
+@pytest.mark.loop("virtual")
+@pytest.mark.parametrize("reads", [True, False])
+async def test_a_websocket_stays_open_while_its_client_may_read_the_response(reads: bool) -> None:
+    client = await websocket(Service(), b"/v3/kv/range")
+    client.transport.stuck, client.transport.waiting = True, 1 << 20
+    assert await client.ask(frame(1, b'{"key":"YQ=="}')) == text_frame(b'{"count":"1"}')
+    await asyncio.sleep(READ_SECONDS - 1)
+    assert not client.transport.closing
+    if reads:
+        client.transport.read()
+    await asyncio.sleep(0.5 if reads else 2)
+    assert (client.transport.written, client.transport.closing) == (b"\x88\x02\x03\xe8", True)

@@ -19,10 +19,11 @@ from raftkv.load.policy import (
     REQUEST_COST,
 )
 from raftkv.system.listening import listen
+from raftkv.transport.grpc import Method
 from raftkv.transport.http import connection, frames
 from tests.support.budgets import server_load
-from tests.support.serving import http_server
-from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
+from tests.support.serving import grpc_app, http_server
+from tests.unit.transport.http.memory import GET, POST, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 
 pytestmark = pytest.mark.deadline(60)
@@ -95,6 +96,20 @@ async def test_connections_within_their_budgets_share_a_limit() -> None:
     while (before := len(app.requests)) < 100 * 40:
         await run_iterations(1)
         assert (len(app.requests) - before) * (REQUEST_COST + connection.TASK_COST) <= 2 * INPUT.cost
+
+
+async def test_a_call_with_invalid_headers_costs_a_task() -> None:
+    load = server_load()
+    app = grpc_app({"/a/B": Method.unary(lambda *_: pytest.fail("the call is refused"))}, load)
+    clients = [Client(app, load=load) for _ in range(400)]
+    await run_iterations(10)
+    headers = [*POST[:2], (":path", "/a/B"), ("content-type", "application/grpc"), ("grpc-timeout", "soon")]
+    for client in clients:
+        client.send(client.headers(1, headers))
+    calls = app.methods["/a/B"].calls
+    assert 0 < calls.started <= 1 + INPUT.cost // (LONE_COST + connection.TASK_COST)
+    await run_iterations(50)
+    assert calls.started == len(clients)
 
 
 async def test_lone_requests_cost_more_than_pings() -> None:

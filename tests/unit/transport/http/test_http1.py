@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import sys
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -257,3 +258,11 @@ async def test_a_connection_that_shuts_down_responds_before_it_closes() -> None:
     release.set()
     assert (await client.ask(b"")).count(b"HTTP/1.1 200") == 1
     assert client.transport.ended
+
+
+async def test_an_idle_connection_keeps_no_headers() -> None:
+    app = App()
+    client = Client(app)
+    assert (await client.ask(post(b"", b"x: %b\r\n" % (b"a" * 200_000)))).startswith(b"HTTP/1.1 200")
+    value, unshared = app.requests.pop().fields[b"x"], bytes(100)
+    assert sys.getrefcount(value) == sys.getrefcount(unshared)
