@@ -195,7 +195,7 @@ class Evictor:
 
 
 def _report(name: str, error: Exception) -> None:
-    asyncio.get_running_loop().call_exception_handler({"message": f"error in evicting {name}", "exception": error})
+    asyncio.get_running_loop().call_exception_handler({"message": f"error while evicting {name}", "exception": error})
 
 
 def _victims(sizes: Mapping[Holder, int], excess: int, blame: Callable[[Holder], Any] | None) -> Iterator[Holder]:

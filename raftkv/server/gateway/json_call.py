@@ -10,7 +10,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.server.gateway.json_requests import JsonRequests
 from raftkv.server.gateway.json_responses import JsonResponses
 from raftkv.transport.grpc import Admission, App, Requests
-from raftkv.transport.grpc.call import Outcome
+from raftkv.transport.grpc.call import UnaryResult
 from raftkv.transport.http.requests import Request
 
 
@@ -33,7 +33,7 @@ class JsonCall:
         self.sink = responses
         self._admission = admission
         self._requests = requests
-        self._outcome: asyncio.Future[tuple[Outcome, int]] = asyncio.get_running_loop().create_future()
+        self._result: asyncio.Future[tuple[UnaryResult, int]] = asyncio.get_running_loop().create_future()
         self._waited_for: asyncio.Future[Any] | None = None
         self._retained: ResponseAllocation | None = None
 
@@ -45,11 +45,11 @@ class JsonCall:
             await work
             return
         try:
-            outcome, size = await self._outcome
-            if isinstance(outcome, StatusError):
-                await self.sink.end(outcome)
-            elif outcome is not None:
-                await self.sink.send_only(outcome, size)
+            result, size = await self._result
+            if isinstance(result, StatusError):
+                await self.sink.end(result)
+            elif result is not None:
+                await self.sink.send_only(result, size)
         except asyncio.CancelledError:
             if self._waited_for is not None:
                 self._waited_for.cancel()
@@ -77,15 +77,15 @@ class JsonCall:
 
     def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
         self._waited_for = future
-        if self._outcome.cancelled():
+        if self._result.cancelled():
             future.cancel()
 
-    def respond(self, outcome: Outcome, size: int, allocation: ResponseAllocation) -> None:
+    def respond(self, result: UnaryResult, size: int, allocation: ResponseAllocation) -> None:
         self._waited_for = None
-        if not self._outcome.cancelled():
+        if not self._result.cancelled():
             self._retained = allocation
             allocation.retain()
-            self._outcome.set_result((outcome, size))
+            self._result.set_result((result, size))
 
     # Streaming calls
 

@@ -228,7 +228,7 @@ class JsonResponses:
 
 
 def send_error(exchange: Exchange, cors: Headers, error: StatusError) -> None:
-    """Respond with an error, unless responses are streamed."""
+    """Send an error as the whole response, which must not have started."""
     # Clients written for etcd 3.4 read the message from `error`, which etcd 3.7 omits.
     body = dumps({"code": int(error.code), "message": error.message, "error": error.message})
     respond(exchange, _STATUS.get(error.code, 500), body, (*cors, _JSON))

@@ -181,7 +181,7 @@ class PeerPort:
     async def _serve(
         self, methods: Mapping[str, Method], cluster_id: int, members: Callable[[], Sequence[rpc_pb2.Member]]
     ) -> None:
-        # The accounts of the connections count their memory. This load has no limit, so it refuses no response.
+        # Calls are limited by the budget of their connection's account, not by this one. No metric reports refusals.
         load = ServerLoad(unlimited_budget(), Scheduler(), Trust.MEMBER, partial(claims_membership, cluster_id))
         pages = Router(peer_pages(cluster_id, members))
         await self._listeners.stop()

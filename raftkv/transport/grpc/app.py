@@ -13,7 +13,7 @@ from raftkv.transport.grpc.method import Context, Kind, Method
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.responses import forward
 from raftkv.transport.grpc.stream_responses import StreamResponses
-from raftkv.transport.grpc.unary_call import Shared, UnaryCall
+from raftkv.transport.grpc.unary_call import CallSettings, UnaryCall
 from raftkv.transport.http.exchange import Disconnected, Work
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.requests import Request
@@ -49,7 +49,7 @@ class App:
         self._client_versions = client_versions
         self.load = load
         self._priorities = dict.fromkeys(urgent, Priority.URGENT) | dict.fromkeys(locks, Priority.LOCK)
-        self._shared = Shared(load, max_receive_bytes, max_send_bytes, Deadlines(load.scheduler), {})
+        self._settings = CallSettings(load, max_receive_bytes, max_send_bytes, Deadlines(load.scheduler), {})
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path and its context."""
         self._stopping = False
@@ -57,7 +57,7 @@ class App:
     def running_calls(self) -> list[tuple[CancelScope, Context]]:
         """Return the calls whose handlers run in a task. Any other call waits for a future that its handler owns."""
         calls: list[tuple[CancelScope, Context]] = [(scope, context) for scope, (_, context) in self._streams.items()]
-        unary = [call for call in self._shared.unary_tasks if isinstance(call, UnaryCall)]
+        unary = [call for call in self._settings.unary_tasks if isinstance(call, UnaryCall)]
         calls += [(call, call.context) for call in unary]
         return calls
 
@@ -95,7 +95,7 @@ class App:
             return self._serve_stream(call, method)
         self._count_start(method, request)
         context = Context(request, ResponseAllocation(request.connection.account))
-        UnaryCall(call, method, context, self.allocation(request, Priority.SMALL, False), self._shared).start()
+        UnaryCall(call, method, context, self.allocation(request, Priority.SMALL, False), self._settings).start()
         return None
 
     def _count_start(self, method: Method, request: Request) -> None:
@@ -112,14 +112,14 @@ class App:
         priority = Priority.SMALL if method.kind is Kind.SERVER_STREAM else Priority.BULK
         allocation = self.allocation(request, priority, method.limited)
         response_allocation = ResponseAllocation(allocation.account)
-        responses = StreamResponses(self._shared.max_send_bytes, method.calls, response_allocation, call.sink)
+        responses = StreamResponses(self._settings.max_send_bytes, method.calls, response_allocation, call.sink)
         code = Code.CANCELED
         try:
             with TaskCancelScope() as cancel_scope:
                 context = Context(request, response_allocation, cancel_scope, responses)
                 context.check_headers()
                 if context.deadline is not None:
-                    self._shared.deadlines.add(context.deadline, cancel_scope)
+                    self._settings.deadlines.add(context.deadline, cancel_scope)
                 if method.limited:
                     await call.admit(allocation)
                 await self._run_handler(call, method, context, cancel_scope)
@@ -141,7 +141,7 @@ class App:
             raise _stopping()
         allocation = self.allocation(call.request, Priority.PAGE, method.limited)
         requests = Requests(cancel_scope, method.calls, allocation, self.load.scheduler)
-        call.start_requests(method.max_receive_bytes or self._shared.max_receive_bytes, requests)
+        call.start_requests(method.max_receive_bytes or self._settings.max_receive_bytes, requests)
         self._streams[cancel_scope] = call.request.path, context
         try:
             if method.kind is Kind.CLIENT_STREAM:

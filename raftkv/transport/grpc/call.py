@@ -14,7 +14,7 @@ from raftkv.transport.http.requests import Request
 
 logger = logging.getLogger(__name__)
 
-Outcome = Response | StatusError | None
+UnaryResult = Response | StatusError | None
 """The response of a unary call, or its error; None if the client has disconnected."""
 
 
@@ -50,7 +50,7 @@ class Call(Protocol):
     def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
         """Cancel `future`, instead of any earlier one, if the client disconnects."""
 
-    def respond(self, outcome: Outcome, size: int, allocation: ResponseAllocation) -> None:
+    def respond(self, result: UnaryResult, size: int, allocation: ResponseAllocation) -> None:
         """End the call without waiting. A response has `size` bytes; the call may retain its `allocation`."""
 
     # Streaming calls

@@ -8,7 +8,7 @@ from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import CALL_BYTES, READ_SECONDS, SMALL_BYTES, STREAM_BYTES, TASK_BYTES
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.call import Outcome
+from raftkv.transport.grpc.call import UnaryResult
 from raftkv.transport.grpc.framing import (
     ChunkedMessage,
     Deframer,
@@ -81,14 +81,14 @@ class Http2Call:
     def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
         self.sink.cancel_on_disconnect(future)
 
-    def respond(self, outcome: Outcome, size: int, allocation: ResponseAllocation) -> None:
+    def respond(self, result: UnaryResult, size: int, allocation: ResponseAllocation) -> None:
         stream = self.sink
-        if outcome is None or stream.closed:
+        if result is None or stream.closed:
             stream.finish()
-        elif isinstance(outcome, StatusError):
-            stream.run(self.end(outcome))
+        elif isinstance(result, StatusError):
+            stream.run(self.end(result))
         else:
-            response = frame_unary(outcome, size)
+            response = frame_unary(result, size)
             if isinstance(response, bytes) and stream.try_respond(_HEADERS_BLOCK, response, _OK_BLOCK):
                 stream.finish()
             else:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from raftkv.load.allocations import Allocation
 from raftkv.load.policy import TASK_COST
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.call import Call, Outcome, to_status
+from raftkv.transport.grpc.call import Call, UnaryResult, to_status
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Response, response_bytes
 from raftkv.transport.grpc.method import Context, Method
@@ -43,7 +43,7 @@ class Deferred:
         return created
 
 
-class Shared(NamedTuple):
+class CallSettings(NamedTuple):
     """What the calls of one `App` have in common."""
 
     load: ServerLoad
@@ -60,9 +60,11 @@ class UnaryCall(CancelScope):
     Every unary call begins in `start` and ends in `_end`, whatever its protocol and its outcome.
     """
 
-    __slots__ = ("_allocation", "_call", "_create", "_is_stream", "_method", "_shared", "context")
+    __slots__ = ("_allocation", "_call", "_create", "_is_stream", "_method", "_settings", "context")
 
-    def __init__(self, call: Call, method: Method, context: Context, allocation: Allocation, shared: Shared) -> None:
+    def __init__(
+        self, call: Call, method: Method, context: Context, allocation: Allocation, settings: CallSettings
+    ) -> None:
         """Prepare a call, which `start` then runs.
 
         Args:
@@ -70,14 +72,14 @@ class UnaryCall(CancelScope):
             method: the method that is called.
             context: passed to the handler. The call releases its allocation.
             allocation: for the memory of the request, which the call releases when its handler has finished.
-            shared: the limits and the timers.
+            settings: the limits and the timers.
         """
         super().__init__()
         self._call = call
         self._method = method
         self.context = context
         self._allocation = allocation
-        self._shared = shared
+        self._settings = settings
         self._create: Create | None = None
         self._is_stream = False
         """Whether it counts as an open stream, because its request was incomplete when it started."""
@@ -88,14 +90,14 @@ class UnaryCall(CancelScope):
             self.context.check_headers()
         except StatusError as error:
             # A task sends the status.
-            self._shared.load.scheduler.input.spend(TASK_COST)
+            self._settings.load.scheduler.input.spend(TASK_COST)
             self._fail(error)
             return
-        message = self._call.try_receive(self._shared.max_receive_bytes, self._allocation)
+        message = self._call.try_receive(self._settings.max_receive_bytes, self._allocation)
         if message is not None:
             self._handle(message)
             return
-        load, self._is_stream = self._shared.load, not self._call.request_ended
+        load, self._is_stream = self._settings.load, not self._call.request_ended
         load.streams += self._is_stream
         load.scheduler.input.spend(TASK_COST)
         self._allocation.set_lasting(self._is_stream)
@@ -104,7 +106,7 @@ class UnaryCall(CancelScope):
     async def _receive(self) -> None:
         try:
             await self._call.admit(self._allocation)
-            message = await self._call.receive(self._shared.max_receive_bytes, self._allocation)
+            message = await self._call.receive(self._settings.max_receive_bytes, self._allocation)
         except Exception as error:
             self.close()
             self._fail(error)
@@ -131,7 +133,7 @@ class UnaryCall(CancelScope):
                 future = result
             else:
                 future = asyncio.ensure_future(result)
-                self.join(self._shared.unary_tasks)
+                self.join(self._settings.unary_tasks)
         except Exception as error:
             self._fail(error)
             return
@@ -142,7 +144,7 @@ class UnaryCall(CancelScope):
 
     def _wait(self, future: "asyncio.Future[Any]", then: "Callable[[asyncio.Future[Any]], None]") -> None:
         if self.context.deadline is not None:
-            self._shared.deadlines.add(self.context.deadline, self)
+            self._settings.deadlines.add(self.context.deadline, self)
         self._call.cancel_on_disconnect(future)
         self._future = future
         future.add_done_callback(then)
@@ -162,7 +164,7 @@ class UnaryCall(CancelScope):
                         self._wait(result, self._done)
                         return
                     result = result.result()
-            size = response_bytes(result, self._shared.max_send_bytes)
+            size = response_bytes(result, self._settings.max_send_bytes)
             self.context.allocation.cover(PREFIX_BYTES + size, required=self.context.writes)
         except Exception as error:
             self._fail(error)
@@ -179,10 +181,10 @@ class UnaryCall(CancelScope):
             status = to_status(error, self._method.handler).with_traceback(None)
             self._end(status.code, status, 0)
 
-    def _end(self, code: Code, outcome: Outcome, size: int) -> None:
+    def _end(self, code: Code, result: UnaryResult, size: int) -> None:
         self._method.calls.handled[code] += 1
         if self._is_stream:
-            self._shared.load.streams -= 1
-        self._call.respond(outcome, size, self.context.allocation)
+            self._settings.load.streams -= 1
+        self._call.respond(result, size, self.context.allocation)
         self._allocation.release()
         self.context.allocation.release()

@@ -17,7 +17,7 @@ SMALL_HEADER_BYTES: Final = 2 << 10
 """Maximum size of headers that do not count as bytes in flight. Those of ordinary calls fit, including a token."""
 
 HEADER_COPIES: Final = 3
-"""Memory of decoded headers, as a multiple of their size. A call has them as a list and as its metadata."""
+"""Memory of decoded headers, as a multiple of their size. A call has `headers`, `fields` and its metadata."""
 MAX_CACHE_BYTES: Final = 64 << 10
 """Memory of a connection's decoded headers, at which they are forgotten."""
 UNIX_SOCKET: Final = "unix:"
