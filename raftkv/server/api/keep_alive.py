@@ -24,7 +24,6 @@ from raftkv.server.api.access import authenticate, caller, end_with_user
 from raftkv.server.api.messages import decode
 from raftkv.store.auth import Caller
 from raftkv.transport.grpc import Context, Requests
-from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.waiter import Waiter
 
 _ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
@@ -257,7 +256,7 @@ class KeepAliveStream:
         if not renewal.requests:
             self._in_order.popleft()
         response = renewal.start + int_field(_TTL, renewal.ttl.result())
-        self._responses.write(count * frame(response, len(response)), count)
+        self._responses.write(response, count)
         self._unsent += count * self._responses.congested
 
     async def _drain(self) -> None:

@@ -9,7 +9,7 @@ from itertools import chain
 from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import READ_SECONDS, STREAMED_SHARE
 from raftkv.pb import rpc_pb2
-from raftkv.protocol.chunked import CHUNK_BYTES, ChunkedMessage
+from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway.json_events import WatchLines, result_line
@@ -18,7 +18,7 @@ from raftkv.server.gateway.json_paths import Route
 from raftkv.server.gateway.json_shared import SharedJson
 from raftkv.server.gateway.json_text import dumps
 from raftkv.server.gateway.rope import Rope
-from raftkv.transport.grpc.framing import COPIED_BYTES, Deframer, Response
+from raftkv.transport.grpc.framing import COPIED_BYTES, Response, chunks_of
 from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.http.exchange import Exchange, respond
 from raftkv.transport.http.frames import Headers
@@ -43,7 +43,6 @@ _STATUS = {
 
 _JSON = (b"content-type", b"application/json")
 _GRPC_RESPONSE = (b"grpc-metadata-content-type", b"application/grpc")
-_MAX_FRAME_BYTES = (1 << 32) - 1
 _STREAMED_BYTES = 1 << 20
 """Size of the JSON that is converted at a time for a response without content-length. A smaller one always has it."""
 _COUNTED_LINE_BYTES = 64 << 10
@@ -76,8 +75,7 @@ class JsonResponses:
         self._shared_json = shared_json
         self.allocation = ResponseAllocation(exchange.request.connection.account)
         """The memory of the JSON of the only response. The call keeps that of the message until it is sent."""
-        self._frames = Deframer(b"", _MAX_FRAME_BYTES)
-        self._unsent: list[bytes] = []
+        self._unsent: list[list[bytes]] = []
         self._only = b""
         """The response of a unary method that is served as a stream because it waits for long, such as Lock."""
         self._started = False
@@ -110,10 +108,10 @@ class JsonResponses:
     async def _convert_and_send(self, message: Response, size: int) -> None:
         kind = self._route.response
         if size < LARGE_BYTES:
-            body = transcode(kind, b"".join(_chunks(message)))
+            body = transcode(kind, b"".join(chunks_of(message)))
             await self._respond(len(body), [body])
         elif size > max(_STREAMED_BYTES, self.allocation.account.memory.free_bytes // STREAMED_SHARE):
-            await self._stream(Rope(_chunks(message)))
+            await self._stream(Rope(list(chunks_of(message))))
         elif isinstance(message, SharedMessage) and message.body.bytes > COPIED_BYTES:
             shared = await self._shared_json.convert(kind, message)
             first, *others = shared.body.chunks
@@ -121,7 +119,7 @@ class JsonResponses:
             await self._respond(len(shared), chain([shared.head + first], others))
         else:
             self.allocation.resize(2 * size)
-            body = await convert(size, partial(transcode, kind, Rope(_chunks(message))))
+            body = await convert(size, partial(transcode, kind, Rope(list(chunks_of(message)))))
             await self._respond(len(body), (body[at : at + CHUNK_BYTES] for at in range(0, len(body), CHUNK_BYTES)))
 
     async def _respond(self, size: int, chunks: Iterable[bytes]) -> None:
@@ -159,30 +157,27 @@ class JsonResponses:
     def available_window(self) -> int:
         return 0 if self._unsent else _WINDOW_BYTES
 
-    def write(self, body: bytes) -> None:
+    def write(self, messages: list[bytes], at_once: bool) -> None:
         if not self._route.response_streams:
-            self._only += b"".join(self._frames.feed(body))
-        elif self._unsent or not self._try_send_watch(body):
-            self._unsent.append(body)
+            self._only += b"".join(messages)
+        elif self._unsent or not (at_once and self._try_send_watch(messages)):
+            self._unsent.append(messages)
 
     async def drain(self, max_bytes: int) -> None:
         while self._unsent:
-            await self._send_messages(self._frames.feed(self._unsent[0]))
+            await self._send_messages(self._unsent[0])
             del self._unsent[0]
 
-    def _try_send_watch(self, body: bytes) -> bool:
-        """Send a body of whole watch responses now, or return False if it is left to `drain`."""
+    def _try_send_watch(self, messages: list[bytes]) -> bool:
+        """Send watch responses now, or return False if they are left to `drain`."""
         if self._route.response is not rpc_pb2.WatchResponse or not self._started:
             return False
-        # A full window rarely ends with a whole response.
-        if self._frames.waiting_bytes or len(body) >= _WINDOW_BYTES:
-            return False
-        frames, lines = Deframer(b"", _MAX_FRAME_BYTES), []
-        for message in frames.feed(body):
+        lines = []
+        for message in messages:
             if (line := self._watch_lines.try_convert(message)) is None:
                 return False
             lines.append(line)
-        return not frames.waiting_bytes and self._exchange.try_write(lines)
+        return self._exchange.try_write(lines)
 
     async def _send_messages(self, messages: Iterable[bytes]) -> None:
         lines: list[bytes] = []
@@ -232,12 +227,6 @@ def send_error(exchange: Exchange, cors: Headers, error: StatusError) -> None:
     # Clients written for etcd 3.4 read the message from `error`, which etcd 3.7 omits.
     body = dumps({"code": int(error.code), "message": error.message, "error": error.message})
     respond(exchange, _STATUS.get(error.code, 500), body, (*cors, _JSON))
-
-
-def _chunks(message: Response) -> list[bytes]:
-    if isinstance(message, bytes):
-        return [message]
-    return list(message.chunks() if isinstance(message, ChunkedMessage) else message)
 
 
 def _next_part(chunks: Iterator[bytes]) -> bytes:

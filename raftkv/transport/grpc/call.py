@@ -11,6 +11,7 @@ from raftkv.transport.grpc.framing import Response
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.http.requests import Request
+from raftkv.transport.http.stream import Stream
 
 logger = logging.getLogger(__name__)
 
@@ -56,7 +57,7 @@ class Call(Protocol):
     # Streaming calls
 
     @property
-    def sink(self) -> Sink:
+    def sink(self) -> Stream | Sink:
         """Where the response messages go, after `start_responses`."""
 
     def start_requests(self, max_bytes: int, requests: Requests) -> None:

@@ -77,6 +77,13 @@ def frame_unary(message: Response, size: int) -> FramedResponse:
     return frame_response(message, size)
 
 
+def chunks_of(message: Response) -> Iterable[bytes]:
+    """Return the parts of a message in any of its forms."""
+    if isinstance(message, bytes):
+        return [message]
+    return message.chunks() if isinstance(message, ChunkedMessage) else message
+
+
 def single_message(body: bytes, max_bytes: int) -> bytes | None:
     """Return the message if the body is exactly one uncompressed message of at most `max_bytes`, otherwise None.
 

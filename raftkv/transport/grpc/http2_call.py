@@ -10,9 +10,9 @@ from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.call import UnaryResult
 from raftkv.transport.grpc.framing import (
-    ChunkedMessage,
     Deframer,
     FramedResponse,
+    chunks_of,
     frame_unary,
     percent_encode,
     single_message,
@@ -110,7 +110,7 @@ class Http2Call:
         """Send a response as fast as the client reads."""
         self.start_responses()
         try:
-            for chunk in _chunks(response):
+            for chunk in chunks_of(response):
                 self.sink.write(chunk)
                 await within(READ_SECONDS, self.sink.drain())
         except TimeoutError:
@@ -134,12 +134,6 @@ class Http2Call:
         await self.sink.drain()
         # A response without a body is a single header block, which gRPC calls "Trailers-Only".
         self.sink.end_with_headers(status if self.sink.started else ((b":status", b"200"), *_HEADERS, *status))
-
-
-def _chunks(response: FramedResponse) -> Iterable[bytes]:
-    if isinstance(response, bytes):
-        return [response]
-    return response.chunks() if isinstance(response, ChunkedMessage) else response
 
 
 def _add_only_message(messages: list[bytes], arrived: Iterable[bytes]) -> None:

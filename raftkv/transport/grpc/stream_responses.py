@@ -1,11 +1,21 @@
 """The sending side of a streaming call."""
 
+from collections.abc import Awaitable
 from dataclasses import dataclass
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import MAX_UNSENT_BYTES, READ_SECONDS
 from raftkv.transport.grpc.counters import MethodCounters
-from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, Response, frame_response, response_bytes
+from raftkv.transport.grpc.framing import (
+    CHUNK_BYTES,
+    PREFIX_BYTES,
+    Deframer,
+    Response,
+    chunks_of,
+    frame,
+    frame_response,
+    response_bytes,
+)
 from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.http.exchange import Disconnected
@@ -14,7 +24,7 @@ from raftkv.transport.http.stream import Stream
 
 @dataclass(eq=False, repr=False)
 class StreamResponses:
-    """Sends the responses of a streaming call to its `Sink`.
+    """Sends the responses of a streaming call to its HTTP/2 stream, with their prefixes, or else to its `Sink`.
 
     Normally a handler yields its messages, and `App` passes them to `send`. Watches and renewals are too frequent to
     wake a task for each, so callbacks `write` them. A handler must not do both.
@@ -23,7 +33,8 @@ class StreamResponses:
     _max_bytes: int
     _calls: MethodCounters
     _allocation: ResponseAllocation
-    _sink: Sink
+    _sink: Stream | Sink
+    _frames: Deframer | None = None
 
     async def send(self, message: Response) -> None:
         """Send a message and wait until the server has taken it.
@@ -33,22 +44,26 @@ class StreamResponses:
             StatusError: RESOURCE_EXHAUSTED if the message exceeds its size limit, or UNAVAILABLE if it exceeds the
                 limit on bytes in flight.
         """
-        body: bytes | ChunkedMessage = frame_response(message, response_bytes(message, self._max_bytes))
-        size = len(body)
+        sink, size = self._sink, PREFIX_BYTES + response_bytes(message, self._max_bytes)
         try:
-            if isinstance(body, ChunkedMessage):
+            if size > CHUNK_BYTES:
                 self._allocation.cover(size)
-                for chunk in body.chunks():
-                    self._sink.write(chunk)
-                    await within(READ_SECONDS, self._sink.drain(MAX_UNSENT_BYTES))
+            if isinstance(sink, Stream):
+                for chunk in chunks_of(frame_response(message, size - PREFIX_BYTES)):
+                    sink.write(chunk)
+                    await self._taken(size)
             else:
-                self._sink.write(body)
-                await self._sink.drain(MAX_UNSENT_BYTES)
+                sink.write([b"".join(chunks_of(message))], False)
+                await self._taken(size)
         except TimeoutError as error:
             raise Disconnected from error
         finally:
             self._allocation.resize(0)
         self._count(size, 1)
+
+    def _taken(self, size: int) -> Awaitable[None]:
+        drained = self._sink.drain(MAX_UNSENT_BYTES)
+        return within(READ_SECONDS, drained) if size > CHUNK_BYTES else drained
 
     def _count(self, size: int, count: int) -> None:
         self._calls.sent += count
@@ -68,9 +83,22 @@ class StreamResponses:
         """Whether earlier responses wait, or the client has disconnected. Further writes only queue up."""
         return self._sink.congested
 
-    def write(self, data: bytes, count: int = 1) -> None:
-        """Send `count` messages with their prefixes, without waiting. If that leaves it `congested`, call `drain`."""
-        self._sink.write(data)
+    def write(self, message: bytes, count: int) -> None:
+        """Send a message `count` times, without waiting. If that leaves it `congested`, call `drain`."""
+        if isinstance(self._sink, Stream):
+            self._sink.write(count * frame(message, len(message)))
+        else:
+            self._sink.write(count * [message], False)
+        self._count(count * (PREFIX_BYTES + len(message)), count)
+
+    def write_framed(self, data: bytes, count: int) -> None:
+        """Like `write`, for watches, which add the prefixes once for all streams. `data` may end inside a message."""
+        if isinstance(self._sink, Stream):
+            self._sink.write(data)
+        else:
+            frames = self._frames = self._frames or Deframer(b"", 1 << 32)
+            at_once = not frames.waiting_bytes and len(data) < self._sink.available_window()
+            self._sink.write(list(frames.feed(data)), at_once and not frames.waiting_bytes)
         self._count(len(data), count)
 
     async def drain(self) -> None:

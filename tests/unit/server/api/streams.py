@@ -6,6 +6,7 @@ from typing import Any
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.transport.grpc.counters import MethodCounters
+from raftkv.transport.grpc.framing import frame
 from raftkv.transport.grpc.method import Bidi
 from raftkv.transport.grpc.responses import forward
 from raftkv.transport.grpc.stream_responses import StreamResponses
@@ -27,8 +28,8 @@ class _SlowSink:
     def available_window(self) -> int:
         return 0 if self._unsent else 64 << 10
 
-    def write(self, body: bytes) -> None:
-        self._unsent.append(body)
+    def write(self, messages: list[bytes], at_once: bool) -> None:
+        self._unsent.append(b"".join(frame(message, len(message)) for message in messages))
 
     async def drain(self, max_bytes: int) -> None:
         while self._unsent:
