@@ -8,7 +8,6 @@ without any permission, are short and rationed, unless they record a change.
 import asyncio
 from collections.abc import AsyncIterator
 from itertools import islice
-from typing import Any
 
 from google.protobuf.message import Message
 
@@ -93,10 +92,9 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
     """
     if not path.startswith(AUDITED):
         return method
-    handler = method.handler
     state = replica.state
 
-    async def refuse(request: Any, context: Context) -> None:
+    async def refuse(request: bytes | Requests, context: Context) -> None:
         if refusal := drain.refusal(path, request, context):
             await refusal()
         raise AUDIT_LOG_FAILING
@@ -112,7 +110,7 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
             await refuse(request, context)
         code, more = Code.INTERNAL, Fields()
         try:
-            response: Response = await handler(request, context)
+            response = await method.as_unary(request, context)
             code, more = Code.OK, response_fields(path, response)
             return response
         except BaseException as error:
@@ -121,13 +119,13 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
         finally:
             write(context, request, code=GO_NAMES[code], **more)
 
-    async def stream(request: Any, context: Context, recorded: bytes) -> AsyncIterator[Any]:
+    async def stream(request: bytes | Requests, context: Context, recorded: bytes) -> AsyncIterator[bytes]:
         if not log.admits():
             await refuse(request, context)
         write(context, recorded, stage="begin", revision=state.store.revision)
         code = Code.INTERNAL
         try:
-            responses = handler(request, context)
+            responses = method.as_streaming(request, context)
             try:
                 async for response in responses:
                     yield response

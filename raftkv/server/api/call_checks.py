@@ -68,7 +68,7 @@ def with_call_checks(
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
     """
-    handler = method.handler
+    handler, streaming = method.as_unary, method.as_streaming
     status, auth, leadership = replica.status, replica.state.auth, replica.leadership
     rule = RULES[path]
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.
@@ -89,8 +89,7 @@ def with_call_checks(
             return call_after(fail_closed.confirm, partial(unary, request, context))
         if auth.enabled and restricted:
             return call_authorized(replica, rule, handler, request, context)
-        response: Awaitable[Response] = handler(request, context)
-        return response
+        return handler(request, context)
 
     def stream(request: Any, context: Context) -> AsyncIterator[bytes]:
         if drain is not None and (refusal := drain.refusal(path, request, context)):
@@ -106,9 +105,8 @@ def with_call_checks(
         if fail_closed is not None and fail_closed.must_wait(context):
             return respond_after(fail_closed.confirm, partial(stream, request, context))
         if auth.enabled and restricted:
-            return respond_after(partial(authorize, replica, rule, context), partial(handler, request, context))
-        responses: AsyncIterator[bytes] = handler(request, context)
-        return responses
+            return respond_after(partial(authorize, replica, rule, context), partial(streaming, request, context))
+        return streaming(request, context)
 
     if restricted if method.kind is Kind.BIDI else rule is Rule.EACH_REQUEST:
         raise RuntimeError(f"cannot enforce the rule {rule.name} for {path}, a {method.kind.value} method")

@@ -12,12 +12,11 @@ application full access. All other callers have `Context.needs_auth`, which is c
 import logging
 from collections.abc import AsyncIterator, Collection
 from functools import partial
-from typing import Any
 
 from raftkv import errors
 from raftkv.replica.api import ReplicaApi
 from raftkv.store.auth.permissions import ROOT
-from raftkv.transport.grpc import Context, Method, respond_after
+from raftkv.transport.grpc import Context, Method, Requests, respond_after
 from raftkv.transport.grpc.cancellation import CancelScope
 from raftkv.transport.http.requests import UNIX_SOCKET
 
@@ -68,10 +67,9 @@ class FailClosed:
 
     def guard_stream(self, method: Method) -> Method:
         """Return a streaming method that has no other checks with this one."""
-        handler = method.handler
 
-        def stream(request: Any, context: Context) -> AsyncIterator[bytes]:
-            start = partial(handler, request, context)
+        def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
+            start = partial(method.as_streaming, request, context)
             return respond_after(self.confirm, start) if self.must_wait(context) else start()
 
         return Method(method.kind, stream, method.calls, method.max_receive_bytes, method.limited)

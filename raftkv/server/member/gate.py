@@ -5,7 +5,7 @@ Only its own deadline ends the wait. docs/explanations/lifecycle.md has the tabl
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -21,7 +21,7 @@ from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
 from raftkv.server.member.states import CurrentState, State
-from raftkv.transport.grpc import App, Context, Kind, Method, respond_after
+from raftkv.transport.grpc import App, Context, Kind, Method, Requests, Response, respond_after
 from raftkv.transport.grpc.timing import with_timing
 from raftkv.transport.http import ServerLoad
 
@@ -34,7 +34,6 @@ WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, KEEP_HISTORY)
 GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
 
-Handler = Callable[[Any, Context], Any]
 ClientInterceptor = Callable[[str, Method, ReplicaApi, ClientDrain], Method]
 """Wraps the method of a replica that has this path."""
 
@@ -48,7 +47,7 @@ class ClientGate:
     """The gRPC application of the client port. It lasts as long as the member, and passes calls to its replicas.
 
     Invariants:
-    1. `_routes` is `_handlers` while the member serves all calls, and `_checks` otherwise.
+    1. Every call passes `_check`, unless the member serves all calls.
     2. `Context.waits` is set from the arrival of a call that has to wait, until the call reaches a replica.
     3. New connections do not look ready to gRPC while calls would have to wait.
     """
@@ -71,23 +70,29 @@ class ClientGate:
         """Refuses calls while authentication is off; None without --fail-closed, or without a replica."""
         self._closed = self._was_absent = False
         self._waiters: dict[asyncio.Future[None], None] = {}
-        kinds = method_kinds()
-        self._handlers: Mapping[str, Handler] = {}
-        self._checks: Mapping[str, Handler] = {path: partial(self._check, path, kind) for path, kind in kinds.items()}
-        self._routes: Mapping[str, Handler] = self._checks
-        self.methods = {path: self._method(path, kind) for path, kind in kinds.items()}
+        self._served: Mapping[str, Method] = {}
+        """The methods of the replica."""
+        self._serves_all = False
+        self.methods = {path: self._method(path, kind) for path, kind in method_kinds().items()}
         """The methods by path."""
         self.app = App(self.methods, load, **app_options)
         current.subscribe(self._follow_state)
         self._follow_state()
 
     def _method(self, path: str, kind: Kind) -> Method:
-        def handler(request: Any, context: Context) -> Any:
-            return self._routes[path](request, context)
+        def unary(request: bytes, context: Context) -> Awaitable[Response]:
+            if self._serves_all or (before := self._check(path, request, context)) is None:
+                return self._served[path].as_unary(request, context)
+            return call_after(before, lambda: self._served[path].as_unary(request, context))
+
+        def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
+            if self._serves_all or (before := self._check(path, request, context)) is None:
+                return self._served[path].as_streaming(request, context)
+            return respond_after(before, lambda: self._served[path].as_streaming(request, context))
 
         # The log names the handler of a call that fails because of a bug.
-        handler.__qualname__ = path
-        method = Method(kind, handler)
+        unary.__qualname__ = stream.__qualname__ = path
+        method = Method(kind, unary if kind is Kind.UNARY else stream)
         return with_timing(method) if self._config.metrics == "extensive" else method
 
     @property
@@ -111,12 +116,12 @@ class ClientGate:
         )
         if intercept is not None:
             methods = {path: intercept(path, method, replica, self.drain) for path, method in methods.items()}
-        self._handlers = {path: method.handler for path, method in methods.items()}
+        self._served = methods
         self._follow_state()
 
     async def detach(self) -> None:
         """End the calls that have reached the replica: streams at once, and others after `GRACE_SECONDS`."""
-        self._replica, self._handlers, self.fail_closed = None, {}, None
+        self._replica, self._served, self.fail_closed = None, {}, None
         self._follow_state()
         error = partial(unavailable, self.reason)
         calls = {context: scope for scope, context in self.app.running_calls() if not context.waits}
@@ -133,8 +138,7 @@ class ClientGate:
 
     def _follow_state(self) -> None:
         current = self._current
-        serves = self._replica is not None and current.caught_up.is_set()
-        self._routes = self._handlers if serves else self._checks
+        serves = self._serves_all = self._replica is not None and current.caught_up.is_set()
         if not self._closed and current.state is not State.STOPPED:
             prefaces = self._load.prefaces
             (prefaces.release if serves or current.refuses_all else prefaces.withhold)()
@@ -159,7 +163,7 @@ class ClientGate:
             path in (AUTHENTICATE, KEEP_HISTORY) or not replica.state.membership.is_joining(replica.status.id)
         ):
             return path.startswith(WHILE_SUPERSEDED)
-        if self._routes is self._handlers or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
+        if self._serves_all or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
             return True
         if self._current.absence:
             return False
@@ -168,26 +172,24 @@ class ClientGate:
             return bool(replica.status.leader or replica.leadership.changes) and not replica.status.learner
         return path.startswith(NEED_NO_DATA)
 
-    def _check(self, path: str, kind: Kind, request: Any, context: Context) -> Any:
-        """Serve, drain or refuse a call that has just arrived, or let it wait."""
+    def _check(self, path: str, request: bytes | Requests, context: Context) -> Callable[[], Awaitable[None]] | None:
+        """Refuse a call that has just arrived, or return what drains it or lets it wait. None: it is served now."""
         if self._is_served(path) and not self._renews_elsewhere(path, context):
-            return self._handlers[path](request, context)
+            return None
         before: Callable[[], Awaitable[None]] | None = self._refusal(path, request, context)
         if before is None:
             self._check_may_wait(path)
             self._check_memory(context)
             before = partial(self._wait, path, context)
         context.waits = True
-        if kind is Kind.UNARY:
-            return call_after(before, lambda: self._handlers[path](request, context))
-        return respond_after(before, lambda: self._handlers[path](request, context))
+        return before
 
     def _renews_elsewhere(self, path: str, context: Context) -> bool:
         """Return whether this member has lost its leader, and the client of a renewal can try another member."""
         has_leader = self._replica is not None and bool(self._replica.status.leader)
         return path == KEEP_ALIVE and not has_leader and resumes_streams(context)
 
-    def _refusal(self, path: str, request: Any, context: Context) -> Refusal | None:
+    def _refusal(self, path: str, request: bytes | Requests, context: Context) -> Refusal | None:
         """Return the refusal of a call whose client will repeat it on another member."""
         current = self._current
         replica = None if current.absence else self._replica

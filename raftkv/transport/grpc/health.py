@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from raftkv.pb import health_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import decode
-from raftkv.transport.grpc.method import Context, Kind, Method
+from raftkv.transport.grpc.method import Context, Handler, Kind, Method
 
 _Response = health_pb2.HealthCheckResponse
 _PREFIX = "/grpc.health.v1.Health/"
@@ -41,5 +41,5 @@ def methods(serving: Callable[[], bool], until: Callable[[Callable[[], bool]], A
             yield _Response(status=sent).SerializeToString()
             await until(has_changed)
 
-    handlers: dict[str, Callable[..., object]] = {"Check": check, "List": list_all, "Watch": watch}
+    handlers: dict[str, Handler] = {"Check": check, "List": list_all, "Watch": watch}
     return {path: Method(kind, handlers[path.removeprefix(_PREFIX)]) for path, kind in KINDS.items()}

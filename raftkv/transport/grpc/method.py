@@ -5,7 +5,7 @@ import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any
+from typing import Any, cast
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.protocol.status import Code, StatusError
@@ -133,8 +133,11 @@ def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[str, str
 Unary = Callable[[bytes, Context], Awaitable[Response]]
 """The handler of a unary method. Like all handlers, it receives and returns encoded messages."""
 ServerStream = Callable[[bytes, Context], AsyncIterator[bytes]]
-ClientStream = Callable[[Requests, Context], Awaitable[bytes]]
+ClientStream = Callable[[Requests, Context], Awaitable[Response]]
 Bidi = Callable[[Requests, Context], AsyncIterator[bytes]]
+Streaming = Callable[[bytes | Requests, Context], AsyncIterator[bytes]]
+"""A `ServerStream` or a `Bidi`, for code that only passes the request on."""
+Handler = Unary | ServerStream | ClientStream | Bidi
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -142,7 +145,8 @@ class Method:
     """An RPC method. Its handler fails a call by raising `StatusError`; other exceptions are bugs: logged, INTERNAL."""
 
     kind: Kind
-    handler: Callable[..., Any]
+    handler: Handler
+    """Call it through the `as_` property for `kind`."""
     calls: MethodCounters = field(default_factory=MethodCounters, compare=False)
     max_receive_bytes: int = 0
     """Maximum size of a request message of a stream; 0: the limit of the application."""
@@ -150,13 +154,29 @@ class Method:
     """Whether calls ask for their memory. False for streams between members,
     whose handlers immediately refuse any caller that is not a member."""
 
+    @property
+    def as_unary(self) -> Unary:
+        """The handler of a unary method."""
+        return cast(Unary, self.handler)
+
+    @property
+    def as_client_stream(self) -> ClientStream:
+        """The handler of a method with a stream of requests and one response."""
+        return cast(ClientStream, self.handler)
+
+    @property
+    def as_streaming(self) -> Streaming:
+        """The handler of a method with a stream of responses."""
+        return cast(Streaming, self.handler)
+
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.
 
         Raises:
             RuntimeError: there is no interceptor for this kind.
         """
-        interceptor: Any = {Kind.UNARY: unary, Kind.SERVER_STREAM: server_stream, Kind.BIDI: bidi}.get(self.kind)
+        by_kind: dict[Kind, Handler] = {Kind.UNARY: unary, Kind.SERVER_STREAM: server_stream, Kind.BIDI: bidi}
+        interceptor = by_kind.get(self.kind)
         if interceptor is None:
             name = getattr(self.handler, "__qualname__", "a handler")
             raise RuntimeError(f"no interceptor for {name}, a {self.kind.value} method")

@@ -2,10 +2,10 @@
 
 import time
 from collections.abc import AsyncIterator
-from typing import Any
 
 from raftkv.transport.grpc.framing import Response
 from raftkv.transport.grpc.method import Context, Method
+from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.responses import close_stream
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -15,19 +15,17 @@ BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 def with_timing(method: Method) -> Method:
     """Return a method that records the duration of each call in `calls.durations`; of a stream, from start to end."""
     times = method.calls.measure_durations(BOUNDS)
-    handler = method.handler
 
-    async def unary(request: Any, context: Context) -> Response:
+    async def unary(request: bytes, context: Context) -> Response:
         started = time.perf_counter()
         try:
-            response: Response = await handler(request, context)
-            return response
+            return await method.as_unary(request, context)
         finally:
             times.observe(time.perf_counter() - started)
 
-    async def stream(request: Any, context: Context) -> AsyncIterator[bytes]:
+    async def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
         started = time.perf_counter()
-        responses = handler(request, context)
+        responses = method.as_streaming(request, context)
         try:
             async for message in responses:
                 yield message

@@ -125,10 +125,10 @@ class UnaryCall(CancelScope):
         calls.received += 1
         calls.received_bytes += len(message)
         try:
-            result = self._method.handler(message, self.context)
+            result = self._method.as_unary(message, self.context)
             if type(result) is Deferred:
                 self._create = result.create
-                future = result.future
+                future: asyncio.Future[Any] = result.future
             elif isinstance(result, asyncio.Future):
                 future = result
             else:
@@ -156,14 +156,13 @@ class UnaryCall(CancelScope):
             self._fail(self._reason or Disconnected())
             return
         try:
-            result = future.result()
-            if self._create is not None:
-                result, self._create = self._create(), None
-                if isinstance(result, asyncio.Future):
-                    if not result.done():
-                        self._wait(result, self._done)
-                        return
-                    result = result.result()
+            value, create, self._create = future.result(), self._create, None
+            result: Response | asyncio.Future[Response] = value if create is None else create()
+            if isinstance(result, asyncio.Future):
+                if not result.done():
+                    self._wait(result, self._done)
+                    return
+                result = result.result()
             size = response_bytes(result, self._settings.max_send_bytes)
             self.context.allocation.cover(PREFIX_BYTES + size, required=self.context.writes)
         except Exception as error:
