@@ -60,7 +60,8 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
 
     async def lease_time_to_live(request: bytes, context: Context) -> bytes:
         authenticator.sender(context)
-        return await replica.api.leases.time_to_live_here(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
+        wanted = decode(rpc_pb2.LeaseTimeToLiveRequest, request)
+        return await replica.api.leases.time_to_live_here(wanted, context.account)
 
     async def probe(request: bytes, context: Context) -> bytes:
         sender, prober = authenticator.sender(context, or_itself=True), replica.components.prober

@@ -14,7 +14,6 @@ from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
-from raftkv.system.resources import UNLIMITED
 
 
 class _Delayed(NamedTuple):
@@ -32,8 +31,8 @@ class Inbox:
         fail_stop: FailStop,
         wakeup: Wakeup,
         *,
-        max_unapplied_bytes: int = UNLIMITED,
-        max_delay_ticks: int = UNLIMITED,
+        max_unapplied_bytes: int,
+        max_delay_ticks: int,
         memory: MemoryBudget,
     ) -> None:
         """Create the inbox of a node.

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv import errors
+from raftkv.load.accounts import Account
 from raftkv.load.tasks import BYTES_PER_UNIT, Task
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
@@ -77,9 +78,9 @@ class Responder(ResultListener):
             return
         allocation = self._proposals.allocation_of(proposal_id)
         if (future := self._proposals.take_applied(proposal_id)) is not None:
-            self._scheduler.start(
-                partial(self._read_response, header, body), future, required=True, allocation=allocation
-            )
+            # The member's own proposals belong to no connection.
+            owner = Account(self._scheduler.memory) if allocation is None else allocation
+            self._scheduler.start(partial(self._read_response, header, body), future, owner, required=True)
 
     def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Task[None]]) -> Task[list[bytes]]:
         """Return the chunks of the response to a write that has been applied."""

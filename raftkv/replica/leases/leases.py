@@ -18,6 +18,7 @@ from functools import partial
 
 from raftkv import errors
 from raftkv.load import tasks
+from raftkv.load.accounts import Account
 from raftkv.load.tasks import BATCH_ITEMS, Ranking, in_order
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
@@ -208,14 +209,14 @@ class LeaseManager:
         self._lessor.renew(lease_id)
         return self._renewals.add(lease_id, on_deferred, collect=self._may_wait(lease_id, period_seconds))
 
-    async def time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
+    async def time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest, account: Account) -> bytes:
         """Ask the leader for the remaining time of a lease. Return a LeaseTimeToLiveResponse without its header.
 
         Raises:
             NoLeader, Timeout: no leader has answered in time.
         """
         return await self._forwarder.at_leader(
-            lambda: self.time_to_live_here(request),
+            lambda: self.time_to_live_here(request, account),
             lambda leader, _: self._peers.lease_time_to_live(leader, request, timeout=self._call_seconds),
             repeatable=True,
         )
@@ -255,7 +256,7 @@ class LeaseManager:
         self.renewed += 1
         return lease.ttl
 
-    async def time_to_live_here(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
+    async def time_to_live_here(self, request: rpc_pb2.LeaseTimeToLiveRequest, account: Account) -> bytes:
         """Return the remaining time of a lease as the leader, -1 if it does not exist; encoded, without header.
 
         As in etcd, the answer for a known lease takes no ReadIndex round, so a leader that has been replaced without
@@ -276,15 +277,15 @@ class LeaseManager:
             response.grantedTTL = lease.ttl
         if lease is None or not request.keys:
             return response.SerializeToString()
-        return await self._add_keys(response)
+        return await self._add_keys(response, account)
 
-    def _add_keys(self, response: rpc_pb2.LeaseTimeToLiveResponse) -> "asyncio.Future[bytes]":
+    def _add_keys(self, response: rpc_pb2.LeaseTimeToLiveResponse, account: Account) -> "asyncio.Future[bytes]":
         """Encode a response with the keys of its lease, as they are after the entry in progress."""
         future: asyncio.Future[bytes] = self._loop.create_future()
 
         def start() -> None:
             if not future.done():
-                self._scheduler.start(partial(_with_keys, response, self._store), future)
+                self._scheduler.start(partial(_with_keys, response, self._store), future, account)
 
         self._between_entries(start)
         return future

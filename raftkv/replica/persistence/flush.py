@@ -20,7 +20,6 @@ from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend, Flush
-from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +52,7 @@ class Flusher:
         thread: Blocking,
         fail_stop: FailStop,
         disk: DiskMonitor,
-        max_bytes: int = UNLIMITED,
+        max_bytes: int,
     ) -> None:
         """Create an idle flusher.
 

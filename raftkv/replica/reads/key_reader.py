@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from raftkv.load.accounts import Account
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import UNRESERVED_BYTES
 from raftkv.load.tasks import Task, reserve
@@ -70,7 +71,7 @@ class KeyReader:
         """Serves the ranges that are requested repeatedly."""
 
     def read(
-        self, request: Read, caller: Caller | None, serializable: bool, allocation: ResponseAllocation | None = None
+        self, request: Read, caller: Caller | None, serializable: bool, allocation: ResponseAllocation
     ) -> Deferred:
         """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
 
@@ -94,7 +95,7 @@ class KeyReader:
         if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
             return Deferred(ready, partial(self._list, request, caller, requested, allocation))
         begin = partial(self._read_task, request, caller, requested)
-        return Deferred(ready, partial(self._scheduler.run, begin, allocation=allocation))
+        return Deferred(ready, partial(self._scheduler.run, begin, allocation))
 
     def may_be_too_large(self, bounded_bytes: int, intervals: int) -> bool:
         """Return whether a write needs `check_response`, without looking at any key.
@@ -114,7 +115,8 @@ class KeyReader:
         errors of a linearizable `read`.
         """
         await self._consensus.linearizable()
-        await self._scheduler.run(partial(self._check_task, request, caller))
+        # The share of the connection does not decide whether a write is proposed.
+        await self._scheduler.run(partial(self._check_task, request, caller), Account(self._scheduler.memory))
 
     def _check_task(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> Task[None]:
         size = yield from estimate.response_bytes(self._store, request, partial(self._authorize, caller=caller))
@@ -126,7 +128,7 @@ class KeyReader:
         request: rpc_pb2.RangeRequest,
         caller: Caller | None,
         requested: float,
-        allocation: ResponseAllocation | None,
+        allocation: ResponseAllocation,
     ) -> asyncio.Future[Response]:
         future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         encoded = request.SerializeToString()
@@ -135,7 +137,7 @@ class KeyReader:
             call = RangeCall(future, partial(self._authorize, request, caller), record, allocation)
             self.shared.serve(encoded, request, call)
         else:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation=allocation)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation)
         return future
 
     def _record_shared(self, request: Read, requested: float, took: float, response: SharedMessage | None) -> None:
@@ -150,7 +152,7 @@ class KeyReader:
         request: rpc_pb2.RangeRequest,
         caller: Caller | None,
         requested: float,
-        allocation: ResponseAllocation | None,
+        allocation: ResponseAllocation,
     ) -> Response | asyncio.Future[Response]:
         response = self._cached(request, caller, requested)
         if response is not None:
@@ -166,7 +168,7 @@ class KeyReader:
         request: rpc_pb2.RangeRequest,
         caller: Caller | None,
         requested: float,
-        allocation: ResponseAllocation | None,
+        allocation: ResponseAllocation,
     ) -> None:
         """Retry a get that missed the cache, and use a thread only if it misses again.
 
@@ -180,7 +182,7 @@ class KeyReader:
             future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
             return
         if response is None:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation=allocation)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation)
         else:
             future.set_result(response)
 

@@ -50,7 +50,7 @@ class RangeCall:
         future: "asyncio.Future[Response]",
         authorize: Callable[[], None],
         record: Callable[[float, SharedMessage | None], None],
-        allocation: ResponseAllocation | None = None,
+        allocation: ResponseAllocation,
     ) -> None:
         """Describe a call.
 
@@ -61,7 +61,7 @@ class RangeCall:
             allocation: shares the memory of the body.
         """
         self.allocation = allocation
-        self.account = None if allocation is None else allocation.account
+        self.account = allocation.account
         self.future = future
         self.authorize = authorize
         self.record = record
@@ -277,7 +277,7 @@ class SharedRanges:
             shared.account = first if all(call.account is first for call in calls) else None
             shared.allocation = ResponseAllocation(shared.account or Account(self._memory))
             # The scheduler runs the first step now, which opens the view at this position.
-            shared.reading = self._scheduler.run(partial(self._read, shared), allocation=shared.allocation)
+            shared.reading = self._scheduler.run(partial(self._read, shared), shared.allocation)
             if shared.reading.done():
                 self._take_result(shared, shared.reading)
             else:
@@ -345,7 +345,7 @@ class SharedRanges:
             return
         call, body = shared.admitted.popleft(), shared.body
         assert body is not None
-        if call.allocation is not None and shared.allocation is not None:
+        if shared.allocation is not None:
             call.allocation.join(shared.allocation)
         response = SharedMessage(shared.header, body)
         self.responses += 1

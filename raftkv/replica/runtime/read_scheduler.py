@@ -22,6 +22,9 @@ from raftkv.replica.runtime.protocols import RunJob
 from raftkv.store.mvcc import StoreReplacedError
 
 T = TypeVar("T")
+Owner = ResponseAllocation | Account
+"""The allocation of a response, which keeps the memory of its read, or an account, on which that counts only until
+the read ends."""
 
 MAX_JOBS = 64
 """Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait
@@ -31,6 +34,14 @@ for a backlog of reads."""
 def _at_once(job: Job, then: Callable[[], None]) -> None:
     job()
     then()
+
+
+def _use(owner: Owner) -> ResponseAllocation:
+    """Return the allocation that a read releases when it ends."""
+    if isinstance(owner, Account):
+        return ResponseAllocation(owner)
+    owner.retain()
+    return owner
 
 
 class _Read:
@@ -88,7 +99,7 @@ class ReadScheduler:
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
         self._waiting = FairQueue[_Read]()
-        """The reads that wait for a place in `_large`. Connections take turns; a read without one queues alone."""
+        """The reads that wait for a place in `_large`. Accounts take turns."""
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
         self.memory = memory
@@ -98,39 +109,42 @@ class ReadScheduler:
         """Number of reads that wait for memory."""
         return len(self._starved)
 
-    def run(self, begin: Callable[[], Task[T]], *, allocation: ResponseAllocation | None = None) -> "asyncio.Future[T]":
+    def run(self, begin: Callable[[], Task[T]], owner: Owner) -> "asyncio.Future[T]":
         """Run the task that `begin` returns. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
-        snapshot replaces the store during the read. `allocation` receives the memory that the task reserves.
+        snapshot replaces the store during the read. `owner` receives the memory that the task reserves.
         """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self.start(begin, future, allocation=allocation)
+        self.start(begin, future, owner)
         return future
 
     def start(
         self,
         begin: Callable[[], Task[Any]],
         future: "asyncio.Future[Any]",
+        owner: Owner,
         *,
         required: bool = False,
-        allocation: ResponseAllocation | None = None,
     ) -> None:
         """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one.
 
         Args:
             begin: returns the task.
             future: gets its result or error.
+            owner: receives the memory that the task reserves.
             required: whether it belongs to a write that has taken effect. It may then wait for memory, but is never
                 refused.
-            allocation: receives the memory that the task reserves; None: that is counted only until the task ends.
         """
-        self._begin(_Read(begin, future, self._use(allocation), required), self.groups.new_reads)
+        self._begin(_Read(begin, future, _use(owner), required), self.groups.new_reads)
 
     def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
-        """Like `run`, for the check of a transaction. Checks have a share of their own, which no read can spend."""
+        """Like `run`, for the check of a transaction. Checks have a share of their own, which no read can spend.
+
+        A check reserves no memory, so it needs no owner.
+        """
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._begin(_Read(begin, future, self._use(None)), self.groups.checks)
+        self._begin(_Read(begin, future, _use(Account(self.memory))), self.groups.checks)
         return future
 
     def fail_all(self, error: Callable[[], Exception]) -> None:
@@ -207,13 +221,6 @@ class ReadScheduler:
         is_first = all(other.allocation.account is not account for other in self._large)
         may_take = is_first or not account.crowds_out(self.memory.limits.page_bytes)
         return may_take and len(self._large) < MAX_LARGE_READS
-
-    def _use(self, allocation: ResponseAllocation | None) -> ResponseAllocation:
-        """Return the allocation that a read releases when it ends: that of its call, or else one of its own."""
-        if allocation is None:
-            return ResponseAllocation(Account(self.memory))
-        allocation.retain()
-        return allocation
 
     def _reserve(self, read: _Read, size: int) -> bool:
         """Return whether a read may allocate `size` bytes now. Errors are those of `ResponseAllocation.reserve`."""

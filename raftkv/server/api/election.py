@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from weakref import WeakValueDictionary
 
 from raftkv import errors
+from raftkv.load.accounts import Account
 from raftkv.pb import kv_pb2
 from raftkv.pb import v3election_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
@@ -56,7 +57,9 @@ class _Observed:
     async def _search(self) -> None:
         self._idle.clear()
         try:
-            self._leader, self._revision = await lock_queue.oldest_key(self._replica, self._prefix)
+            # The search serves all observers, so it belongs to no connection.
+            account = Account(self._replica.scheduler.memory)
+            self._leader, self._revision = await lock_queue.oldest_key(self._replica, self._prefix, account)
         finally:
             self._idle.set()
 
@@ -111,7 +114,7 @@ class ElectionService:
         replica = self._replica
         await replica.consensus.linearizable()
         await lock_queue.check_read(replica, prefix, context)
-        kv, revision = await lock_queue.oldest_key(replica, prefix)
+        kv, revision = await lock_queue.oldest_key(replica, prefix, context.account)
         if kv is None:
             raise lock_queue.error_without_code(NO_LEADER)
         return [lock_queue.encode_response(replica, pb.LeaderResponse(kv=kv), revision)]

@@ -58,14 +58,14 @@ class LeaseService:
 
     async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
         """Return the remaining time of a lease and, on request, its keys. The caller must be allowed to read them."""
-        body = await self._leases.time_to_live(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
+        body = await self._leases.time_to_live(decode(rpc_pb2.LeaseTimeToLiveRequest, request), context.account)
         if self._auth.enabled:
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(body).keys
             if keys and self._replica.status.role is not Role.LEADER:
                 # The keys come from the leader, so they must not be checked against older permissions than its own.
                 await self._replica.consensus.linearizable()
             await check_user(self._replica, caller(context))
-            await self._replica.scheduler.run(partial(self._check_keys, context, keys))
+            await self._replica.scheduler.run(partial(self._check_keys, context, keys), context.account)
         return [self._replica.status.header(), body]
 
     def _check_keys(self, context: Context, keys: Sequence[bytes]) -> Task[None]:
@@ -82,7 +82,7 @@ class LeaseService:
         """
         if self._auth.enabled:
             await check_user(self._replica, caller(context))
-        return await self._replica.scheduler.run(partial(self._list_leases, context))
+        return await self._replica.scheduler.run(partial(self._list_leases, context), context.account)
 
     def _list_leases(self, context: Context) -> Task[list[bytes]]:
         yield OPERATION_COST

@@ -21,6 +21,7 @@ from typing import TypeVar
 from google.protobuf.message import Message
 
 from raftkv import errors
+from raftkv.load.accounts import Account
 from raftkv.load.tasks import Task
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
@@ -214,7 +215,7 @@ class QueuePlace:
     async def _predecessor(self) -> bytes | None:
         """Return the key just before ours. Keys created during the search come after ours."""
         newest_older = rpc_pb2.RangeRequest(sort_order="DESCEND", max_create_revision=self.create_revision - 1)
-        found, _ = await _first_key(self._replica, self._prefix, newest_older)
+        found, _ = await _first_key(self._replica, self._prefix, newest_older, self._context.account)
         return None if found is None else found.key
 
     def leave(self) -> None:
@@ -288,13 +289,13 @@ def _below(prefix: bytes) -> Interval:
     return interval(prefix, prefix_end(prefix))
 
 
-async def oldest_key(replica: ReplicaApi, prefix: bytes) -> tuple[kv_pb2.KeyValue | None, int]:
+async def oldest_key(replica: ReplicaApi, prefix: bytes, account: Account) -> tuple[kv_pb2.KeyValue | None, int]:
     """Return the key that holds the lock or leads, and the revision at which it was read."""
-    return await _first_key(replica, prefix, rpc_pb2.RangeRequest(sort_order="ASCEND"))
+    return await _first_key(replica, prefix, rpc_pb2.RangeRequest(sort_order="ASCEND"), account)
 
 
 async def _first_key(
-    replica: ReplicaApi, prefix: bytes, request: rpc_pb2.RangeRequest
+    replica: ReplicaApi, prefix: bytes, request: rpc_pb2.RangeRequest, account: Account
 ) -> tuple[kv_pb2.KeyValue | None, int]:
     """Return the first key under a prefix by create revision, and the revision of the local store.
 
@@ -304,7 +305,7 @@ async def _first_key(
     request.MergeFrom(rpc_pb2.RangeRequest(key=prefix, range_end=prefix_end(prefix), sort_target="CREATE", limit=1))
     found: asyncio.Future[tuple[kv_pb2.KeyValue | None, int]] = asyncio.get_running_loop().create_future()
     # The caller may already have put its own key.
-    replica.scheduler.start(partial(_read_first, replica.state.store, request), found, required=True)
+    replica.scheduler.start(partial(_read_first, replica.state.store, request), found, account, required=True)
     return await found
 
 

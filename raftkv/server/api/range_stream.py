@@ -32,7 +32,7 @@ async def range_stream(
     header = replica.status.header()
     stream = RangeStream(replica.state.store, wanted, max_bytes)
     while True:
-        part = await replica.scheduler.run(stream.next_part, allocation=context.allocation)
+        part = await replica.scheduler.run(stream.next_part, context.allocation)
         check_auth_is_on(replica, context)
         if replica.state.auth.enabled:
             replica.state.auth.recheck_read(caller(context).user, interval(wanted.key, wanted.range_end))

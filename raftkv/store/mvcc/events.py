@@ -10,7 +10,6 @@ from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.keyspace import HOP_COST, Keyspace
 from raftkv.store.mvcc.view import ReadView
-from raftkv.system.resources import UNLIMITED
 
 _WATCH_EVENTS: Final = field_tag(rpc_pb2.WatchResponse, "events")
 _EVENT_DELETE: Final = field_tag(kv_pb2.Event, "type") + varint(kv_pb2.Event.DELETE)
@@ -28,7 +27,7 @@ class Events:
     Reads raise `StoreReplacedError` once a snapshot has replaced the store.
     """
 
-    def __init__(self, keyspace: Keyspace, first: int, max_bytes: int = UNLIMITED) -> None:
+    def __init__(self, keyspace: Keyspace, first: int, max_bytes: int) -> None:
         """Open the changes from position `first` on, which compaction must not have visited yet."""
         self.max_bytes = max_bytes
         """Maximum size of the events that are encoded together."""

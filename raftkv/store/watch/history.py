@@ -14,7 +14,6 @@ from raftkv.load.tasks import BATCH_ITEMS, SORT_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import Interval, contains
 from raftkv.store.watch.event import EventBatch, next_batch
-from raftkv.system.resources import UNLIMITED
 
 BATCH_BYTES = 32 << 10
 BATCH_REVISIONS = 1000
@@ -75,7 +74,7 @@ class HistoryBatch:
         header: Callable[[int], bytes],
         fragment_bytes: int,
         clock: Callable[[], float],
-        max_event_bytes: int = UNLIMITED,
+        max_event_bytes: int,
     ) -> None:
         """Open the history at a revision. The batch ends at the store's revision, unless `scan` shortens it.
 

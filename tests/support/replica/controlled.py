@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, Message, Propose, RaftConfig, RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
@@ -19,6 +20,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import File, OsDisk
+from tests.support.budgets import unlimited_account
 from tests.support.builders.store_steps import open_backend
 from tests.support.faults.disk import WrappedDisk
 from tests.support.replica.environment import make_environment
@@ -185,7 +187,8 @@ class Follower:
 
     async def range(self, **fields: Any) -> rpc_pb2.RangeResponse:
         """Read serializably."""
-        response = await self.api.reader.read(rpc_pb2.RangeRequest(**fields), None, True)
+        allocation = ResponseAllocation(unlimited_account())
+        response = await self.api.reader.read(rpc_pb2.RangeRequest(**fields), None, True, allocation)
         return rpc_pb2.RangeResponse.FromString(response if isinstance(response, bytes) else b"".join(response))
 
     async def install(self, leader: Path) -> None:

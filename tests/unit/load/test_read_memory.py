@@ -41,7 +41,7 @@ class SmallBudget:
     def run(self, begin: Callable[[], Task[None]], account: Account | None) -> asyncio.Future[None]:
         """Run a read for a client that reads the response at once."""
         allocation = ResponseAllocation(account or Account(self.memory))
-        future = self.scheduler.run(begin, allocation=allocation)
+        future = self.scheduler.run(begin, allocation)
         allocation.release()
         return future
 
@@ -59,7 +59,7 @@ class SmallBudget:
 
     def respond_to_write(self, *units: float) -> asyncio.Future[None]:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.scheduler.start(partial(self._task, units), future, required=True)
+        self.scheduler.start(partial(self._task, units), future, Account(self.memory), required=True)
         return future
 
     def _task(self, units: tuple[float, ...]) -> Task[None]:
@@ -111,7 +111,7 @@ async def test_a_connection_that_waits_for_its_cap_leaves_a_place_for_large_read
     slow, read_all = world.slow_client()
     pages = [world.run(large, slow) for _ in range(5)]
     async with asyncio.timeout(1):
-        await asyncio.gather(*[world.scheduler.run(large) for _ in range(5)])
+        await asyncio.gather(*[world.scheduler.run(large, Account(world.memory)) for _ in range(5)])
         assert not any(page.done() for page in pages)
         read_all()
         await asyncio.gather(*pages)
@@ -132,7 +132,7 @@ async def test_large_reads_without_a_connection_get_a_turn_each() -> None:
     world = SmallBudget()
     accounts = [Account(world.memory) for _ in range(10)]
     others = [world.run(large, account) for account in 10 * accounts]
-    await asyncio.gather(*[world.scheduler.run(large) for _ in range(10)])
+    await asyncio.gather(*[world.scheduler.run(large, Account(world.memory)) for _ in range(10)])
     assert sum(other.done() for other in others) < 30
     await asyncio.gather(*others)
 
@@ -140,7 +140,7 @@ async def test_large_reads_without_a_connection_get_a_turn_each() -> None:
 async def test_a_finished_response_keeps_its_memory_until_its_call_releases_it() -> None:
     world = SmallBudget()
     allocation = ResponseAllocation(Account(world.memory))
-    await world.scheduler.run(partial(large, 6), allocation=allocation)
+    await world.scheduler.run(partial(large, 6), allocation)
     second = world.read(6)
     await asyncio.sleep(1)
     assert world.scheduler.waiting_for_memory == 1

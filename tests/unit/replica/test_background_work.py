@@ -452,7 +452,7 @@ async def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets
             yield LONG_READS.cost
 
     async with running(tmp_path, Load(requests=0, puts=0, value_bytes=0)) as member:
-        read = member.replica.api.scheduler.run(endless)
+        read = member.replica.api.scheduler.run(endless, unlimited_account())
         for _ in range(40):
             for _ in range(puts):
                 member.replica.api.consensus.propose("put", pb.PutRequest(key=b"k").SerializeToString())

@@ -6,6 +6,7 @@ from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Propose
 from raftkv.replica.driver.inbox import Inbox
+from raftkv.system.resources import UNLIMITED
 from tests.support.budgets import unlimited_budget
 from tests.support.replica.alone import settle
 from tests.support.replica.follower import (
@@ -21,7 +22,15 @@ pytestmark = pytest.mark.loop("virtual")
 async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops() -> None:
     one, terms = Follower(), list[int]()
     one.wakeup.subscribe(lambda: terms.append(one.node.term))
-    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup, memory=unlimited_budget())
+    inbox = Inbox(
+        one.node,
+        one.leadership,
+        one.fail_stop,
+        one.wakeup,
+        max_unapplied_bytes=UNLIMITED,
+        max_delay_ticks=UNLIMITED,
+        memory=unlimited_budget(),
+    )
     inbox.receive(HEARTBEAT)
     await settle()
     one.fail_stop.close()
@@ -31,7 +40,15 @@ async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops
 
 async def test_a_snapshot_message_counts_only_with_its_store() -> None:
     one = Follower()
-    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup, memory=unlimited_budget())
+    inbox = Inbox(
+        one.node,
+        one.leadership,
+        one.fail_stop,
+        one.wakeup,
+        max_unapplied_bytes=UNLIMITED,
+        max_delay_ticks=UNLIMITED,
+        memory=unlimited_budget(),
+    )
     inbox.receive(SNAPSHOT)
     assert not one.node.installing
     assert inbox.offer_snapshot(SNAPSHOT)
@@ -41,7 +58,13 @@ async def test_a_snapshot_message_counts_only_with_its_store() -> None:
 async def test_entries_are_dropped_while_too_many_committed_ones_wait(committed: bool, accepted: int) -> None:
     one = Follower()
     inbox = Inbox(
-        one.node, one.leadership, one.fail_stop, one.wakeup, max_unapplied_bytes=250, memory=unlimited_budget()
+        one.node,
+        one.leadership,
+        one.fail_stop,
+        one.wakeup,
+        max_unapplied_bytes=250,
+        max_delay_ticks=UNLIMITED,
+        memory=unlimited_budget(),
     )
     log = one.node.log
     first = log.last_index
@@ -68,7 +91,15 @@ async def test_forwarded_proposals_wait_for_room_in_the_log(free_bytes: int, kep
     one, group = Follower(), Group(3, max_uncommitted_bytes=500)
     group.elect(1)
     leader, memory = group.nodes[1], MemoryBudget(Limits(free_bytes, limited=True))
-    inbox = Inbox(leader, one.leadership, one.fail_stop, one.wakeup, max_unapplied_bytes=250, memory=memory)
+    inbox = Inbox(
+        leader,
+        one.leadership,
+        one.fail_stop,
+        one.wakeup,
+        max_unapplied_bytes=250,
+        max_delay_ticks=UNLIMITED,
+        memory=memory,
+    )
     first, batches = leader.log.last_index, [bytes([number]) * 100 for number in range(10)]
     inbox.receive(*[Propose(2, 1, leader.term, (batch,)) for batch in batches])
     assert (leader.log.last_index - first, memory.own_bytes) == (3, 100 * (kept - 3))

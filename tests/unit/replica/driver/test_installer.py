@@ -11,6 +11,7 @@ from raftkv.replica.persistence.snapshot_files import LoadedStore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
+from raftkv.system.resources import UNLIMITED
 from tests.support.budgets import unlimited_budget
 from tests.support.replica.alone import apply, new_state, settle
 from tests.support.replica.follower import (
@@ -36,7 +37,15 @@ async def test_the_state_changes_only_after_the_log_has_recorded_the_snapshot(tm
     received, previous = Store(leader.store.backend), one.state.store.backend
     writer, inbox = (
         new_writer(one, tmp_path, thread),
-        Inbox(one.node, one.leadership, one.fail_stop, one.wakeup, memory=unlimited_budget()),
+        Inbox(
+            one.node,
+            one.leadership,
+            one.fail_stop,
+            one.wakeup,
+            max_unapplied_bytes=UNLIMITED,
+            max_delay_ticks=UNLIMITED,
+            memory=unlimited_budget(),
+        ),
     )
     installer = SnapshotInstaller(
         one.state, writer, offer=inbox.offer_snapshot, on_received=lambda: None, on_restored=replaced.append

@@ -19,6 +19,7 @@ from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.engine import MANIFEST, Backend, StoreDamaged, read_meta
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import OsDisk
+from tests.support.budgets import unlimited_account
 from tests.support.replica.controlled import ALL, Follower, damage, follower, iterations, put, until
 from tests.support.replica.stores import NEW, all_keys, contents, generations, make_store
 
@@ -89,7 +90,7 @@ async def test_the_keys_of_a_lease_are_listed_between_two_entries(tmp_path: Path
         await pause_within(member, deletion)
         member.commit([put(b"other")])
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=LEASE, TTL=60)
-        abandoned, listed = (member.api.leases._add_keys(response) for _ in range(2))
+        abandoned, listed = (member.api.leases._add_keys(response, unlimited_account()) for _ in range(2))
         abandoned.cancel()
         await asyncio.sleep(1)
         assert not listed.done()

@@ -28,7 +28,7 @@ from raftkv.store.mvcc import Store
 from raftkv.transport.peer.client import PeerClient
 from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import virtual
-from tests.support.budgets import read_scheduler, unlimited_budget
+from tests.support.budgets import read_scheduler, unlimited_account, unlimited_budget
 from tests.support.replica.conditions import poll_until
 from tests.support.steps import assert_grows_with_sum, count_loop_steps
 
@@ -183,7 +183,7 @@ class Group:
             wanted = peer_pb2.LeaseRenewRequest.FromString(request)
             ttls = await leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
             return peer_pb2.LeaseRenewResponse(ttls=ttls).SerializeToString()
-        return await leases.time_to_live_here(rpc_pb2.LeaseTimeToLiveRequest.FromString(request))
+        return await leases.time_to_live_here(rpc_pb2.LeaseTimeToLiveRequest.FromString(request), unlimited_account())
 
     # Operations
 
@@ -352,7 +352,7 @@ async def test_calls_fail_without_a_leader() -> None:
     with pytest.raises(errors.NoLeader):
         await group.members[3].leases.renew(7)
     with pytest.raises(errors.NoLeader):
-        await group.members[3].leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=7))
+        await group.members[3].leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=7), unlimited_account())
 
 
 async def test_a_follower_forwards_renewals_in_one_call() -> None:
@@ -606,7 +606,9 @@ async def test_a_follower_asks_the_leader_for_the_remaining_time() -> None:
 
     async def ask(lease_id: int, *, keys: bool) -> rpc_pb2.LeaseTimeToLiveResponse:
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
-        return rpc_pb2.LeaseTimeToLiveResponse.FromString(await group.members[3].leases.time_to_live(request))
+        return rpc_pb2.LeaseTimeToLiveResponse.FromString(
+            await group.members[3].leases.time_to_live(request, unlimited_account())
+        )
 
     expected = rpc_pb2.LeaseTimeToLiveResponse(ID=7, TTL=7, grantedTTL=10)
     assert await ask(7, keys=False) == expected
@@ -621,10 +623,10 @@ async def test_only_a_missing_lease_is_confirmed_by_a_quorum() -> None:
     group.elect(2, unaware=(1,))
     await group.grant(8, 10)
     deposed = group.members[1]
-    known = await deposed.leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=7))
+    known = await deposed.leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=7), unlimited_account())
     assert (rpc_pb2.LeaseTimeToLiveResponse.FromString(known).grantedTTL, deposed.reads) == (10, [])
     with pytest.raises(errors.Timeout):
-        await deposed.leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=8))
+        await deposed.leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=8), unlimited_account())
 
 
 async def test_stopping_ends_renewals() -> None:

@@ -11,6 +11,7 @@ from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.mvcc import Store
+from raftkv.system.resources import UNLIMITED
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.alone import apply, new_state, settle
 from tests.support.replica.stores import all_keys
@@ -29,6 +30,7 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
         thread=thread.run,
         fail_stop=fail_stop,
         disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
+        max_bytes=UNLIMITED,
     )
     apply(state, put=rpc_pb2.PutRequest(key=b"before"))
     thread.held = True

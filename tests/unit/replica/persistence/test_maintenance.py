@@ -10,6 +10,7 @@ from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.mvcc import hash_history
+from raftkv.system.resources import UNLIMITED
 from tests.support.replica.alone import apply, settle
 from tests.support.replica.conditions import poll_until
 from tests.support.replica.follower import (
@@ -30,6 +31,7 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
         thread=pytest.fail,
         fail_stop=one.fail_stop,
         disk=one.disk,
+        max_bytes=UNLIMITED,
     )
     reclaimer = Reclaimer(
         one.state.store,

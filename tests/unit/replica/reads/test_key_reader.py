@@ -4,13 +4,14 @@ import asyncio
 
 import pytest
 
+from raftkv.load.allocations import ResponseAllocation
 from raftkv.pb import rpc_pb2
 from raftkv.raft import (
     ReadState,
 )
 from raftkv.replica.reads.key_reader import KeyReader
 from raftkv.replica.runtime.timings import Timings
-from tests.support.budgets import read_scheduler
+from tests.support.budgets import read_scheduler, unlimited_account
 from tests.support.replica.alone import apply, settle
 from tests.support.replica.follower import (
     PUT,
@@ -35,7 +36,8 @@ async def test_only_a_serializable_read_is_served_before_the_leader_confirms(ran
     )
 
     async def count(*, serializable: bool) -> int:
-        return rpc_pb2.RangeResponse.FromString(b"".join(await reader.read(request, None, serializable))).count
+        response = await reader.read(request, None, serializable, ResponseAllocation(unlimited_account()))
+        return rpc_pb2.RangeResponse.FromString(b"".join(response)).count
 
     linearizable = asyncio.create_task(count(serializable=False))
     await settle()

@@ -51,6 +51,9 @@ class SlowStore:
         allocation: ResponseAllocation | None = None,
     ) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
+        if allocation is None:
+            own = allocation = self.allocation()
+            future.add_done_callback(lambda _: own.release())
         self.shared.serve(
             request.SerializeToString(), request, RangeCall(future, authorize, lambda *_: None, allocation)
         )
@@ -241,7 +244,7 @@ async def test_rounds_in_a_row_leave_no_callbacks_behind() -> None:
     while world.shared.reads < 10:
         world.put(b"k")
         calls.append(Counting())
-        world.shared.serve(b"", ALL, RangeCall(calls[-1], lambda: None, lambda *_: None))
+        world.shared.serve(b"", ALL, RangeCall(calls[-1], lambda: None, lambda *_: None, world.allocation()))
         await asyncio.sleep(0)
     assert max(call.callbacks for call in calls) == 1
     await asyncio.gather(*calls)

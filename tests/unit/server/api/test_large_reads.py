@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.load.accounts import Account
 from raftkv.load.policy import MAX_LARGE_READS
 from raftkv.load.tasks import LARGE, Task
 from raftkv.pb import rpc_pb2 as pb
@@ -196,7 +197,7 @@ async def test_the_number_of_large_responses_in_progress_is_limited() -> None:
         collecting -= 1
 
     scheduler = read_scheduler(10)
-    await asyncio.gather(*[scheduler.run(read) for _ in range(20)])
+    await asyncio.gather(*[scheduler.run(read, Account(scheduler.memory)) for _ in range(20)])
     assert most == MAX_LARGE_READS
 
 

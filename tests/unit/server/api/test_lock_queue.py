@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 
 from raftkv import errors
+from raftkv.load.accounts import Account
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import LONG_READS, Limits
 from raftkv.load.tasks import finish
@@ -34,7 +35,7 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.store.watch import WatchHub, WatchStream
 from raftkv.system.resources import UNLIMITED
-from tests.support.budgets import read_scheduler, unlimited_budget
+from tests.support.budgets import read_scheduler, unlimited_account, unlimited_budget
 from tests.support.builders.store_steps import apply_put
 from tests.support.serving import call_context
 
@@ -277,7 +278,7 @@ async def test_a_long_queue_is_read_over_several_iterations() -> None:
             await asyncio.sleep(0)
 
     counting = asyncio.ensure_future(count())
-    found, _ = await lock_queue.oldest_key(member.replica(), b"n/")
+    found, _ = await lock_queue.oldest_key(member.replica(), b"n/", unlimited_account())
     assert found is not None
     assert found.create_revision == 2
     assert counted >= 4
@@ -371,8 +372,8 @@ async def test_observers_share_a_search_whose_leader_resigns(
     for number in range(3):
         await member.do("put", rpc_pb2.PutRequest(key=b"n/%d" % number))
 
-    async def slow_search(replica: ReplicaApi, prefix: bytes) -> object:
-        leader, revision = await oldest_key(replica, prefix)
+    async def slow_search(replica: ReplicaApi, prefix: bytes, account: Account) -> object:
+        leader, revision = await oldest_key(replica, prefix, account)
         searches.append(revision)
         if leader is not None and len(searches) <= resignations:
             await member.do("delete_range", rpc_pb2.DeleteRangeRequest(key=leader.key))

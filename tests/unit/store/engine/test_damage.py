@@ -18,6 +18,7 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, deltas, manifest
 from raftkv.store.mvcc import Events, Store, hash_as_etcd
 from raftkv.store.wal import LoggedState, WalContents
+from raftkv.system.resources import UNLIMITED
 from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from tests.support.builders.store_steps import compact
 from tests.support.faults.recording_disk import RecordingDisk
@@ -42,7 +43,7 @@ def gets(store: Store) -> object:
 
 def events(store: Store) -> object:
     first = store.history.first_at(store.compacted_revision)
-    return finish(Events(store, first).encode(range(first, store.position), True))
+    return finish(Events(store, first, UNLIMITED).encode(range(first, store.position), True))
 
 
 def backup(store: Store) -> object:

@@ -13,6 +13,7 @@ from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import Backend, Packer, Unpacker, View
 from raftkv.store.mvcc import Events, Store, keyspace
+from raftkv.system.resources import UNLIMITED
 from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend, reclaim
 from tests.support.descriptors import removed_but_open
@@ -77,7 +78,7 @@ def test_small_dead_versions_between_large_live_values_are_reclaimed() -> None:
 def previous_values(store: Store) -> list[bool]:
     """Return whether each event of the compacted revision has its previous value."""
     first = store.history.first_at(store.compacted_revision)
-    with closing(Events(store, first)) as events:
+    with closing(Events(store, first, UNLIMITED)) as events:
         encoded = finish(events.encode(range(first, store.position), True))
     return [event.HasField("prev_kv") for event in pb.WatchResponse.FromString(b"".join(encoded)).events]
 

@@ -10,6 +10,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import LEASES, Backend
 from raftkv.store.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.store.mvcc import Events, Store
+from raftkv.system.resources import UNLIMITED
 from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
 from tests.support.replica.lease_world import LeaseCluster
 from tests.unit.store.mvcc.contents import contents
@@ -57,7 +58,7 @@ def test_revoking_deletes_all_keys_at_one_revision() -> None:
     before, position = store.revision, store.position
     finish(leases.revoke(1))
     assert store.revision == before + 1
-    encoded = finish(Events(store, position).encode(range(position, store.position), True))
+    encoded = finish(Events(store, position, UNLIMITED).encode(range(position, store.position), True))
     events = pb.WatchResponse.FromString(b"".join(encoded)).events
     assert [event.kv.key for event in events] == [b"a", b"b", b"c"]
     for event in events:

@@ -15,6 +15,7 @@ from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.store.engine import Backend, Flush, Record, Rewrite, View, history, reclaim, segment_file
 from raftkv.store.mvcc import Events, RangePart, Store, hash_as_etcd, hash_history, index, keyspace, validate
+from raftkv.system.resources import UNLIMITED
 from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders import store_steps
 from tests.unit.store.mvcc.model import Model, ModelError
@@ -137,7 +138,7 @@ class Pair:
         """The changes from the compacted revision on lead from each of the model's revisions to the next."""
         store, spaces = self.store, self.model.spaces
         first = store.history.first_at(store.compacted_revision)
-        with closing(Events(store, first)) as events:
+        with closing(Events(store, first, UNLIMITED)) as events:
             encoded = finish(events.encode(range(first, store.position), True))
         changes = pb.WatchResponse.FromString(b"".join(encoded)).events
         for revision in range(max(2, self.model.compacted), self.model.revision + 1):

@@ -23,7 +23,11 @@ async def test_a_cold_get_delays_no_other_call_and_reports_damage(tmp_path: Path
         await member.apply(put(b"cold", b"on disk"), put(b"damaged", b"precious"))
         await member.flush()
         damage(member.directory, b"precious")
-        read = Method.unary(lambda data, _: member.api.reader.read(rpc_pb2.RangeRequest.FromString(data), None, True))
+        read = Method.unary(
+            lambda data, context: member.api.reader.read(
+                rpc_pb2.RangeRequest.FromString(data), None, True, context.allocation
+            )
+        )
         app = grpc_app({RANGE: read}, max_receive_bytes=1000, max_send_bytes=1000)
         async with hosted(app) as address, connect(address) as wire:
             member.reads.held = True
