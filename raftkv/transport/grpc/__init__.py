@@ -7,7 +7,7 @@ In reading order:
     call, http2_call            the interface of a call, and its implementation on an HTTP/2 stream
     app, unary_call             the start of every call, and the life of a unary one
     requests, request_reader    the requests of a streaming call
-    stream_responses, sink      its responses, and where they are written
+    stream_responses            its responses
     responses                   helpers for the handlers that yield their responses
     waiter                      wakes the task of a stream
     cancellation                deadlines and disconnected clients

@@ -9,7 +9,6 @@ from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import Response
 from raftkv.transport.grpc.requests import Requests
-from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.http.requests import Request
 from raftkv.transport.http.stream import Stream
 
@@ -17,6 +16,31 @@ logger = logging.getLogger(__name__)
 
 UnaryResult = Response | StatusError | None
 """The response of a unary call, or its error; None if the client has disconnected."""
+
+
+class Sink(Protocol):
+    """Takes the responses of a streaming call as whole messages. The JSON gateway's `JsonResponses` is one.
+
+    As with `asyncio.StreamWriter`, a write never waits. If it leaves the sink congested, one task must `drain` it.
+    """
+
+    @property
+    def congested(self) -> bool:
+        """Whether earlier data has not been sent."""
+
+    def available_window(self) -> int:
+        """Return how many bytes the next write should have; 0 while the sink is congested."""
+
+    def write(self, messages: list[bytes], at_once: bool) -> None:
+        """Keep messages for `drain`. With `at_once`, they are few and small, and may be sent now."""
+
+    async def drain(self, max_bytes: int) -> None:
+        """Wait until at most `max_bytes` are unsent.
+
+        Raises:
+            Disconnected: the client has disconnected.
+            StatusError: the data cannot be sent, and the call must end.
+        """
 
 
 class Call(Protocol):

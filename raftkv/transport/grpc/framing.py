@@ -23,8 +23,6 @@ _UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e
 
 Response = bytes | list[bytes] | ChunkedMessage | SharedMessage
 """A response message as handlers return it: whole, in chunks, or with a body that other calls share."""
-FramedResponse = bytes | ChunkedMessage | SharedMessage
-"""The response of a unary call, with its prefix."""
 
 
 def frame(message: bytes, max_bytes: int) -> bytes:
@@ -70,7 +68,7 @@ def frame_response(message: Response, size: int) -> bytes | ChunkedMessage:
     return message
 
 
-def frame_unary(message: Response, size: int) -> FramedResponse:
+def frame_unary(message: Response, size: int) -> Response:
     """Like `frame_response`, but a large shared body stays shared."""
     if isinstance(message, SharedMessage) and message.body.bytes > COPIED_BYTES:
         return SharedMessage(_PREFIX.pack(0, size) + message.head, message.body)

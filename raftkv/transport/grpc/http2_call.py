@@ -9,14 +9,7 @@ from raftkv.load.policy import CALL_BYTES, READ_SECONDS, SMALL_BYTES, STREAM_BYT
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.call import UnaryResult
-from raftkv.transport.grpc.framing import (
-    Deframer,
-    FramedResponse,
-    chunks_of,
-    frame_unary,
-    percent_encode,
-    single_message,
-)
+from raftkv.transport.grpc.framing import Deframer, Response, chunks_of, frame_unary, percent_encode, single_message
 from raftkv.transport.grpc.request_reader import RequestReader
 from raftkv.transport.grpc.requests import Requests
 from raftkv.transport.grpc.timeouts import body_deadline, in_time, within
@@ -94,8 +87,8 @@ class Http2Call:
             else:
                 self._queue(response, allocation)
 
-    def _queue(self, response: FramedResponse, allocation: ResponseAllocation) -> None:
-        """Send a response that is large, or for which the client has no room."""
+    def _queue(self, response: Response, allocation: ResponseAllocation) -> None:
+        """Send a framed response that is large, or for which the client has no room."""
         stream = self.sink
         if allocation.bytes or isinstance(response, SharedMessage):
             stream.hold(allocation)
@@ -106,8 +99,8 @@ class Http2Call:
             stream.count_overhead(TASK_BYTES)
         stream.run(self._send(response))
 
-    async def _send(self, response: FramedResponse) -> None:
-        """Send a response as fast as the client reads."""
+    async def _send(self, response: Response) -> None:
+        """Send a framed response as fast as the client reads."""
         self.start_responses()
         try:
             for chunk in chunks_of(response):

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import MAX_UNSENT_BYTES, READ_SECONDS
+from raftkv.transport.grpc.call import Sink
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import (
     CHUNK_BYTES,
@@ -16,7 +17,6 @@ from raftkv.transport.grpc.framing import (
     frame_response,
     response_bytes,
 )
-from raftkv.transport.grpc.sink import Sink
 from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.http.exchange import Disconnected
 from raftkv.transport.http.stream import Stream
