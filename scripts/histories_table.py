@@ -141,14 +141,11 @@ def _described(row: list[Pair], side: int) -> str:
 
 
 def table() -> str:
-    """Return the table in Markdown, without the rows in which both sides always serve."""
+    """Return the table in Markdown."""
     lines = ["", "| A | B | serves | serves once the other one is kept |", "|---|---|---|---|"]
     for relation, group in itertools.groupby(rows(), lambda row: row[0].relation):
         lines.append(f"| **{relation.value}** | | | |")
-        for row in group:
-            serves, once_kept = _outcomes(row)
-            if serves != "**both**":
-                lines.append(f"| {_described(row, A)} | {_described(row, B)} | {serves} | {once_kept} |")
+        lines += ["| " + " | ".join([_described(row, A), _described(row, B), *_outcomes(row)]) + " |" for row in group]
     return "\n".join([*lines, "", ""])
 
 
