@@ -68,7 +68,7 @@ def with_call_checks(
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
     """
-    handler, streaming = method.as_unary, method.as_streaming
+    handler, streaming = method.call_unary, method.call_streaming
     status, auth, leadership = replica.status, replica.state.auth, replica.leadership
     rule = RULES[path]
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.

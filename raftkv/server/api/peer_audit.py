@@ -48,7 +48,7 @@ def _audited_call(path: str, method: Method, log: AuditLog) -> Method:
             raise AUDIT_LOG_FAILING
         code = Code.INTERNAL
         try:
-            response = await method.as_unary(request, context)
+            response = await method.call_unary(request, context)
             code = Code(_CODES[path](response if isinstance(response, bytes) else b"".join(response)))
             return response
         except BaseException as error:
@@ -71,11 +71,11 @@ def _audited_stream(path: str, method: Method, log: AuditLog) -> Method:
 
     def client_stream(requests: Requests, context: Context) -> Awaitable[Response]:
         begin(context)
-        return method.as_client_stream(requests, context)
+        return method.call_client_stream(requests, context)
 
     def bidi(requests: Requests, context: Context) -> AsyncIterator[bytes]:
         begin(context)
-        return method.as_streaming(requests, context)
+        return method.call_streaming(requests, context)
 
     stream = client_stream if method.kind is Kind.CLIENT_STREAM else bidi
     return Method(method.kind, stream, method.calls, method.max_receive_bytes, method.limited)

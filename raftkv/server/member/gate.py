@@ -82,13 +82,13 @@ class ClientGate:
     def _method(self, path: str, kind: Kind) -> Method:
         def unary(request: bytes, context: Context) -> Awaitable[Response]:
             if self._serves_all or (before := self._check(path, request, context)) is None:
-                return self._served[path].as_unary(request, context)
-            return call_after(before, lambda: self._served[path].as_unary(request, context))
+                return self._served[path].call_unary(request, context)
+            return call_after(before, lambda: self._served[path].call_unary(request, context))
 
         def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
             if self._serves_all or (before := self._check(path, request, context)) is None:
-                return self._served[path].as_streaming(request, context)
-            return respond_after(before, lambda: self._served[path].as_streaming(request, context))
+                return self._served[path].call_streaming(request, context)
+            return respond_after(before, lambda: self._served[path].call_streaming(request, context))
 
         # The log names the handler of a call that fails because of a bug.
         unary.__qualname__ = stream.__qualname__ = path

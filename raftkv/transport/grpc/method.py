@@ -146,7 +146,7 @@ class Method:
 
     kind: Kind
     handler: Handler
-    """Call it through the `as_` property for `kind`."""
+    """Call it through the `call_` method for `kind`."""
     calls: MethodCounters = field(default_factory=MethodCounters, compare=False)
     max_receive_bytes: int = 0
     """Maximum size of a request message of a stream; 0: the limit of the application."""
@@ -154,20 +154,17 @@ class Method:
     """Whether calls ask for their memory. False for streams between members,
     whose handlers immediately refuse any caller that is not a member."""
 
-    @property
-    def as_unary(self) -> Unary:
-        """The handler of a unary method."""
-        return cast(Unary, self.handler)
+    def call_unary(self, request: bytes, context: Context) -> Awaitable[Response]:
+        """Call the handler of a unary method."""
+        return cast(Unary, self.handler)(request, context)
 
-    @property
-    def as_client_stream(self) -> ClientStream:
-        """The handler of a method with a stream of requests and one response."""
-        return cast(ClientStream, self.handler)
+    def call_client_stream(self, requests: Requests, context: Context) -> Awaitable[Response]:
+        """Call the handler of a method with a stream of requests and one response."""
+        return cast(ClientStream, self.handler)(requests, context)
 
-    @property
-    def as_streaming(self) -> Streaming:
-        """The handler of a method with a stream of responses."""
-        return cast(Streaming, self.handler)
+    def call_streaming(self, request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
+        """Call the handler of a method with a stream of responses."""
+        return cast(Streaming, self.handler)(request, context)
 
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.

@@ -19,13 +19,13 @@ def with_timing(method: Method) -> Method:
     async def unary(request: bytes, context: Context) -> Response:
         started = time.perf_counter()
         try:
-            return await method.as_unary(request, context)
+            return await method.call_unary(request, context)
         finally:
             times.observe(time.perf_counter() - started)
 
     async def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
         started = time.perf_counter()
-        responses = method.as_streaming(request, context)
+        responses = method.call_streaming(request, context)
         try:
             async for message in responses:
                 yield message
