@@ -135,7 +135,7 @@ Unary = Callable[[bytes, Context], Awaitable[Response]]
 ServerStream = Callable[[bytes, Context], AsyncIterator[bytes]]
 ClientStream = Callable[[Requests, Context], Awaitable[Response]]
 Bidi = Callable[[Requests, Context], AsyncIterator[bytes]]
-Streaming = Callable[[bytes | Requests, Context], AsyncIterator[bytes]]
+Streaming = Callable[[bytes | AsyncIterator[bytes], Context], AsyncIterator[bytes]]
 """A `ServerStream` or a `Bidi`, for code that only passes the request on."""
 Handler = Unary | ServerStream | ClientStream | Bidi
 
@@ -162,7 +162,7 @@ class Method:
         """Call the handler of a method with a stream of requests and one response."""
         return cast(ClientStream, self.handler)(requests, context)
 
-    def call_streaming(self, request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
+    def call_streaming(self, request: bytes | AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
         """Call the handler of a method with a stream of responses."""
         return cast(Streaming, self.handler)(request, context)
 
