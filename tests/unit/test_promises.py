@@ -34,7 +34,8 @@ def test_no_code_can_execute_its_input() -> None:
                 case ast.Call(func=ast.Attribute(value=ast.Name(id="yaml"), attr=name)):
                     if re.match(r"(unsafe_|full_)?load|compose", name):
                         found.add(f"yaml.{name} with {ast.unparse(node.args[-1])}")
-    assert found == {"yaml.load with _Loader", "yaml.compose with yaml.SafeLoader"}
+    # BaseLoader creates only strings, lists and dictionaries.
+    assert found == {"yaml.load with _Loader", "yaml.load with yaml.BaseLoader", "yaml.compose with yaml.SafeLoader"}
     assert issubclass(_Loader, yaml.SafeLoader)
 
 
