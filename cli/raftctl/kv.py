@@ -239,13 +239,13 @@ def get(
     printer = _range_printer(request, value_only=print_value_only)
     if source is None:
         with read(request, stream=stream, format_page=printer.format_page) as found:
-            _print_range(printer, request, found)
+            print_range(printer, request, found)
         return
     # Imported here because it is slow, and a cluster does not need it.
     from raftctl.files import opened
 
     with opened(source, skip_hash_check=skip_hash_check) as file:
-        _print_range(printer, request, file.read(request))
+        print_range(printer, request, file.read(request))
 
 
 def _range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:
@@ -265,7 +265,7 @@ def _range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printe
     return printer
 
 
-def _print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -> None:
+def print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -> None:
     """Print the response to a get."""
     if request.count_only:
         printer.answer(found.summary, str(found.summary.count))
