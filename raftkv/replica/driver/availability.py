@@ -78,6 +78,12 @@ class Availability:
         if not self._failed:
             self._set(None)
 
+    def reached_quorum(self) -> None:
+        """Stop being cut off now, instead of at the next tick."""
+        if self.problem is Outage.CUT_OFF:
+            self._silent_ticks = 0
+            self._set(None)
+
     def damaged(self) -> None:
         """Begin an outage that lasts as long as this replica."""
         self._failed = True

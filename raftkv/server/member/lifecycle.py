@@ -258,6 +258,8 @@ class MemberLifecycle:
             self._follow(replica)
             with contextlib.suppress(errors.Timeout):
                 await replica.api.consensus.linearizable()
+                # Otherwise the streams that have waited for this moment could get `no leader`.
+                replica.components.availability.reached_quorum()
                 self._caught_up.set()
         self._follow(replica)
 
