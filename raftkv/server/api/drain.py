@@ -40,6 +40,8 @@ STREAM_PAUSE_SECONDS = 0.25
 """Delay of the refusal of a watch or keep-alive stream, which the Go client would open again at once, without limit."""
 HOLD_AFTER_SECONDS = 300.0
 """Time of attempts after which a Go call waits for a member that starts, as at etcd, before they run out."""
+HOLD_AFTER_RETURNS = 32
+"""Refusals that must also have preceded such a wait. Fewer in that time come from separate calls that look alike."""
 QUORUM_SECONDS = 2.0
 """Time for which a Go call waits for a quorum at a member that does not drain."""
 REMEMBERED_CALLS = 1 << 14
@@ -125,7 +127,7 @@ class ClientDrain:
         returns, now = next(attempts), asyncio.get_running_loop().time()
         if returns >= MAX_RETURNS and is_cut_off and requires_leader(context):
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
-        if may_wait and returns > 4 * MAX_RETURNS and now - began > HOLD_AFTER_SECONDS:
+        if may_wait and returns > HOLD_AFTER_RETURNS and now - began > HOLD_AFTER_SECONDS:
             return None
         # The client repeats a read after any UNAVAILABLE, so its error can give the reason.
         text = advice if path == RANGE else GO_RETRY_MESSAGE
