@@ -1,6 +1,7 @@
 """Encodings and constants that the server and its clients share.
 
 - `status`: gRPC status codes, and the exception that carries one.
+- `caller`: the identity behind a request.
 - `wire`: protobuf's wire format.
 - `checksum`: CRC-32C.
 - `chunked`: large messages, kept in chunks.

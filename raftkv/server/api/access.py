@@ -73,8 +73,7 @@ def check_access_rules(paths: Iterable[str]) -> None:
 
 def caller(context: Context) -> Caller:
     """Return the authenticated caller, or `NOBODY`."""
-    found: Caller | None = context.caller
-    return NOBODY if found is None else found
+    return NOBODY if context.caller is None else context.caller
 
 
 def check_auth_is_on(replica: ReplicaApi, context: Context) -> None:

@@ -6,7 +6,7 @@ requires a leader and there is none, or if the access rule or --fail-closed forb
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -91,7 +91,7 @@ def with_call_checks(
             return call_authorized(replica, rule, handler, request, context)
         return handler(request, context)
 
-    def stream(request: Any, context: Context) -> AsyncIterator[bytes]:
+    def stream(request: bytes | AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
         if drain is not None and (refusal := drain.refusal(path, request, context)):
             return respond_after(refusal, partial(stream, request, context))
         if status.learner:

@@ -11,7 +11,8 @@ from itertools import islice
 from raftkv import errors
 from raftkv.load.tasks import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.store.auth.permissions import Caller, Permissions
+from raftkv.protocol.caller import Caller
+from raftkv.store.auth.permissions import Permissions
 from raftkv.store.auth.store import AuthStore
 from raftkv.store.mvcc.interval import Interval, interval
 

@@ -1,31 +1,18 @@
-"""Callers, and the permissions of one user, merged from all its roles into sets of key ranges."""
+"""The permissions of one user, merged from all its roles into sets of key ranges."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import repeat, zip_longest
 from operator import and_
-from typing import NamedTuple
 
 from raftkv.pb import auth_pb2
+from raftkv.protocol.caller import Caller
 from raftkv.store.mvcc.interval import Interval, interval
 
 ROOT = "root"
 """Name of the user and of the role that have every permission."""
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
-
-
-class Caller(NamedTuple):
-    """The identity behind a request: a user, and the auth revision at which it was authenticated.
-
-    If `member` is set, the request comes from a raftkv member itself. If `needs_auth` is set, it fails while
-    authentication is off.
-    """
-
-    user: str = ""
-    revision: int = 0
-    member: bool = False
-    needs_auth: bool = False
 
 
 MEMBER = Caller(member=True)

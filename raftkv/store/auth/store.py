@@ -16,7 +16,8 @@ from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.pb import auth_pb2, rpc_pb2
-from raftkv.store.auth.permissions import READ, READWRITE, ROOT, Caller, Permissions, is_valid
+from raftkv.protocol.caller import Caller
+from raftkv.store.auth.permissions import READ, READWRITE, ROOT, Permissions, is_valid
 from raftkv.store.engine import AUTH, Backend, Tables
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import Interval

@@ -14,8 +14,8 @@ from functools import lru_cache
 from typing import Any
 
 from raftkv.load.tasks import BATCH_ITEMS
+from raftkv.protocol.caller import Caller
 from raftkv.protocol.duration import parse_duration
-from raftkv.store.auth.permissions import Caller
 
 logger = logging.getLogger(__name__)
 

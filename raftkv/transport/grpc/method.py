@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Any, cast
 
 from raftkv.load.allocations import ResponseAllocation
+from raftkv.protocol.caller import Caller
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.cancellation import TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import MethodCounters
@@ -60,7 +61,7 @@ class Context:
         """What the connection has proved, or an empty string."""
         self.needs_auth = False
         """Whether the call is refused while authentication is off; set by an interceptor."""
-        self.caller: Any = None
+        self.caller: Caller | None = None
         """The authenticated caller; set by an interceptor."""
         self.writes = False
         """Whether the call changes data; set by its handler. No limit on bytes in flight refuses its response."""
