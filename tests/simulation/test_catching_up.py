@@ -13,6 +13,7 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.access import RULES
 from raftkv.server.api.drain import HOLD_AFTER_SECONDS, KEEP_ALIVE, WATCH
 from raftkv.server.assembly import publish
@@ -480,3 +481,31 @@ def test_a_sole_member_publishes_its_name_before_it_lists_or_adds_members(
         may_publish = True
         members = early.result(getattr(pb, f"{method}Response")).members
         assert [member.name for member in members if member.clientURLs] == [one.machines[0].config.name]
+
+
+def test_a_watch_that_has_waited_for_a_quorum_is_served(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stop(cluster)
+    cut_off(cluster)
+    cluster.start(0)
+    watch = Call(cluster, WATCH, NEW_WATCH, (("hasleader", "true"),))
+    cluster.run_for(LONG_SECONDS)
+    availability = cluster.process(0).replica.components.availability
+    assert (watch.waits, availability.outage) == (True, Outage.CUT_OFF)
+    # The member catches up before the next tick.
+    monkeypatch.setattr(availability, "tick", lambda: None)
+    cluster.network.cuts.clear()
+    assert watch.result(pb.WatchResponse).created
+
+
+def test_an_old_read_index_ends_no_outage(cluster: SimulatedCluster) -> None:
+    stop(cluster)
+    applier = start_without_applying(cluster)
+    cluster.run_for(0.2)
+    cut_off(cluster)
+    availability = cluster.process(0).replica.components.availability
+    assert cluster.run_until(lambda: availability.outage is Outage.CUT_OFF, LONG_SECONDS)
+    cluster.process(0).loop.run_in(applier.resume)
+    cluster.run_for(0.1)
+    assert cluster.process(0).state is State.DRAINING

@@ -79,9 +79,8 @@ class Availability:
             self._set(None)
 
     def reached_quorum(self) -> None:
-        """Stop being cut off now, instead of at the next tick."""
-        if self.problem is Outage.CUT_OFF:
-            self._silent_ticks = 0
+        """Stop being cut off now, instead of at the next tick, unless the leader has been lost again."""
+        if self.problem is Outage.CUT_OFF and self._node.leader:
             self._set(None)
 
     def damaged(self) -> None:

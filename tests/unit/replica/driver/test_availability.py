@@ -138,12 +138,3 @@ def test_one_of_two_members_has_nobody_to_send_clients_to() -> None:
     world.cut = {2}
     world.run(10 * LIMIT)
     assert world.changes == []
-
-
-def test_a_confirmed_read_ends_the_outage_before_the_next_tick() -> None:
-    world = ObservedMembers(3)
-    world.cut = {2}
-    world.run(LIMIT + ELECTION)
-    assert world.members[2].outage is Outage.CUT_OFF
-    world.members[2].reached_quorum()
-    assert world.changes == [(2, Outage.CUT_OFF), (2, None)]
