@@ -115,7 +115,7 @@ class KeyReader:
         errors of a linearizable `read`.
         """
         await self._consensus.linearizable()
-        # The share of the connection does not decide whether a write is proposed.
+        # Use a separate account, so that the connection's other calls cannot delay this check.
         await self._scheduler.run(partial(self._check_task, request, caller), Account(self._scheduler.memory))
 
     def _check_task(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> Task[None]:

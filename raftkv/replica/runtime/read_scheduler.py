@@ -23,8 +23,7 @@ from raftkv.store.mvcc import StoreReplacedError
 
 T = TypeVar("T")
 Owner = ResponseAllocation | Account
-"""The allocation of a response, which keeps the memory of its read, or an account, on which that counts only until
-the read ends."""
+"""Holds the memory of a read. An allocation keeps it for the response, and an account only until the read ends."""
 
 MAX_JOBS = 64
 """Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait

@@ -157,7 +157,7 @@ class JsonResponses:
     def available_window(self) -> int:
         return 0 if self._unsent else _WINDOW_BYTES
 
-    def write(self, messages: list[bytes], at_once: bool) -> None:
+    def write(self, messages: list[bytes], *, at_once: bool) -> None:
         if not self._route.response_streams:
             self._only += b"".join(messages)
         elif self._unsent or not (at_once and self._try_send_watch(messages)):

@@ -106,15 +106,14 @@ class ClientPort:
         self.scheduler = self._load.scheduler
         self._versions = ClientVersionCounter(b"client-api-version")
         self._max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
-        self._gate = ClientGate(
-            config,
-            current,
-            self._load,
+        make_app = partial(
+            App,
             max_receive_bytes=self._max_receive_bytes,
             client_versions=self._versions,
             urgent={*URGENT_CALLS, *gateway_paths(URGENT_CALLS), *PROBES},
             locks={*LOCK_CALLS, *gateway_paths(LOCK_CALLS)},
         )
+        self._gate = ClientGate(config, current, self._load, make_app)
         self._monitoring = metrics_pages(self._checks, self._render_metrics)
         self._monitoring[tls_report.PATH] = partial(certificates_page, self._report_tls)
         self._pages = self._monitoring | client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)

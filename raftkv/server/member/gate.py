@@ -7,7 +7,6 @@ Only its own deadline ends the wait. docs/explanations/lifecycle.md has the tabl
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any
 
 from raftkv import errors
 from raftkv.protocol.overload import Overloaded
@@ -52,14 +51,20 @@ class ClientGate:
     3. New connections do not look ready to gRPC while calls would have to wait.
     """
 
-    def __init__(self, config: Config, current: CurrentState, load: ServerLoad, **app_options: Any) -> None:
+    def __init__(
+        self,
+        config: Config,
+        current: CurrentState,
+        load: ServerLoad,
+        make_app: Callable[[Mapping[str, Method], ServerLoad], App],
+    ) -> None:
         """Create the gate of a member that has no replica yet.
 
         Args:
             config: the member's settings.
             current: the member's state.
             load: has the memory budget, and counts refusals.
-            app_options: further arguments of `App`.
+            make_app: creates the `App` for the methods, with the limits of the port.
         """
         self._config = config
         self._current = current
@@ -75,7 +80,7 @@ class ClientGate:
         self._serves_all = False
         self.methods = {path: self._method(path, kind) for path, kind in method_kinds().items()}
         """The methods by path."""
-        self.app = App(self.methods, load, **app_options)
+        self.app = make_app(self.methods, load)
         current.subscribe(self._follow_state)
         self._follow_state()
 

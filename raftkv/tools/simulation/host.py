@@ -23,7 +23,7 @@ from raftkv.tools.simulation.hardware import Hardware
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop
 from raftkv.tools.simulation.sockets import Server
 from raftkv.tools.simulation.threads import THREADS, SimulatedThread
-from raftkv.transport.grpc import Context, Multiplexer
+from raftkv.transport.grpc import App, Context, Multiplexer
 
 BUDGET_BYTES = 64 << 20
 RESERVE_BYTES = 2 << 20
@@ -68,7 +68,9 @@ class SimulatedHost:
         self._threads = [SimulatedThread(hardware, self.loop, name, on_job) for name in THREADS]
         self.loop.executor = partial(in_thread, self._threads[-1].run)
         clients = self.server.ports["client"]
-        self._gate = ClientGate(config, self._current, clients.load, urgent=URGENT_CALLS, locks=LOCK_CALLS)
+        self._gate = ClientGate(
+            config, self._current, clients.load, partial(App, urgent=URGENT_CALLS, locks=LOCK_CALLS)
+        )
         gateway = Gateway(self._gate.app, max_receive_bytes=config.max_request_bytes)
         clients.app = Multiplexer(self._gate.app, Router({}, gateway=gateway))
         self._serving = asyncio.Event()

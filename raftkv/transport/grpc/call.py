@@ -31,7 +31,7 @@ class Sink(Protocol):
     def available_window(self) -> int:
         """Return how many bytes the next write should have; 0 while the sink is congested."""
 
-    def write(self, messages: list[bytes], at_once: bool) -> None:
+    def write(self, messages: list[bytes], *, at_once: bool) -> None:
         """Keep messages for `drain`. With `at_once`, they are few and small, and may be sent now."""
 
     async def drain(self, max_bytes: int) -> None:

@@ -44,9 +44,10 @@ class ClientVersionCounter:
 
     def count(self, headers: dict[bytes, bytes], unary: bool) -> None:
         """Count one call with these request headers."""
-        key = unary, headers.get(self._header, self.UNKNOWN)
+        value = headers.get(self._header, self.UNKNOWN)
+        key = unary, value
         calls = self.counts.get(key, 0)
-        if not calls and (len(self.counts) >= self.MAX_VALUES or len(key[1]) > self.MAX_BYTES):
+        if not calls and (len(self.counts) >= self.MAX_VALUES or len(value) > self.MAX_BYTES):
             key = unary, self.UNKNOWN
             calls = self.counts.get(key, 0)
         self.counts[key] = calls + 1

@@ -5,7 +5,7 @@ import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, cast
+from typing import cast
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.protocol.caller import Caller
@@ -67,7 +67,7 @@ class Context:
         """Whether the call changes data; set by its handler. No limit on bytes in flight refuses its response."""
         self.waits = False
         """Whether an interceptor holds the call back from its handler; set by that interceptor."""
-        self._on_request: Callable[[Any, Code], None] | None = None
+        self._on_request: Callable[[object, Code], None] | None = None
         self._responses = responses
         self.cancel_scope = cancel_scope
         """Ends a streaming call from outside; None for unary calls."""
@@ -92,11 +92,11 @@ class Context:
         if self.account.on_credentials is not None:
             self.account.on_credentials()
 
-    def observe_requests(self, observer: Callable[[Any, Code], None]) -> None:
+    def observe_requests(self, observer: Callable[[object, Code], None]) -> None:
         """Register the function that `report_request` calls. It may raise an error to refuse the request."""
         self._on_request = observer
 
-    def report_request(self, request: Any, code: Code) -> None:
+    def report_request(self, request: object, code: Code) -> None:
         """Pass one request of a stream and its status to the observer, if any. The observer's errors propagate."""
         if self._on_request is not None:
             self._on_request(request, code)

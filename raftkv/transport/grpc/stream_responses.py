@@ -53,7 +53,7 @@ class StreamResponses:
                     sink.write(chunk)
                     await self._taken(size)
             else:
-                sink.write([b"".join(chunks_of(message))], False)
+                sink.write([b"".join(chunks_of(message))], at_once=False)
                 await self._taken(size)
         except TimeoutError as error:
             raise Disconnected from error
@@ -88,7 +88,7 @@ class StreamResponses:
         if isinstance(self._sink, Stream):
             self._sink.write(count * frame(message, len(message)))
         else:
-            self._sink.write(count * [message], False)
+            self._sink.write(count * [message], at_once=False)
         self._count(count * (PREFIX_BYTES + len(message)), count)
 
     def write_framed(self, data: bytes, count: int) -> None:
@@ -96,9 +96,9 @@ class StreamResponses:
         if isinstance(self._sink, Stream):
             self._sink.write(data)
         else:
-            frames = self._frames = self._frames or Deframer(b"", 1 << 32)
+            frames = self._frames = self._frames or Deframer(b"identity", max_bytes=1 << 32)
             at_once = not frames.waiting_bytes and len(data) < self._sink.available_window()
-            self._sink.write(list(frames.feed(data)), at_once and not frames.waiting_bytes)
+            self._sink.write(list(frames.feed(data)), at_once=at_once and not frames.waiting_bytes)
         self._count(len(data), count)
 
     async def drain(self) -> None:
