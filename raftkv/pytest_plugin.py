@@ -95,7 +95,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: "pytest.CallInfo[None]") 
         item.add_report_section(call.when, "raftkv", _end_of(hosted.log()))
     if (cluster := item.stash.get(_CLUSTER, None)) is None:
         return
-    events = (f"{(time - cluster.history[0][0]) / 1e9:7.3f} s  {event}" for time, event in cluster.history)
+    began = next((time for time, _ in cluster.history), 0)
+    events = (f"{(time - began) / 1e9:7.3f} s  {event}" for time, event in cluster.history)
     item.add_report_section(call.when, "raftkv faults", "\n".join(events))
     for member in cluster.members:
         item.add_report_section(call.when, f"raftkv {member}", _end_of(member.log()))

@@ -68,7 +68,8 @@ class ClusterChanges(contextlib.ExitStack):
 
         async def batches() -> AsyncGenerator[list[Event], None]:
             async with client:
-                now = await client.call(RANGE, RangeRequest(key=key_range(None, prefix=key)[0], count_only=True))
+                first_key, _ = key_range(None, prefix=key)
+                now = await client.call(RANGE, RangeRequest(key=first_key, count_only=True))
                 async with contextlib.aclosing(read(found, now.header.revision)) as source:
                     async for batch in source:
                         yield batch

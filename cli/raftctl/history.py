@@ -137,7 +137,8 @@ def _summarize(changes: Changes, key: bytes, limit: int, tell: Callable[[str], N
         if not activity.exists:
             activity.deleted_at = event.kv.mod_revision
         elif author := session().view.author(event):
-            activity.managers[author[0]] += 1
+            manager, _ = author
+            activity.managers[manager] += 1
     busiest = sorted(found.values(), key=lambda one: (-one.changes, -one.written_bytes, one.key))[: limit or None]
     if session().form == "json":
         for activity in busiest:

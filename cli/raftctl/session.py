@@ -80,6 +80,13 @@ SETTINGS = {
 }
 
 
+class _Found(NamedTuple):
+    """The text of a setting, and the flag or variable that it comes from."""
+
+    text: str
+    source: str
+
+
 def ask_password(prompt: str) -> str:
     """Read a password from the terminal without echo or, if there is none, a line of standard input."""
     with catch_warnings():
@@ -105,20 +112,20 @@ class Session:
         It inherits the timeouts but ignores the environment, so that the second cluster does not receive the password
         or certificate of the first.
         """
-        timeouts = {name: self._find(name)[0] for name in ("command-timeout", "dial-timeout")}
+        timeouts = {name: self._find(name).text for name in ("command-timeout", "dial-timeout")}
         return Session(timeouts | dict(given), prefix=prefix)
 
     def give(self, name: str, value: str) -> None:
         """Store a flag's value. Only --endpoints accumulates."""
         self._given[name] = f"{self._given[name]},{value}" if name == "endpoints" and name in self._given else value
 
-    def _find(self, name: str) -> tuple[str, str]:
+    def _find(self, name: str) -> _Found:
         """Return the text of a setting, and the flag or variable that it comes from."""
         if name in ("endpoints", "cacert", "cert", "key") and name not in self._given and self.is_set("credentials"):
             # A folder overrides variables only if a flag names it.
-            applies = "credentials" in self._given or self._find_own(name)[1].startswith("--")
+            applies = "credentials" in self._given or self._find_own(name).source.startswith("--")
             if applies and self._folder[name]:
-                return self._folder[name], self._find_own("credentials")[1]
+                return _Found(self._folder[name], self._find_own("credentials").source)
         return self._find_own(name)
 
     @cached_property
@@ -133,18 +140,18 @@ class Session:
             raise Failure(f"{source}: {error}", BAD_ARGUMENTS) from error
         return {"endpoints": endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
 
-    def _find_own(self, name: str) -> tuple[str, str]:
+    def _find_own(self, name: str) -> _Found:
         """Like `_find`, but ignore --credentials."""
         variable = name.upper().replace("-", "_")
         if name not in self._given and not self._prefix:
             for source in (f"RAFTCTL_{variable}", f"ETCDCTL_{variable}"):
                 if text := os.environ.get(source):
-                    return text, source
-        return self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}"
+                    return _Found(text, source)
+        return _Found(self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}")
 
     def is_set(self, name: str) -> bool:
         """Return whether a setting comes from a flag or a variable, and not from its default."""
-        return name in self._given or self._find(name)[1] != f"--{self._prefix}{name}"
+        return name in self._given or self._find(name).source != f"--{self._prefix}{name}"
 
     def __getitem__(self, name: str) -> Any:
         """Return the value of a setting: text, a boolean, or a duration in seconds.
@@ -261,12 +268,13 @@ class Session:
     @property
     def logs_in(self) -> bool:
         """Whether requests are made as a user with a password."""
-        return bool(self._login[0])
+        return bool(self.user)
 
     @property
     def user(self) -> str:
         """The user that logs in with a password; empty if none does."""
-        return self._login[0]
+        user, _ = self._login
+        return user
 
     @property
     def login_seconds(self) -> float | None:

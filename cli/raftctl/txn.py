@@ -130,7 +130,8 @@ def split_words(line: str) -> list[str]:
             words.append(word[1:-1])
         elif word[0] == '"':
             try:
-                words.append(golang.scan_quoted(word)[0].decode("utf-8", "surrogateescape"))
+                unquoted, _ = golang.scan_quoted(word)
+                words.append(unquoted.decode("utf-8", "surrogateescape"))
             except ValueError as error:
                 raise Failure(f"{word}: {error}", INVALID_INPUT) from error
         else:

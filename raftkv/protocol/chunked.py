@@ -53,7 +53,8 @@ class ChunkedMessage:
 
     def __iter__(self) -> Iterator[bytes]:
         if len(self.parts) == 1:
-            return iter(self.parts[0][0])
+            only, _size = self.parts[0]
+            return iter(only)
         return chain.from_iterable(chunks for chunks, _ in self.parts)
 
     def chunks(self) -> Iterator[bytes]:

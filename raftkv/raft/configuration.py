@@ -104,5 +104,8 @@ class ConfigurationHistory:
 
     def compact(self, index: int) -> None:
         """Move the snapshot point to `index`."""
-        while len(self._history) > 1 and self._history[1][0] <= index:
+        while len(self._history) > 1:
+            next_start, _ = self._history[1]
+            if next_start > index:
+                break
             del self._history[0]

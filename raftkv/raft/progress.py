@@ -129,8 +129,12 @@ class Progress:
                 self._reduced_bytes += self._reduced_bytes // 16
         self.next = max(self.next, index + 1)
         inflight = self._inflight
-        while inflight and inflight[0][0] <= index:
-            self._inflight_bytes -= inflight.popleft()[1]
+        while inflight:
+            last_index, size_bytes = inflight[0]
+            if last_index > index:
+                break
+            inflight.popleft()
+            self._inflight_bytes -= size_bytes
 
     def rejected(self, index: int, hint: int) -> bool:
         """Record that the follower rejected the append after `index`. Return False if the rejection is stale."""

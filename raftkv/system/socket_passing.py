@@ -79,6 +79,7 @@ def received(parent: int, count: int) -> Iterator[list[socket.socket]]:
             # would come too early, when the thread ends that has started this process.
             while os.getppid() == parent:
                 if select.select([channel], [], [], _PARENT_POLL_SECONDS)[0]:
-                    if not (descriptors := socket.recv_fds(channel, 1, count)[1]):
+                    _, descriptors, _, _ = socket.recv_fds(channel, 1, count)
+                    if not descriptors:
                         return
                     yield [socket.socket(fileno=descriptor) for descriptor in descriptors]

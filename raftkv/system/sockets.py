@@ -21,7 +21,10 @@ _RESERVABLE_PORTS = range(13_000, 22_000)
 """Ports that neither the kernel nor `raftkv cluster` chooses by itself."""
 _NO_UNIX_SOCKETS = "Unix sockets are not available on Windows: use HOST:PORT"
 _SOCK_DIAG, _BY_FAMILY = 4, 20
-_DIAG_REQUEST = struct.Struct("=IHHII BBBBI")
+_IS_REQUEST = 1
+_ALL_STATES = 0xFFFFFFFF
+_DIAG_REQUEST = struct.Struct("=IHH8x BB2xI")
+"""Start of a request of sock_diag(7): size, type and flags, then family, protocol and states. Other fields are zero."""
 _DIAG_INODE = slice(16 + 68, 16 + 72)
 """Position of the inode in a response of sock_diag(7)."""
 
@@ -140,7 +143,7 @@ if sys.platform == "linux":
         size = _DIAG_REQUEST.size + len(identity)
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
             kernel.settimeout(5.0)
-            head = _DIAG_REQUEST.pack(size, _BY_FAMILY, 1, 0, 0, socket.AF_INET, socket.IPPROTO_TCP, 0, 0, 0xFFFFFFFF)
+            head = _DIAG_REQUEST.pack(size, _BY_FAMILY, _IS_REQUEST, socket.AF_INET, socket.IPPROTO_TCP, _ALL_STATES)
             kernel.send(head + identity)
             answer = kernel.recv(4096)
         return int.from_bytes(answer[_DIAG_INODE], sys.byteorder) if len(answer) >= _DIAG_INODE.stop else 0

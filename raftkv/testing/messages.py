@@ -97,10 +97,11 @@ class Callbacks:
     def report(self, numbers: list[int], packed: _Packed, fate: Fate) -> None:
         """Pass a message to these observers."""
         envelope = self._unpack(packed, fate)
+        *_, serial = packed
         if fate == "held":
-            self._held[packed[-1]] = envelope.wire
+            self._held[serial] = envelope.wire
         else:
-            self._held.pop(packed[-1], None)
+            self._held.pop(serial, None)
         for number in numbers:
             self._call(number, envelope)
 

@@ -29,8 +29,8 @@ class LinkFaults:
 
     def delay(self, source: str, target: str) -> float:
         """Return the delay of the next chunk of data (seconds)."""
-        delays = (delay for delay in self.delays if _contains(delay[0], source, target))
-        return sum(seconds + self._rng.uniform(0, jitter) for _, seconds, jitter in delays)
+        delays = ((seconds, jitter) for links, seconds, jitter in self.delays if _contains(links, source, target))
+        return sum(seconds + self._rng.uniform(0, jitter) for seconds, jitter in delays)
 
     def loses(self) -> bool:
         """Return whether the next chunk of data is lost."""

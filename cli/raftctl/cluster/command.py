@@ -317,7 +317,8 @@ def rotate_ca(*, step: str, path: Path, skip: list[str]) -> None:
     print(_COPY_ALL)
     if step != "finish":
         print("Restart the applications that read their credentials only once.")
-        print(f"Only then run `{directory.command(f'rotate-ca {_rotation_steps(inventory)[1]}')}`.")
+        _, next_step = _rotation_steps(inventory)
+        print(f"Only then run `{directory.command(f'rotate-ca {next_step}')}`.")
 
 
 def _check_previous_step(directory: Directory, found: Survey, skipped: list[str], step: str) -> None:

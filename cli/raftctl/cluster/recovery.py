@@ -40,7 +40,8 @@ def recover(path: Path, folder: Path) -> Directory:
     inventory.trusted = [*inventory.lost]
     directory, credentials = create(path, inventory, lost), []
     if (folder / "client" / KEY).exists():
-        credentials.append(read_credentials(folder / "client")[1])
+        _, tls = read_credentials(folder / "client")
+        credentials.append(tls)
     found = survey(directory, credentials=credentials)
     if newer := ahead(directory, found):
         # `create` has made sure that nothing else is in there.

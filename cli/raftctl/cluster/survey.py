@@ -63,9 +63,8 @@ class _Surveyor:
 
     async def run(self) -> Survey:
         inventory = self._inventory
-        addresses = [
-            one for one in (*inventory.members.items(), *inventory.moving.items()) if one[0] not in self._skipped
-        ]
+        known = (*inventory.members.items(), *inventory.moving.items())
+        addresses = [(name, address) for name, address in known if name not in self._skipped]
         await self._ask_all([*(address.client_url for _, address in addresses), *_given_endpoints()])
         for url, tls in self._admitted.items():
             with contextlib.suppress(ClientError):

@@ -24,7 +24,7 @@ def author(before: bytes, after: bytes) -> tuple[str, str] | None:
     old, new = _entries(before), _entries(after)
     latest = max((entry.time for entry in old.values()), default="")
     found = {
-        (owner[0], entry.time)
+        (owner.manager, entry.time)
         for owner, entry in new.items()
         if entry.time >= latest and entry > old.get(owner, _Entry("", 0))
     }
@@ -34,12 +34,18 @@ def author(before: bytes, after: bytes) -> tuple[str, str] | None:
     return manager, time
 
 
-def _entries(value: bytes) -> dict[tuple[str, ...], _Entry]:
+class _Owner(NamedTuple):
+    manager: str
+    operation: str
+    subresource: str
+
+
+def _entries(value: bytes) -> dict[_Owner, _Entry]:
     entries = {}
     match outline(value):
         case {"metadata": {"managedFields": list(listed)}}:
             for entry in listed:
                 if isinstance(entry, dict) and entry.get("time"):
-                    owner = tuple(str(entry.get(name, "")) for name in ("manager", "operation", "subresource"))
+                    owner = _Owner(*(str(entry.get(name, "")) for name in _Owner._fields))
                     entries[owner] = _Entry(str(entry["time"]), len(str(entry.get("fieldsV1"))))
     return entries

@@ -64,7 +64,8 @@ class Timeline:
     def keys(self) -> int:
         """Number of keys that the cluster had at its last upload."""
         counts = [(base.point.index, base.keys) for base in self.base_backups[-1:]]
-        return max(counts + [(one.last.index, one.keys) for one in self.changes[-1:]], default=(0, 0))[1]
+        _, keys = max(counts + [(one.last.index, one.keys) for one in self.changes[-1:]], default=(0, 0))
+        return keys
 
     def verified(self) -> Verdict | None:
         """Return the last verification, if it has succeeded and its objects are not known to be lost since."""

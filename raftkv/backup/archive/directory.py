@@ -58,7 +58,9 @@ class DirectoryBucket:
         sizes, changed = self._list(prefix, after)
         # List again if a file has vanished. A merge stores its result before it deletes its inputs, so the second
         # listing includes the result.
-        return self._list(prefix, after)[0] if changed else sizes
+        if changed:
+            sizes, _ = self._list(prefix, after)
+        return sizes
 
     def _list(self, prefix: str, after: str) -> tuple[dict[str, int], bool]:
         """Return a listing, and whether the leader has deleted one of the files meanwhile."""

@@ -11,6 +11,7 @@ import struct
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.backup.archive.block_codec import BlockDecoder
@@ -190,7 +191,7 @@ class Replay:
                 if self.point.index >= end:
                     break
                 raise problem or Unusable(f"the changes after entry {self.point.index} are missing")
-            changes = heapq.heappop(ready)[1]
+            _, changes = heapq.heappop(ready)
             shared_from = min([one.first for _, one in ready] + [waiting[0].first if waiting else _NO_END])
             self._progress("replaying changes", min(done, whole), whole)
             done += changes.size_bytes
@@ -410,6 +411,13 @@ def _locate(
     return catalog, locate(bucket, decoder, catalog, target, now_us)
 
 
+class _Choice(NamedTuple):
+    """A restore point, and the base backup from which it is reached."""
+
+    point: RestorePoint
+    base: BaseBackup
+
+
 def other_base_backup(
     bucket: Bucket, decoder: BlockDecoder, timeline: Timeline, span: Span, target: Target, named: str | None = None
 ) -> str:
@@ -426,9 +434,9 @@ def other_base_backup(
         named: the ID to suggest as `--timeline`; None: omit that flag.
     """
     earlier = [one for one in timeline.spans() if one.last.index < span.first.index]
-    choices = [(one.last, timeline.base_backups_of(one)[-1]) for one in earlier]
-    choices += [(base.point, base) for base in timeline.base_backups if target.offset(base.point) > 0]
-    for point, base in sorted(choices, key=lambda one: (abs(target.offset(one[0])), -one[0].index)):
+    choices = [_Choice(one.last, timeline.base_backups_of(one)[-1]) for one in earlier]
+    choices += [_Choice(base.point, base) for base in timeline.base_backups if target.offset(base.point) > 0]
+    for point, base in sorted(choices, key=lambda one: (abs(target.offset(one.point)), -one.point.index)):
         with contextlib.suppress(ArchiveError):
             for name in base.names:
                 deque(decoder.decode(name, bucket.get(name)), maxlen=0)

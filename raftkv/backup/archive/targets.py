@@ -191,6 +191,13 @@ def _within(span: Span, target: Target) -> bool:
     return target.offset(span.first) <= 0 <= target.offset(span.last)
 
 
+class _Candidate(NamedTuple):
+    """A restore point that an error may suggest."""
+
+    point: RestorePoint
+    timeline: str
+
+
 def _refusal(catalog: Catalog, limits: dict[str, float], target: Target, url: str, inexact: str = "") -> ArchiveError:
     """Return the error for a target that no span holds, or for a time that is `inexact` for the given reason."""
     spans = [span for span in reversed(catalog.spans) if span.timeline in limits]
@@ -199,22 +206,24 @@ def _refusal(catalog: Catalog, limits: dict[str, float], target: Target, url: st
     for span in spans:
         if target.revision is not None and _within(span, target):
             return not_in_history(target, span.timeline, limits[span.timeline])
-    points = [(point, span.timeline) for span in spans for point in (span.last, span.first)]
+    points = [_Candidate(point, span.timeline) for span in spans for point in (span.last, span.first)]
     where = url if catalog.timelines.keys() <= limits.keys() else f"timeline {target.timeline} of {url}"
     problem = f"{where} does not cover {target}"
     if target.time_us is not None:
         for span in spans:
             ends = [one.last for one in catalog.timelines[span.timeline].changes]
-            points += [(end, span.timeline) for end in ends if span.first.index <= end.index <= span.last.index]
+            points += [
+                _Candidate(end, span.timeline) for end in ends if span.first.index <= end.index <= span.last.index
+            ]
         if any(_within(span, target) for span in spans):
             inexact = inexact or "the cluster was stopped or electing a leader then, or its clocks were wrong"
-        elif target.offset(min(points, key=lambda one: one[0].time_us)[0]) > 0:
+        elif target.offset(min(points, key=lambda one: one.point.time_us).point) > 0:
             inexact = ""
         elif all(target.offset(point) < 0 for point, _ in points):
             problem += " yet. If the cluster is running, try again after its next upload"
     if inexact:
         problem = f"{url} cannot resolve {target} exactly, because {inexact}. Choose a revision instead"
-    point, timeline = min(points, key=lambda one: abs(target.offset(one[0])))
+    point, timeline = min(points, key=lambda one: abs(target.offset(one.point)))
     return ArchiveError(f"{problem}; {nearest(point, timeline if len(catalog.timelines) > 1 else None)}")
 
 

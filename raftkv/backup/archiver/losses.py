@@ -35,7 +35,7 @@ class Losses:
             (first, span, at) for first, span, at in self._lost if at >= since_ms and not is_covered(first, span)
         ]
         # New losses wait for the next listing, because one listing can miss objects that a former leader is merging.
-        self.problem = _describe(self._lost[0][1]) if self._lost else None
+        self.problem = next((_describe(span) for _, span, _ in self._lost), None)
         if self._last is not None:
             oldest = horizon(self._last.base_backups, now, options)
             for span in self._last.intact().spans():

@@ -328,7 +328,8 @@ def _problems(
             f"`raftctl backup verify {url} --newest`"
         )
     # Nobody can correct those times, so the report ends once a later base backup has had its full interval.
-    settled = [base for base in timeline.base_backups if now.ages(base)[1] >= context.options.base_interval_seconds]
+    interval_seconds = context.options.base_interval_seconds
+    settled = [base for base in timeline.base_backups if now.ages(base).elapsed_seconds >= interval_seconds]
     recent = [one for one in timeline.changes if not settled or one.last.index > settled[-1].point.index]
     if (ahead_us := time_ahead(replace(timeline, changes=recent), now.time_us)) is not None:
         found[Problem.FUTURE] = (

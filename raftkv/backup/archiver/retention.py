@@ -22,6 +22,13 @@ SMALL_BYTES = 64 << 10
 """Size of an object that is always worth merging."""
 
 
+class Ages(NamedTuple):
+    """An age by each of the clocks of `Now`."""
+
+    wall_seconds: float
+    elapsed_seconds: float
+
+
 class Now(NamedTuple):
     """The current time by two independent clocks."""
 
@@ -30,9 +37,9 @@ class Now(NamedTuple):
     elapsed_ms: int
     """Time for which leaders have archived the timeline, by their monotonic clocks. It omits outages."""
 
-    def ages(self, base: BaseBackup) -> tuple[float, float]:
+    def ages(self, base: BaseBackup) -> Ages:
         """Return the age of a base backup in seconds, by each clock."""
-        return (self.time_us - base.point.time_us) / MICROSECONDS, (self.elapsed_ms - base.elapsed_ms) / 1000
+        return Ages((self.time_us - base.point.time_us) / MICROSECONDS, (self.elapsed_ms - base.elapsed_ms) / 1000)
 
 
 def base_backup_is_due(timeline: Timeline, now: Now, options: ArchiveOptions) -> bool:
@@ -68,7 +75,9 @@ def backs_off(timeline: Timeline, now: Now, options: ArchiveOptions) -> bool:
         if not (has_failed(base, timeline) or any(base.point.index < index <= end for index in failures)):
             break
         in_vain, end = in_vain + 1, base.point.index
-    return in_vain >= 2 and now.ages(timeline.base_backups[-1])[1] < options.round_seconds * (1 << (in_vain - 2))
+    if in_vain < 2:
+        return False
+    return now.ages(timeline.base_backups[-1]).elapsed_seconds < options.round_seconds * (1 << (in_vain - 2))
 
 
 def horizon(bases: Iterable[BaseBackup], now: Now, options: ArchiveOptions) -> int:

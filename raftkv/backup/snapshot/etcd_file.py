@@ -91,8 +91,8 @@ class EtcdFile:
         if not {_KEY, _META} <= self._buckets.keys():
             raise DamagedFile("the buckets `key` and `meta` are missing")
         meta = self._small(_META)
-        compacted = [_revision(meta[name])[0] for name in _COMPACTIONS if name in meta]
-        self.compacted_revision = max(compacted, default=-1)
+        compacted = [_revision(meta[name]) for name in _COMPACTIONS if name in meta]
+        self.compacted_revision = max((main for main, _ in compacted), default=-1)
         """Oldest revision with a history; -1: nothing was compacted."""
         self._version = meta.get(b"storageVersion", b"").decode("ascii", "replace")
         self.leases = [_lease(key, value) for key, value in self._small(_LEASE).items()]

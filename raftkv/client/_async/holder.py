@@ -314,7 +314,8 @@ class AsyncHolder(Generic[V]):
         self._seen = response.header.revision
         older = response.responses[0].response_range.kvs
         if older and (queue := queue_of(older[0].key)):
-            blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the keys of {self._scope.name(queue[0])!r}"
+            name, _ = queue
+            blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the keys of {self._scope.name(name)!r}"
             raise Refused(Code.FAILED_PRECONDITION, f"{blocked}: use a name without a queue or schedule under it")
         if older and not older[0].lease:
             blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the key {self._scope.name(older[0].key)!r}"

@@ -74,7 +74,8 @@ class Subscription:
         before = self._received_bytes
         self._received_bytes += response.ByteSize() + RESPONSE_OVERHEAD_BYTES
         try:
-            unread = before - self.buffer[0][1]
+            _, read_bytes = self.buffer[0]
+            unread = before - read_bytes
         except IndexError:
             unread = 0
         # The reader looks at `paused` when the buffer is empty, so it must be set before the last response is added.

@@ -168,7 +168,8 @@ class QueueSpec(Generic[V]):
 
     def __post_init__(self) -> None:
         if other := queue_of(self.scope.key(self.name)):
-            raise ValueError(f"the name of {self} contains {key_text(other[1])}, which is reserved: choose another")
+            _, mark = other
+            raise ValueError(f"the name of {self} contains {key_text(mark)}, which is reserved: choose another")
 
     def __str__(self) -> str:
         return f"{self.NOUN} {key_text(self.name)!r}"

@@ -150,7 +150,8 @@ class Get(Operation[Never], Generic[V]):
         return pb.RangeRequest(key=scope.key(key))
 
     def result(self, scope: Scope[Any], response: pb.ResponseOp, revision: int) -> object:
-        return one_key(scope, self.key)[0].first(response.response_range)
+        scope, _ = one_key(scope, self.key)
+        return scope.first(response.response_range)
 
 
 class GetRange(Operation[Never], Generic[V]):

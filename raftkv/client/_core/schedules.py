@@ -47,10 +47,17 @@ def run_id(revision: int, *times: str) -> str:
     return f"{revision:016x}-{'_'.join(times)}"
 
 
-def due_times(run: str) -> tuple[str, str]:
+class DueTimes(NamedTuple):
+    """The first and the last due time of a run, in ISO 8601."""
+
+    first: str
+    last: str
+
+
+def due_times(run: str) -> DueTimes:
     """Return the first and the last time in a result of `run_id`."""
     times = run.partition("-")[2].split("_")
-    return times[0], times[-1]
+    return DueTimes(times[0], times[-1])
 
 
 class ScheduleSpec(QueueSpec[V]):
@@ -60,7 +67,7 @@ class ScheduleSpec(QueueSpec[V]):
     NOUN = "schedule"
 
     def describe(self, job: str) -> str:
-        return f"the run of {self} for {due_times(job)[0]}"
+        return f"the run of {self} for {due_times(job).first}"
 
     def outcome(self, job: str, record: Record) -> list[Operation[bytes]]:
         if record.state != "running":
@@ -95,6 +102,11 @@ class Step(NamedTuple):
     """The due time of a new run."""
     missed: tuple[str, str] | None = None
     """The first and the last due time that were newly missed."""
+
+
+class _Missed(NamedTuple):
+    first: int
+    last: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,12 +151,13 @@ class Progress:
         """Return the step that adds the next run and reports missed times, as far as there are any."""
         if self.backlog:
             return Step(replace(self, backlog=self.backlog[1:]), self.backlog[0])
-        if not self.used or now < self.used[0][0]:
+        began = next((start for start, _ in self.used), math.inf)
+        if now < began:
             return Step(self._using(now, now))
         floor, pending, missed = self._pending(rule, now)
-        texts = missed and (self.text(missed[0]), self.text(missed[1]))
+        texts = missed and (self.text(missed.first), self.text(missed.last))
         if not pending:
-            return Step(replace(self, reported=missed[1]) if missed else self, None, texts)
+            return Step(replace(self, reported=missed.last) if missed else self, None, texts)
         due = pending[0]
         after = self._using(max(floor, self._latest(due - 1)), due)
         return Step(replace(after, reported=0), self.text(due), texts)
@@ -157,7 +170,7 @@ class Progress:
         # Begin between two seconds, because `_floor` leaves a due time open at which a span begins.
         used = self._using(math.floor(merged) - 0.5, now).used
         after = Progress(times, used, (*self.backlog, *map(self.text, pending)))
-        return Step(after, None, missed and (self.text(missed[0]), self.text(missed[1])))
+        return Step(after, None, missed and (self.text(missed.first), self.text(missed.last)))
 
     def is_due(self, now: float) -> bool:
         """Return whether a due time of the timetable has passed that has been neither run nor reported as missed."""
@@ -199,7 +212,7 @@ class Progress:
         """Return the time up to which each due time has been run or reported as missed."""
         return max(self._floor(now), self.reported if self.reported <= now else 0)
 
-    def _pending(self, rule: MissedRuns, now: float) -> tuple[float, list[int], tuple[int, int] | None]:
+    def _pending(self, rule: MissedRuns, now: float) -> tuple[float, list[int], _Missed | None]:
         """Return the floor, the due times to run in their order, and the first and last one that are newly missed."""
         floor = self._floor(now)
         oldest = floor if rule.max_late is None else max(floor, now - rule.max_late)
@@ -208,13 +221,15 @@ class Progress:
         last = self._latest(pending[0] - 1 if pending else now)
         # A report beyond the next run came from a clock that is ahead.
         since = floor if pending and self.reported >= pending[0] else max(floor, self.reported)
-        return floor, pending, (self.times.after(since), last) if last > since else None
+        return floor, pending, _Missed(self.times.after(since), last) if last > since else None
 
     def _using(self, start: float, end: float) -> "Progress":
         used = sorted([*self.used, (start, end)])
         while len(used) > 1:
-            gap, index = min((used[index + 1][0] - used[index][1], index) for index in range(len(used) - 1))
+            gaps = [next_start - last_end for (_, last_end), (next_start, _) in itertools.pairwise(used)]
+            gap, index = min((gap, index) for index, gap in enumerate(gaps))
             if gap > 0 and len(used) <= MAX_SPANS:
                 break
-            used[index : index + 2] = [(used[index][0], max(used[index][1], used[index + 1][1]))]
+            (first_start, first_end), (_, second_end) = used[index : index + 2]
+            used[index : index + 2] = [(first_start, max(first_end, second_end))]
         return replace(self, used=tuple(used))

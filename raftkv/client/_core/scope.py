@@ -56,7 +56,10 @@ def recipe_mark(stored: bytes) -> bytes:
     """Return the mark of a recipe that a key contains; empty if there is none."""
     if b".raftkv" not in stored:
         return b""
-    return queue[1] if (queue := queue_of(stored)) else RECIPE_MARK if RECIPE_MARK in stored else b""
+    if queue := queue_of(stored):
+        _, mark = queue
+        return mark
+    return RECIPE_MARK if RECIPE_MARK in stored else b""
 
 
 def key_range(

@@ -131,7 +131,9 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
 
     def _send_at(self) -> float:
         """Return the time at which the next renewal is sent."""
-        due = self._schedule[0][0] if self._schedule else math.inf
+        due = math.inf
+        if self._schedule:
+            due, _, _ = self._schedule[0]
         if self._works or not self._unanswered:
             return due
         # Send one renewal until the stream works: grpcio loses the server's error if it arrives during a write. But

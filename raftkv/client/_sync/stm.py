@@ -118,7 +118,8 @@ class Transaction(Generic[V]):
             client.stm(publish)
             print(client.get("draft"))  # None
         """
-        self._writes[self._locate(key)[1]] = None
+        _, name = self._locate(key)
+        self._writes[name] = None
 
     def finish(self) -> Txn[bytes] | None:
         """End the run, and return its commit with stored keys and values; None: it has no writes. `stm` calls this."""

@@ -161,8 +161,11 @@ class LinearizableReads:
             self._group.run(self._release_some)
 
     def _has_ready(self) -> bool:
+        if not self._applying:
+            return False
         # Read indexes never decrease, so `_applying` is sorted.
-        return bool(self._applying) and self._applying[0][0] <= self._applied
+        read_index, _ = self._applying[0]
+        return read_index <= self._applied
 
     def _release_some(self) -> int:
         """Complete as many reads as the group has room for, and queue again if more are ready. Return the cost."""
@@ -217,7 +220,10 @@ class LinearizableReads:
                 future.set_result(None)
 
     def _expire(self, waiters: list[Waiter], now: float) -> list[Waiter]:
-        if not waiters or waiters[0][0] > now:
+        if not waiters:
+            return waiters
+        first_deadline, _ = waiters[0]
+        if first_deadline > now:
             return waiters
         for deadline, future in waiters:
             if deadline <= now and not future.done():

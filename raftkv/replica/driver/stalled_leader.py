@@ -99,7 +99,10 @@ class StalledLeaderPolicy:
             for peer, follower in faster.items()
             if follower.match >= self._probe_index and (long or not follower.stalled_recently)
         ]
-        return min(ranked)[-1] if ranked else 0
+        if not ranked:
+            return 0
+        *_, best = min(ranked)
+        return best
 
     def _explain(self, blocked_ticks: int) -> None:
         # Warn only about a long stall: as it continues, followers with somewhat slow disks may still qualify.

@@ -37,7 +37,8 @@ class WatchAccess:
         """Return the permit for a watcher of an interval, which the user must be allowed to read now."""
         permitted: Interval = (EVERYTHING, None)
         if self._auth.enabled and not (permissions := self._auth.user_permissions(user)).root:
-            permitted = permissions.read.around(span[0])
+            first_key, _ = span
+            permitted = permissions.read.around(first_key)
         permits = self._permits.setdefault(user, {})
         if permitted not in permits:
             permits[permitted] = ReadPermit()

@@ -204,7 +204,8 @@ def _read_files(path: str) -> tuple[dict[str, _Given], list[str]]:
         return {}, []
     settings, text = _read_file(path)
     if os.path.lexists(local := generated.local_file(path)):
-        settings |= _read_file(local)[0]
+        overrides, _ = _read_file(local)
+        settings |= overrides
     lost = f"{generated.edit_warning(path)}, or the next copy of the folder erases them"
     return settings, [lost] if generated.is_edited(text) else []
 

@@ -56,7 +56,8 @@ def check_tls(config: Config) -> None:
         required = _requires_certificate(config, port)
         if names and hosts:
             raise ConfigError(f"--{port}-cert-allowed-cn and --{port}-cert-allowed-hostname are mutually exclusive")
-        if required and not certificate_of(config, port)[0]:
+        cert_file, _ = certificate_of(config, port)
+        if required and not cert_file:
             raise ConfigError(f"requiring client certificates also requires --{prefix}cert-file and --{prefix}key-file")
         for flag, value in (
             ("crl-file", getattr(config, f"{port}_crl_file")),

@@ -95,7 +95,8 @@ class Files:
         if store is not None:
             store.backend.close()
         if log is not None:
-            log[0].close()
+            wal, _ = log
+            wal.close()
 
 
 def look(config: Config, storage: Storage, files: Files, failure: BaseException | None = None) -> Directory:

@@ -39,7 +39,7 @@ class RangeSet:
     def __init__(self, spans: Iterable[Interval]) -> None:
         self._bounds: list[bytes] = []
         for span in spans:
-            self._add(_first(span), span[1])
+            self._add(*_normalized(span))
 
     def __bool__(self) -> bool:
         return bool(self._bounds)
@@ -71,7 +71,7 @@ class RangeSet:
         An empty interval (its end is not after its first key) is treated as its first key. In etcd, the result for such
         an interval depends on the shape of a tree.
         """
-        first, end = _first(span), span[1]
+        first, end = _normalized(span)
         if end is not None and end <= first:
             end = first + b"\0"
         bounds = self._bounds
@@ -83,9 +83,10 @@ class RangeSet:
         return all(map(and_, map(bisect_right, repeat(self._bounds), keys), repeat(1)))
 
 
-def _first(span: Interval) -> bytes:
+def _normalized(span: Interval) -> Interval:
+    first, end = span
     # No key is empty, so an interval that begins at the empty key begins at the smallest possible key.
-    return span[0] or b"\0"
+    return first or b"\0", end
 
 
 class Permissions:

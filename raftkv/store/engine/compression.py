@@ -50,7 +50,8 @@ class Compressor:
         has_dead = segment.dead_bytes > 0
         for done, entry, previous in zip(count(1), entries, segment.chain_previous):
             if has_dead:
-                place = self._dead_places[entry[0]] = table.place(entry, self._dead_places.get(entry[0], -1))
+                key, _, _ = entry
+                place = self._dead_places[key] = table.place(entry, self._dead_places.get(key, -1))
             else:
                 earlier, row = self._find(previous)
                 known = found if earlier is segment else earlier.key_places if earlier.key_table is table else None

@@ -147,7 +147,8 @@ def read_manifest(disk: Disk, path: str) -> storage_pb2.Manifest:
         UnsupportedFormat: the manifest has another version.
     """
     manifest = decode_manifest(path, disk.read(path))
-    return load_deltas(Files(disk, os.path.dirname(path), manifest.generation), manifest)[0]
+    current, _ = load_deltas(Files(disk, os.path.dirname(path), manifest.generation), manifest)
+    return current
 
 
 def load_deltas(files: Files, manifest: storage_pb2.Manifest) -> tuple[storage_pb2.Manifest, Deltas]:

@@ -358,7 +358,8 @@ class RecordHistory:
 
     def holds(self, number: int) -> bool:
         """Return whether a record is neither dead nor removed."""
-        return self._alive(number)[1] >= 0
+        _, row = self._alive(number)
+        return row >= 0
 
     def discard(self, number: int) -> bool:
         """Mark a record as dead. Return False if it was dead or removed already."""
@@ -374,7 +375,8 @@ class RecordHistory:
         Each source comes with flags for the rows that were copied. Rows that compaction has discarded in the meantime
         are marked as dead in the copy.
         """
-        at = bisect_left(self._firsts, sources[0][0].first)
+        oldest, _ = sources[0]
+        at = bisect_left(self._firsts, oldest.first)
         assert self.segments[at : at + len(sources)] == [segment for segment, _ in sources], "the segments have changed"
         new = [] if written is None else [written]
         if written is not None and written.stored_bytes != sum([segment.live_bytes for segment, _ in sources]):

@@ -259,10 +259,12 @@ class Segment:
 
     def packed_dead(self) -> bytes:
         """Return `dead` as bits, for `unpack_flags`."""
-        if self._packed[0] != self.dead_bytes:
+        dead_bytes, packed = self._packed
+        if dead_bytes != self.dead_bytes:
             bits = int(self.dead.translate(_TO_DIGITS), 2)
-            self._packed = (self.dead_bytes, bits.to_bytes((len(self.dead) + 7) // 8, "big"))
-        return self._packed[1]
+            packed = bits.to_bytes((len(self.dead) + 7) // 8, "big")
+            self._packed = (self.dead_bytes, packed)
+        return packed
 
     def cached(self, row: int) -> bytes | None:
         """Return a value if that is possible without waiting for the disk.

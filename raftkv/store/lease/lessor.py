@@ -246,7 +246,10 @@ class Lessor:
         now = self.now()
         for heap in (self._expiries, self._checkpoints):
             for _ in range(LOOK_LEASES):
-                if not heap or heap[0][0] > now or (lease := self._leases.get(heap[0][1])) is None:
+                if not heap:
+                    break
+                scheduled, lease_id = heap[0]
+                if scheduled > now or (lease := self._leases.get(lease_id)) is None:
                     break
                 due = self._expiry[lease.id] if heap is self._expiries else self._checkpoint_due(lease)
                 if due <= now:
@@ -257,7 +260,14 @@ class Lessor:
         """Return whether `take_expired` or `take_checkpoints` has something to do that was due by `due_at`."""
         now = min(self.now(), due_at) if self.term else 0.0
         heaps = [self._expiries] if self.checkpoints_paused else [self._expiries, self._checkpoints]
-        return not self._frozen and any(heap and heap[0][0] <= now for heap in heaps)
+        if self._frozen:
+            return False
+        for heap in heaps:
+            if heap:
+                scheduled, _lease_id = heap[0]
+                if scheduled <= now:
+                    return True
+        return False
 
     # Expiry
 
@@ -270,9 +280,11 @@ class Lessor:
             return []
         now, size, taken = min(self.now(), due_at), 0, list[int]()
         for _ in range(looks):
-            if not self._expiries or self._expiries[0][0] > now:
+            if not self._expiries:
                 break
-            lease_id = self._expiries[0][1]
+            scheduled, lease_id = self._expiries[0]
+            if scheduled > now:
+                break
             lease = self._leases.get(lease_id)
             if lease is None:
                 heapq.heappop(self._expiries)
@@ -314,9 +326,12 @@ class Lessor:
             return []
         now, taken = self.now(), list[tuple[int, int]]()
         for _ in range(looks):
-            if not self._checkpoints or self._checkpoints[0][0] > now or len(taken) >= limit:
+            if not self._checkpoints or len(taken) >= limit:
                 break
-            lease_id = heapq.heappop(self._checkpoints)[1]
+            scheduled, lease_id = self._checkpoints[0]
+            if scheduled > now:
+                break
+            heapq.heappop(self._checkpoints)
             lease = self._leases.get(lease_id)
             if lease is None or lease.deadline or self._expiry[lease_id] <= now:
                 continue

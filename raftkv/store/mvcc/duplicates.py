@@ -88,9 +88,12 @@ class _Written:
             yield OPERATION_COST
         puts = self._puts
         for key in branch.puts:
-            deletes = self._deletes
-            if puts.get(key) or (deletes is not None and deletes[0].bisect_right(key) > deletes[1].bisect_right(key)):
+            if puts.get(key):
                 raise errors.DuplicateKey
+            if self._deletes is not None:
+                firsts, ends = self._deletes
+                if firsts.bisect_right(key) > ends.bisect_right(key):
+                    raise errors.DuplicateKey
             puts[key] = 1
             yield OPERATION_COST
 

@@ -217,7 +217,8 @@ class Keyspace:
 
     def newest(self, key: bytes) -> int:
         """Return the number of a key's current version; 0 if the key does not exist."""
-        return self.version_at(key, self.position)[0]
+        number, _cost = self.version_at(key, self.position)
+        return number
 
     def version_at(self, key: bytes, position: int) -> tuple[int, int]:
         """Return the number of a key's version before a position, or 0, and the cost of finding it."""
@@ -247,7 +248,8 @@ class Keyspace:
         cost = OPERATION_COST
         for at, head in enumerate(heads):
             if len(numbers) == max_keys or cost > 4 * BATCH_ITEMS:
-                return numbers, (span[0], keys[at - 1]) if reverse else (keys[at], span[1]), cost
+                first, end = span
+                return numbers, (first, keys[at - 1]) if reverse else (keys[at], end), cost
             number, hops = self._follow(head, position)
             cost += hops
             if number:

@@ -100,7 +100,7 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
         yield cost
         yield from collect(view, kept)
     while ranking is not None and (items := ranking.take(view.keyspace.batch_keys)):
-        selected.extend([item[2] for item in items])
+        selected.extend([number for _value, _order, number in items])
         yield len(items)
     if limit > 0:
         del selected[limit:]
@@ -111,7 +111,7 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
 
 def values_per_step(view: ReadView, span: Interval, position: int) -> int:
     """Return how many values to pass to `read_field` next, so that a batch of large ones is not in memory at once."""
-    numbers = view.keyspace.batch_at(span, position, BATCH_ITEMS, False)[0]
+    numbers, _rest, _cost = view.keyspace.batch_at(span, position, BATCH_ITEMS, False)
     return max(1, BATCH_BYTES // max([1, *view.history.column("size", numbers)]))
 
 
@@ -190,7 +190,7 @@ class RangeStream:
         while len(selected) < wanted:
             if rest is None:
                 raise RuntimeError(f"some of {count} keys are missing at revision {self._revision}")
-            end = rest[1]
+            _, end = rest
             numbers, rest, cost = view.keyspace.batch_at(rest, position, wanted - len(selected), False)
             for number in numbers:
                 segment, row = view.history.find(number)

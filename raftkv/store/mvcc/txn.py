@@ -183,9 +183,11 @@ class TxnExecutor:
                 yield from append_deletion(view, operand, position, self._positions[self._done], body)
             elif not is_plain_get(operand):
                 yield from read_range(view, operand, position, body)
-            elif number := view.keyspace.version_at(operand.key, position)[0]:
-                yield from append_versions(view, [number], body)
-                body.add([COUNT_OF_ONE])
+            else:
+                number, _cost = view.keyspace.version_at(operand.key, position)
+                if number:
+                    yield from append_versions(view, [number], body)
+                    body.add([COUNT_OF_ONE])
             # An operation reports the new revision once something was written. As in etcd, the header of a nested
             # transaction is empty.
             written = self._positions[self._done] > self._positions[0]

@@ -97,8 +97,10 @@ class ReadView:
         is tried first, until that has cost as much as the scan would.
         """
         yield OPERATION_COST
-        if span[1] == span[0] + b"\0":
-            return 1 if self.keyspace.version_at(span[0], position)[0] else 0
+        first_key, end_key = span
+        if end_key == first_key + b"\0":
+            number, cost = self.keyspace.version_at(first_key, position)
+            return 1 if number else 0
         count, end = self.keyspace.count(span), self.history.end
         budget = (end - position - count) // CHANGES_PER_UNIT
         counted, unvisited = 0, span

@@ -200,7 +200,8 @@ def encode_marker(offset: int, group_start: int, chain: int, salt: int) -> bytes
         chain: the checksum of the previous record, which seeds this record's.
         salt: the random salt in the segment's header.
     """
-    return encode_record(RecordType.MARKER, _marker_payload(offset, group_start, salt), chain)[0]
+    record, _crc = encode_record(RecordType.MARKER, _marker_payload(offset, group_start, salt), chain)
+    return record
 
 
 def _marker_payload(offset: int, group_start: int, salt: int) -> bytes:
@@ -211,7 +212,8 @@ def encode_header(header: SegmentHeader) -> bytes:
     """Encode the first record of a segment."""
     sequence, chain, salt, hard_state, (index, term, conf_state), identity = header
     fields = _SEGMENT.pack(sequence, chain, salt, *hard_state, index, term, len(conf_state))
-    return encode_record(RecordType.SEGMENT, _VERSION.pack(FORMAT_VERSION) + fields + conf_state + identity, 0)[0]
+    record, _crc = encode_record(RecordType.SEGMENT, _VERSION.pack(FORMAT_VERSION) + fields + conf_state + identity, 0)
+    return record
 
 
 def decode_header(path: str, reader: Reader) -> tuple[SegmentHeader, int]:

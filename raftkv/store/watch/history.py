@@ -115,7 +115,11 @@ class HistoryBatch:
             if changes is not None:
                 self._selected[span] = changes
             retry = start + SCANNED_PER_LOOKUP_COST * cost
-            self._next_lookups[span] = 1 + (events.describe(retry, False)[0] if retry < events.end else self.last)
+            if retry < events.end:
+                revision, _is_deletion, _size = events.describe(retry, False)
+            else:
+                revision = self.last
+            self._next_lookups[span] = 1 + revision
         return span in self._selected, self._next_lookups[span]
 
     def scan(self, span: Interval, share: int) -> Task[None]:

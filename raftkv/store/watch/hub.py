@@ -303,7 +303,7 @@ class WatchHub(StreamHub):
                             events, changes, start, options, self.fragment_bytes, self._header
                         )
                     except StatusError as error:
-                        revision = events.describe(changes[start], False)[0]
+                        revision, _is_deletion, _size = events.describe(changes[start], False)
                         self._failed(tuple(group.watchers.get(options, ())), revision, error)
                         break
                     start = batch.used

@@ -111,14 +111,15 @@ class _Node(Generic[T]):
         self.span = span
         self.value = value
         self.priority = priority
-        self.max_end = span[1]
+        _, self.max_end = span
         self.left: _Node[T] | None = None
         self.right: _Node[T] | None = None
 
     def update_max_end(self) -> None:
         """Recompute `max_end` after a child has changed."""
         left, right = self.left, self.right
-        self.max_end = max(self.span[1], left.max_end if left else b"", right.max_end if right else b"")
+        _, end = self.span
+        self.max_end = max(end, left.max_end if left else b"", right.max_end if right else b"")
 
 
 class IntervalTree(Generic[T]):

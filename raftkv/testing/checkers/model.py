@@ -257,7 +257,10 @@ class Model:
         """Return a key at a revision."""
         versions = self.versions.get(key, [])
         count = bisect_right(versions, revision, key=lambda version: version[0])
-        return versions[count - 1][1] if count else None
+        if not count:
+            return None
+        _, kv = versions[count - 1]
+        return kv
 
     def kvs_at(self, first: bytes, end: bytes, revision: int) -> list[kv_pb2.KeyValue]:
         """Return the keys of an interval at a revision, in no particular order."""

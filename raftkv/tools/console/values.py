@@ -74,7 +74,8 @@ def diff(key: bytes, old: bytes | None, new: bytes | None, objects: ObjectFormat
     """
     if objects and (lines := objects.diff(key, old, new)) is not None:
         return lines
-    texts = {value: show(key, value, None)[1] for value in (old, new) if value is not None}
+    shown = {value: show(key, value, None) for value in (old, new) if value is not None}
+    texts = {value: text for value, (_, text) in shown.items()}
     formatted = {value: text for value in texts if (text := formatted_json(value))}
     # Compare formatted JSON only if all values are JSON, and formatting does not hide a difference in whitespace.
     if len(set(formatted.values())) == len(texts):

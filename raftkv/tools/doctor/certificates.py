@@ -54,7 +54,8 @@ def expiry(facts: Facts) -> Iterator[Finding]:
     if authority:
         subject, left = f"The {_CA} of {_CLIENT}", authority.info.ends - facts.now
     else:
-        subject = f"The {due[0][1].use if len(due) == 1 else 'certificates'} of {listed(owners)}"
+        _, first = due[0]
+        subject = f"The {first.use if len(due) == 1 else 'certificates'} of {listed(owners)}"
         left = min(found.info.ends for _, found in due) - facts.now
     verb = "expires" if authority or len(due) == 1 else "expire"
     summary = f"{subject} {f'{verb} in {duration(left)}' if left > 0 else f'expired {duration(-left)} ago'}."

@@ -248,7 +248,8 @@ class Facts:
     def leader(self) -> MemberFacts | None:
         """The member that leads in the highest term, if it serves reads."""
         leaders = [(one.seen.status.raft_term, one) for one in self.members if _leads(one.seen) and one.seen.status]
-        return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
+        highest = max((term for term, _ in leaders), default=0)
+        return next((one for term, one in leaders if term == highest), None)
 
     def listeners(self, one: MemberFacts) -> list[MemberFacts]:
         """Return the members with a quorum that received Raft messages from `one` during the observation."""

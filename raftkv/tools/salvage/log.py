@@ -186,7 +186,8 @@ class ReadableLog:
                 with closing(self._disk.open(path)) as file:
                     reader = Reader(file)
                     header, offset = fmt.decode_header(path, reader)
-                    if chain is not None and (header.sequence, header.chain) != (self._end[0] + 1, chain):
+                    last_sequence, _ = self._end
+                    if chain is not None and (header.sequence, header.chain) != (last_sequence + 1, chain):
                         yield None
                     yield header
                     chain, self._end = header.chain, (header.sequence, offset)

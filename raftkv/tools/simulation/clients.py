@@ -556,7 +556,8 @@ class Reconnector(_Client):
         stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"none")).SerializeToString())
         timer = asyncio.get_running_loop().call_later(self.TIMEOUT_SECONDS, watching.set)
         request = rpc_pb2.RangeRequest(key=b"none", serializable=True).SerializeToString()
-        answer = await self.caller.try_call(member, RPCS["range"][0], request, self.TIMEOUT_SECONDS)
+        path, _ = RPCS["range"]
+        answer = await self.caller.try_call(member, path, request, self.TIMEOUT_SECONDS)
         if answer is not None:
             record("serializable range", rpc_pb2.RangeResponse.FromString(answer).header)
         await watching.wait()

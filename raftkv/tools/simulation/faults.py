@@ -271,7 +271,8 @@ class Nemesis(ArchiveFaults):
         """Cut all links to a member, or all links from it."""
         number = self._any(rng)
         outgoing = rng.random() < 0.5
-        self._cut([link for link in self._links(number) if (link[0] == number) == outgoing], seconds)
+        links = [(source, target) for source, target in self._links(number) if (source == number) == outgoing]
+        self._cut(links, seconds)
         return number
 
     @fault

@@ -101,7 +101,8 @@ class SimulatedHost:
         self.loop.kill()
         for thread in self._threads:
             if thread.jobs:
-                interrupt(thread.jobs[0][0], THREADS[thread.name])
+                work, _ = thread.jobs[0]
+                interrupt(work, THREADS[thread.name])
                 thread.jobs.clear()
 
     def hold_flushes(self, seconds: float) -> None:

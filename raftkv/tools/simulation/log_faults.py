@@ -36,7 +36,8 @@ class LogFaults(StoreFaults):
                 while rng.random() < 0.5:
                     machine.disk.cut_power(after=rng.randrange(30))
                     with contextlib.suppress(PowerCut, RefusedLog, OSError):
-                        Wal.open(machine.disk, machine.data_dir.wal)[0].repair()
+                        wal, _ = Wal.open(machine.disk, machine.data_dir.wal)
+                        wal.repair()
                     machine.disk.kill()
                 self._later(rng.choice((0.02, seconds)), cluster.start, machine.number)
 

@@ -466,7 +466,8 @@ class Process(SimulatedHost):
     def repair_thread(self) -> Blocking:
         if self.state is State.REPAIRING:
             wal = self.machine.data_dir.wal
-            self._repairing = self._repairs.repairs, Wal.open(self.machine.disk.copy(wal), wal)[1]
+            _, contents = Wal.open(self.machine.disk.copy(wal), wal)
+            self._repairing = self._repairs.repairs, contents
         return self._threads[-1].run
 
     def open_bucket(self, url: str) -> Bucket:

@@ -148,7 +148,10 @@ class Operator:
         for membership in (process.replica.state.membership for process in cluster.processes()):
             for one in membership.members:
                 number = cluster.members.get(one.ID)
-                if number is not None and membership.changed_at > self._newest.get(number, (0, ""))[0]:
+                if number is None:
+                    continue
+                newest_change, _ = self._newest.get(number, (0, ""))
+                if membership.changed_at > newest_change:
                     self._newest[number] = membership.changed_at, one.peerURLs[0]
         for number, (_, url) in sorted(self._newest.items()):
             machine = cluster.machines[number]

@@ -191,12 +191,13 @@ class Channel:
             return
         self._retry_ns = MIN_RETRY_NS
         queue = self._queue
-        while queue and queue[0][0] <= now:
-            _, callback, args = queue[0]
+        while queue:
+            due, callback, args = queue[0]
+            if due > now:
+                self._scheduler.at(due, self._deliver)
+                return
             callback(*args)
             if not queue:
                 # The callback closed the channel.
                 return
             queue.popleft()
-        if queue:
-            self._scheduler.at(queue[0][0], self._deliver)

@@ -26,12 +26,13 @@ class ObservedWal:
         self, hard_state: tuple[int, int, int] | None, entries: Iterable[EntryLike], **options: Any
     ) -> RecordGroup:
         """Encode records as `Wal.encode` does, and remember their entries."""
+        index = 0
         if snapshot := options.get("snapshot"):
+            index, _, _ = snapshot
             # Otherwise this would show only if the member restarted before its next compaction.
-            assert snapshot[0] >= self._point, f"the start of the log moves back from {self._point} to {snapshot[0]}"
-            self._point = snapshot[0]
-        snapshot = options.get("snapshot")
-        self._encoded.append((snapshot[0] if snapshot else 0, [(entry.index, entry.term) for entry in entries]))
+            assert index >= self._point, f"the start of the log moves back from {self._point} to {index}"
+            self._point = index
+        self._encoded.append((index, [(entry.index, entry.term) for entry in entries]))
         return self._wal.encode(hard_state, entries, **options)
 
     def write(self, groups: Sequence[RecordGroup]) -> None:

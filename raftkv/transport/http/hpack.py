@@ -76,7 +76,7 @@ class Decoder:
                 indexed = byte & 0x40
                 index, at = _number(block, at, 0x3F if indexed else 0x0F)
                 if index:
-                    name = self._entry(index)[0]
+                    name, _ = self._entry(index)
                 else:
                     name, at = _string(block, at)
                 value, at = _string(block, at)

@@ -89,7 +89,8 @@ def decode(wire: peer_pb2.Message) -> Message:
     if kind is None:
         raise ValueError("its kind is unknown")
     made, body = _KINDS[kind], getattr(wire, kind)
-    message: Message = made(sender, to, term, *[getattr(body, name) for name in _FIELDS[made][1]])
+    _, names = _FIELDS[made]
+    message: Message = made(sender, to, term, *[getattr(body, name) for name in names])
     return message
 
 

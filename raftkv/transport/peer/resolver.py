@@ -55,7 +55,8 @@ def look_up(host: str) -> asyncio.Future[list[str]]:
         try:
             entries = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
             # Unlike the first item of a socket address, this text includes the zone of a link-local address.
-            found.set_result([socket.getnameinfo(entry[4], socket.NI_NUMERICHOST)[0] for entry in entries])
+            names = [socket.getnameinfo(address, socket.NI_NUMERICHOST) for *_, address in entries]
+            found.set_result([numeric_host for numeric_host, _ in names])
         except Exception as error:
             found.set_exception(error)
 

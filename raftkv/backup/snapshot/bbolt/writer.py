@@ -24,8 +24,13 @@ _ELEMENT_BYTES = pages.LEAF_ELEMENT.size
 
 Buckets = Iterable[tuple[bytes, Iterable[tuple[bytes, Sized]]]]
 """The name of each bucket, and its keys and values. Names and keys ascend."""
-_Child = tuple[bytes, int]
-"""Element of a branch page: first key, and child page."""
+
+
+class _Child(NamedTuple):
+    """An element of a branch page."""
+
+    first_key: bytes
+    page: int
 
 
 class Layout(NamedTuple):
@@ -96,22 +101,22 @@ class _Trees:
                 levels.append([])
                 sizes.append(0)
             children = levels[depth]
-            children.append((first_key, self._next_page))
+            children.append(_Child(first_key, self._next_page))
             sizes[depth] += _ELEMENT_BYTES + len(first_key)
             yield self._page(kind, count, parts)
             # Carry two children over to the next branch page, because each must have at least two, as in bbolt.
             if sizes[depth] > _ROOM and len(children) >= 4:
                 full, levels[depth] = children[:-2], children[-2:]
                 sizes[depth] = sum(_ELEMENT_BYTES + len(key) for key, _ in levels[depth])
-                yield from add(depth + 1, full[0][0], pages.BRANCH, len(full), _branch(full))
+                yield from add(depth + 1, full[0].first_key, pages.BRANCH, len(full), _branch(full))
 
         for numbers, data in _leaves(items, flags):
             yield from add(0, data[0] if data else b"", pages.LEAF, len(data) // 2, _leaf(numbers, data))
         depth = 0
         while len(children := levels[depth]) > 1:
             depth += 1
-            yield from add(depth, children[0][0], pages.BRANCH, len(children), _branch(children))
-        return children[0][1]
+            yield from add(depth, children[0].first_key, pages.BRANCH, len(children), _branch(children))
+        return children[0].page
 
     def _page(self, kind: int, count: int, parts: list[Any]) -> list[Any]:
         """Add a header and padding, for as many overflow pages as the parts need."""

@@ -47,7 +47,7 @@ class Run(Attempt[V]):
     @property
     def due(self) -> datetime:
         """The due time, with the offset of the schedule's time zone. It is the same for each attempt."""
-        return datetime.fromisoformat(due_times(self.id)[0])
+        return datetime.fromisoformat(due_times(self.id).first)
 
     def _tend(self) -> None:
         super()._tend()
@@ -207,7 +207,7 @@ class Schedule(Generic[V]):
             if state.stored is None:
                 raise LookupError(f"{self._spec} is not stored: check its name, or start a worker first")
             if state.run and state.record.attempts and not state.running:
-                due = due_times(job_id(state.run.key))[0]
+                due = due_times(job_id(state.run.key)).first
                 retry = replace(state.record, state="waiting", error=state.error, owner="", delay=0)
                 done = self._mover.move(state.run, retry, timeout)
             else:
