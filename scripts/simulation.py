@@ -23,8 +23,8 @@ PAGE = """\
 
 Each seed draws each type with the chance in the table, and adds the types that those need. Seeds up to {no_backup:,}
 draw no backup, memory limit, watch backlog, short watch queue or broken connections.
-`raftkv sim --faults crash,partition` selects types instead. In `raftkv/tools/simulation`, each type has a function
-or a constant, such as `crash_after_vote`, whose docstring says what happens.
+`raftkv sim --faults crash,partition` selects types instead.
+[`raftkv sim --help`](commands.md) says what each type does.
 
 | chance | fault types |
 |---|---|

@@ -27,7 +27,7 @@ import click
 
 from raftkv.system import processes
 from raftkv.system.progress_bars import progress_bars
-from raftkv.tools.simulation.faults import KINDS
+from raftkv.tools.simulation.faults import KINDS, describe
 from raftkv.tools.simulation.options import SECONDS, Options, draw
 from raftkv.tools.simulation.run import Result, run
 from raftkv.tools.simulation.shrink import shrink
@@ -96,9 +96,15 @@ def _faults(text: str) -> frozenset[str]:
     return chosen
 
 
+def _fault_help() -> str:
+    entries = (f"{kind}: {describe(kind)}" for kind in sorted(KINDS))
+    lines = (textwrap.fill(entry, 78, subsequent_indent="    ", break_on_hyphens=False) for entry in entries)
+    return "Fault types:\n\n\b\n" + "\n".join(lines)
+
+
 @click.command(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110, "show_default": True},
-    epilog="\b\n" + textwrap.fill(f"Fault types: {', '.join(KINDS)}.", 78, break_on_hyphens=False),
+    epilog=_fault_help(),
 )
 @click.option("--seeds", type=click.IntRange(1), default=100, metavar="N", help="Number of seeds to run.")
 @click.option("--first", default=1, metavar="N", help="First seed.")

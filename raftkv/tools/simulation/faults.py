@@ -33,20 +33,24 @@ from raftkv.tools.simulation.options import (
 from raftkv.tools.simulation.scheduler import ITERATION_NS, SECOND
 from raftkv.tools.simulation.staged import FAULTS, fault
 
-STATIC = frozenset(
-    {
-        ADDRESS_CHANGES,
-        BACKUP,
-        CLOCK_SKEW,
-        GREEDY_CLIENTS,
-        LEADER_DEATH,
-        LONG_STALL,
-        MEMBER_CHANGES,
-        DEPLOYMENT,
-        *SCENARIOS,
-    }
-)
-"""Fault types that are a property of the whole run instead of events."""
+STATIC = {
+    ADDRESS_CHANGES: "The operator also moves members to other peer URLs.",
+    BACKUP: "The members have --backup-url, and the archive is restored at the end.",
+    CLOCK_SKEW: "The clocks of the members differ in rate and offset.",
+    DEPLOYMENT: (
+        "After all other faults and checks, an operator installs another cluster, with the settings of the chart, the "
+        "unit, Compose or `raftkv.embed`. Its members may crash or lose power whenever they start or change."
+    ),
+    GREEDY_CLIENTS: (
+        "After all other faults and checks, clients fill a member's memory with small calls, unread responses or idle "
+        "streams, and a quiet client must still be served. Then clients read large responses slowly, or not at all."
+    ),
+    LEADER_DEATH: "After all other faults and checks, the leader's process dies, and clients must hardly notice.",
+    LONG_STALL: "After all other faults and checks, disks stall, and the cluster must keep serving.",
+    MEMBER_CHANGES: "An operator changes the members during the whole run.",
+    **{kind: scenario.__doc__ for kind, scenario in SCENARIOS.items()},
+}
+"""Fault types that are a property of the whole run instead of events, with their descriptions."""
 
 OnFault = Callable[[str, int, float], None]
 """Called with the type of a fault, the affected member (-1: several) and the duration (s)."""
@@ -71,7 +75,7 @@ def plan_faults(options: Options) -> list[Fault]:
     For every fault, each type draws a number and the highest one wins. An additional type therefore replaces some
     faults and does not change the others.
     """
-    kinds = sorted(options.faults - STATIC)
+    kinds = sorted(options.faults.difference(STATIC))
     if not kinds:
         return []
     timing = generator(options.seed, "faults")
@@ -505,3 +509,9 @@ def _defragment(process: Process) -> None:
     """Defragment a member's store, ignoring the outcome."""
     task: asyncio.Task[tuple[int, int]] = process.loop.create_task(process.replica.components.reclaimer.defragment())
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+
+def describe(kind: str) -> str:
+    """Return what a fault type does: the first paragraph of its description, on one line."""
+    text = STATIC[kind] if kind in STATIC else FAULTS[kind].__doc__
+    return " ".join((text or "").partition("\n\n")[0].split())

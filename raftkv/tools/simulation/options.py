@@ -16,14 +16,13 @@ from raftkv.tools.simulation.network import LinkConditions
 
 T = TypeVar("T")
 
+# `faults.STATIC` describes the fault types that have no docstring here.
 MEMBER_CHANGES = "member-changes"
-"""Fault type: an operator changes the members during the whole run."""
 PARTITIONED_CHANGE = "partitioned-change"
 """Fault type that needs an operator too, to start and remove the members it leaves behind."""
 FORGOTTEN_CHANGE = "forgotten-change"
 """Fault type that waits for a change by the operator."""
 ADDRESS_CHANGES = "address-changes"
-"""Fault type: the operator also moves members to other peer URLs."""
 REJOINS = frozenset({"lost-volume", "second-process"})
 """Fault types with which the members have --auto-rejoin."""
 REPAIRS = frozenset(
@@ -33,28 +32,20 @@ REPAIRS = frozenset(
 OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""
 CLOCK_SKEW = "clock-skew"
-"""Fault type: the clocks of the members differ in rate and offset."""
 LONG_STALL = "long-stall"
-"""Fault type: after all other faults and checks, disks stall, and the cluster must keep serving."""
 LEADER_DEATH = "leader-death"
-"""Fault type: after all other faults and checks, the leader's process dies, and clients must hardly notice."""
 SMALL_DISK = "small-disk"
 """Fault type: disks have a size, which the members watch. After all other faults and checks, a follower's disk is too
 small, and the cluster must keep accepting puts."""
 MEMORY_PRESSURE = "memory-pressure"
 """Fault type: the members have a memory limit, with small windows."""
 GREEDY_CLIENTS = "greedy-clients"
-"""Fault type: after all other faults and checks, clients fill a member's memory with small calls, unread responses or
-idle streams, and a quiet client must still be served. Then clients read large responses slowly, or not at all."""
 BACKUP = "backup"
-"""Fault type: the members have --backup-url, and the archive is restored at the end."""
 FAILING_ARCHIVE = "failing-archive"
 """Fault type that needs a backup."""
 BACKUP_FAULTS = {"wrong-clock": 0.5, "damaged-object": 0.5, "foreign-writer": 0.3, "copied-writer": 0.15}
 """Fault types that only seeds with a backup draw, and their probabilities among those seeds."""
 DEPLOYMENT = "deployment"
-"""Fault type: after all other faults and checks, an operator installs another cluster, with the settings of the chart,
-the unit, Compose or `raftkv.embed`. Its members may crash or lose power whenever they start or change."""
 SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
