@@ -14,7 +14,7 @@ from scripts.generated import write_or_check
 
 FILE = Path(__file__).parent.parent / "docs" / "explanations" / "overload.md"
 MIB = 1 << 20
-SHOWN = ("max_bytes", "reserve_bytes", "page_bytes", "max_event_bytes", "one_client_bytes")
+SHOWN = ("max_bytes", "reserve_bytes", "page_bytes", "waiting_bytes", "log_bytes", "min_unauthenticated_bytes")
 
 
 def main() -> int:
@@ -25,7 +25,7 @@ def main() -> int:
 
 
 def table() -> str:
-    """Return the table of the limits that clients meet, in Markdown."""
+    """Return the table of the main limits, in Markdown."""
     members = [policy.limits_for(size) for size in (256 * MIB, 2048 * MIB, 0)]
     rows = ["", "| MiB, with a memory limit of | 256 MiB | 2 GiB | none | meaning |", "|---|--:|--:|--:|---|"]
     meanings = dict(re.findall(r'self\.(\w+_bytes) = .*\n *"""([^"]*)"""', inspect.getsource(policy)))
