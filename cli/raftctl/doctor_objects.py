@@ -1,8 +1,8 @@
 """doctor --objects: applies the check of Kubernetes objects to stored keys."""
 
+from raftctl.golang import name
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.rules import Rule
-from raftctl.printers.values import name
 from raftctl.revert.plan import Selection
 from raftctl.revert.sources import from_cluster
 from raftctl.session import session

@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 from yaml import MarkedYAMLError, YAMLError
 
 from raftctl.failure import Failure
-from raftctl.golang import raw
+from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.encryption import label
@@ -20,7 +20,6 @@ from raftctl.kubernetes.rules import Rule, finalizing_command, stored_form
 from raftctl.kubernetes.yaml import load
 from raftctl.messages import key_value
 from raftctl.printers import write_line
-from raftctl.printers.values import name
 from raftctl.session import session
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2

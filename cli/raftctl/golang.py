@@ -101,6 +101,11 @@ def quote(data: bytes) -> str:
     return f'"{text if text.isascii() or text.isprintable() else _NOT_ASCII.sub(_quoted_character, text)}"'
 
 
+def name(key: bytes) -> str:
+    """Return a key, or other bytes for a message, with Go's escapes but without quotes."""
+    return quote(key)[1:-1]
+
+
 def _quoted_character(found: re.Match[str]) -> str:
     code = ord(found[0])
     return found[0] if found[0].isprintable() else f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"

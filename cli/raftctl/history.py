@@ -14,10 +14,9 @@ import click
 from raftctl.changes import Changes, ClusterChanges
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import UINT, Command, from_file, switch
-from raftctl.golang import raw
+from raftctl.golang import name, raw
 from raftctl.printers import Printer, Row, write_line
 from raftctl.printers.columns import columns
-from raftctl.printers.values import name
 from raftctl.session import OBJECT_FORMATS, session
 from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import ResponseHeader, WatchResponse

@@ -10,9 +10,8 @@ import click
 
 from raftctl.blocking import iterating
 from raftctl.flags import INT, Command, from_file
-from raftctl.golang import raw
+from raftctl.golang import name, raw
 from raftctl.printers import write_line
-from raftctl.printers.values import name
 from raftctl.session import session
 from raftkv.client import rpcs
 from raftkv.errors import PermissionDenied

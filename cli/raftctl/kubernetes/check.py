@@ -10,7 +10,7 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from raftctl.failure import Failure, warn
-from raftctl.golang import quote, raw
+from raftctl.golang import name, raw
 from raftctl.kubernetes import rules
 from raftctl.kubernetes.encryption import Keyring, is_bound, label
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, outline
@@ -90,8 +90,8 @@ class Check:
             self._apply(key, broken())
         found: dict[Rule, list[str]] = {}
         for key, rule, reason in sorted(self._problems, key=lambda problem: problem.key):
-            printable = reason if reason.isprintable() else quote(reason.encode(errors="replace"))[1:-1]
-            found.setdefault(rule, []).append(f"{_name(key)}: {printable}")
+            printable = reason if reason.isprintable() else name(reason.encode(errors="replace"))
+            found.setdefault(rule, []).append(f"{name(key)}: {printable}")
         return found
 
     def enforce(self, *, force: bool) -> None:
@@ -138,7 +138,7 @@ class Check:
             return
         if shown is None:
             if not plain.startswith(PROTOBUF) and self._holds_objects(place := locate(key)):
-                yield Rule.DAMAGE, f"it is not a Kubernetes object, unlike the other values in {_name(place.folder)}"
+                yield Rule.DAMAGE, f"it is not a Kubernetes object, unlike the other values in {name(place.folder)}"
             return
         self._planned[key] = facts = _facts(shown)
         if ending := rules.wrong_key(key, shown, plain):
@@ -219,23 +219,23 @@ class Check:
 
     def _version(self, place: Place, plural_name: str, api_version: str) -> Broken:
         group_name, _, version = api_version.partition("/")
-        definition = self._find(place.root + _DEFINITIONS + raw(name := f"{plural_name}.{group_name}"))
+        definition = self._find(place.root + _DEFINITIONS + raw(full_name := f"{plural_name}.{group_name}"))
         if definition is not None and definition.versions is not None and version not in definition.versions:
-            yield Rule.VERSION, f"the definition {name} has no version {version}"
+            yield Rule.VERSION, f"the definition {full_name} has no version {version}"
 
     def _definition(self, place: Place, versions: set[str]) -> Broken:
         plural_name, _, group_name = place.name.partition(b".")
         for kv in scan(self._client, b"%b%b/%b/" % (place.root, group_name, plural_name)):
             shown = None if kv.key in self._planned else outline(self._keyring.decrypt(kv.key, kv.value))
             if shown is not None and (version := str(shown["apiVersion"]).partition("/")[2]) not in versions:
-                yield Rule.VERSION, f"it lacks the version {version}, in which {_name(kv.key)} is stored"
+                yield Rule.VERSION, f"it lacks the version {version}, in which {name(kv.key)} is stored"
                 return
 
     def _namespace(self, place: Place) -> Broken:
         found = self._find(b"%bnamespaces/%b" % (place.root, place.namespace)) if place.namespace else _Facts()
         if found is None or found.is_terminating:
             state = "does not exist" if found is None else "is being deleted"
-            yield Rule.ORPHAN, f"its namespace {_name(place.namespace)} {state}"
+            yield Rule.ORPHAN, f"its namespace {name(place.namespace)} {state}"
 
     def _owners(self, place: Place, owners: list[Json]) -> Broken:
         # The garbage collector keeps an object as long as one of its owners exists.
@@ -244,14 +244,14 @@ class Check:
             yield Rule.ORPHAN, f"its owner is gone, was replaced or is being deleted: {names}"
 
     def _exists(self, place: Place, owner: Json) -> bool:
-        root, name = place.root.decode(errors="surrogateescape")[:-1], str(owner.get("name"))
+        root, owner_name = place.root.decode(errors="surrogateescape")[:-1], str(owner.get("name"))
         if is_built_in(owner):
-            scopes = ({"name": name, "namespace": one} for one in (place.namespace.decode(errors="replace"), ""))
+            scopes = ({"name": owner_name, "namespace": one} for one in (place.namespace.decode(errors="replace"), ""))
             keys = [raw(storage_key(owner | {"metadata": metadata}, root)) for metadata in scopes]
         else:
             # Only its definition knows the plural of a custom kind, so try all resources of the group.
             prefix = raw(f"{root}/{group(owner)}/")
-            keys = self._keys_by_name(prefix).get(raw(name), [])
+            keys = self._keys_by_name(prefix).get(raw(owner_name), [])
         found = filter(None, map(self._find, keys))
         return any(facts.uid in (None, owner.get("uid")) and not facts.is_terminating for facts in found)
 
@@ -277,15 +277,11 @@ class Check:
 def _moving(origin: bytes, key: bytes, value: bytes) -> Broken:
     """Check the move of a value that cannot be decrypted."""
     if not key.endswith(ending := origin[len(locate(origin).root) - 1 :]):
-        yield Rule.KEY, f"the key of this encrypted object must end in {_name(ending)}"
+        yield Rule.KEY, f"the key of this encrypted object must end in {name(ending)}"
     if is_bound(value):
-        yield Rule.ENCRYPTION, f"{label(value)} binds it to the key {_name(origin)}, so it must be encrypted anew"
+        yield Rule.ENCRYPTION, f"{label(value)} binds it to the key {name(origin)}, so it must be encrypted anew"
 
 
 def _facts(shown: Json) -> _Facts:
     metadata = shown["metadata"]
     return _Facts(metadata.get("uid"), bool(metadata.get("deletionTimestamp")), rules.versions(shown))
-
-
-def _name(key: bytes) -> str:
-    return quote(key)[1:-1]

@@ -6,25 +6,26 @@ from raftctl.kubernetes.encryption import Keyring, label
 from raftctl.kubernetes.objects import outline
 from raftctl.kubernetes.places import locate
 from raftkv.client import Client
+from raftkv.client._core.paging import Pages
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.prefix import prefix_end
 
-_FIRST_PAGE_KEYS, _MAX_PAGE_KEYS = 8, 256
+_PROBED_KEYS = 8
+"""Number of values that show whether a folder holds objects."""
 
 
 def scan(client: Client, prefix: bytes, *, keys_only: bool = False) -> Iterator[KeyValue]:
     """Yield the keys with a prefix. Each page is read at the current revision, so the caller may pause for long."""
-    request = RangeRequest(
-        key=prefix or b"\0", range_end=prefix_end(prefix), limit=_FIRST_PAGE_KEYS, keys_only=keys_only
-    )
+    pages = Pages(RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix), keys_only=keys_only))
     while True:
-        page = client.call(RANGE, request)
+        page = client.call(RANGE, pages.request)
         yield from page.kvs
-        if not page.more or not page.kvs:
+        # `take` would mistake keys that were deleted meanwhile for a truncated range.
+        if not page.more or not pages.take(page):
             return
-        request.key, request.limit = page.kvs[-1].key + b"\0", min(2 * request.limit, _MAX_PAGE_KEYS)
+        pages.request.revision = 0
 
 
 class Resource:
@@ -38,7 +39,7 @@ class Resource:
 
     def holds_objects(self) -> bool:
         """Return whether one of the first values is an object."""
-        while not self._samples and self._read_keys < _FIRST_PAGE_KEYS and self._read():
+        while not self._samples and self._read_keys < _PROBED_KEYS and self._read():
             pass
         return bool(self._samples)
 

@@ -5,12 +5,12 @@ import sys
 from google.protobuf.message import Message
 
 from raftctl.failure import warn
+from raftctl.golang import name
 from raftctl.kubernetes.documents import UNKNOWN_FIELDS
 from raftctl.kubernetes.manifest import Skipped, manifest
 from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields
 from raftctl.kubernetes.yaml import dump
 from raftctl.printers import write
-from raftctl.printers.values import name
 from raftctl.printers.view import ViewPrinter
 from raftkv.pb import rpc_pb2
 

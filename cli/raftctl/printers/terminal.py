@@ -6,10 +6,9 @@ from collections.abc import Iterable, Sequence
 
 from google.protobuf.message import Message
 
-from raftctl.golang import raw
+from raftctl.golang import name, raw
 from raftctl.printers import Row, shown, write_line
 from raftctl.printers.simple import SimplePrinter
-from raftctl.printers.values import name
 from raftctl.printers.view import ViewPrinter
 from raftkv.pb import kv_pb2
 

@@ -1,8 +1,7 @@
-"""Keys, and values other than Kubernetes objects, as text for people. Without I/O."""
+"""Values other than Kubernetes objects, as text for people. Without I/O."""
 
 import hashlib
 
-from raftctl import golang
 from raftctl.kubernetes.encryption import label
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.tools.browse.json_text import formatted_json
@@ -10,11 +9,6 @@ from raftkv.tools.doctor.wording import size
 
 TEXT_BYTES = 64 << 10
 """Maximum size of a text that is compared line by line, which can take quadratic time."""
-
-
-def name(key: bytes) -> str:
-    """Return a key with Go's escapes, but without quotes."""
-    return golang.quote(key)[1:-1]
 
 
 def lines(kv: KeyValue) -> list[str]:

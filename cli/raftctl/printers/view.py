@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from raftctl.failure import warn
+from raftctl.golang import name
 from raftctl.kubernetes.encryption import Keyring, label, may_be_object
 from raftctl.printers import Printer
-from raftctl.printers.values import fingerprint, lines, name, stored_lines
+from raftctl.printers.values import fingerprint, lines, stored_lines
 from raftkv.pb.kv_pb2 import Event, KeyValue
 
 _SECRET_KIND = re.compile(rb'"kind":\s*"Secret"|[\x06Ff]Secret')

@@ -13,10 +13,9 @@ from raftctl.changes import Changes, ClusterChanges
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.files import Snapshot, opened
 from raftctl.flags import INT, Command, GoType, force, skip_hash_check, switch
-from raftctl.golang import raw
+from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.printers import write_line
-from raftctl.printers.values import name
 from raftctl.ranges import Spool
 from raftctl.revert import sources
 from raftctl.revert.deleted import Deletion, find_key, find_namespace

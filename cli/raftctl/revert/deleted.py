@@ -9,12 +9,12 @@ from typing import NamedTuple
 
 from raftctl.changes import Changes
 from raftctl.failure import Failure
+from raftctl.golang import name
 from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.objects import Json, outline
 from raftctl.kubernetes.places import locate
 from raftctl.messages import key_value
 from raftctl.printers import write_line
-from raftctl.printers.values import name
 from raftctl.printers.view import View
 from raftctl.revert.plan import Change, Selection
 from raftkv.client import Client

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from raftctl.printers.values import name
+from raftctl.golang import name
 from raftctl.printers.view import View
 from raftctl.revert.plan import Change, Plan
 from raftkv.tools.doctor.wording import plural

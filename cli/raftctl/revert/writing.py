@@ -8,9 +8,9 @@ import click
 
 from raftctl.client_errors import failure
 from raftctl.failure import Failure
+from raftctl.golang import name
 from raftctl.kubernetes.encryption import Keyring
 from raftctl.kubernetes.rules import stored_form
-from raftctl.printers.values import name
 from raftctl.revert.plan import Change, check, transaction
 from raftkv import errors
 from raftkv.client import Client, ClientError, NotConnected, Refused

@@ -19,11 +19,10 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, force, switch
-from raftctl.golang import raw
+from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.encryption import Keyring
 from raftctl.printers import write_line
-from raftctl.printers.values import name
 from raftctl.revert.plan import Change, Selection, is_same, pairs, split
 from raftctl.revert.sources import from_cluster
 from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_txn_ops_option

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import IO, Any, NamedTuple
 
 from raftctl.failure import Failure
-from raftctl.printers.values import name
+from raftctl.golang import name
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.tools.doctor.wording import plural
 
