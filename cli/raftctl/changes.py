@@ -5,13 +5,21 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Protocol
 
 from raftctl.blocking import iterating
+from raftctl.failure import warn
 from raftctl.messages import event_message
 from raftctl.session import session
+from raftkv.client import AsyncClient
 from raftkv.client._core.scope import key_range
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.tools.browse.history import History
+
+_UNCONFIRMED = (
+    "the server did not confirm that it has sent all events, so changes may be missing; "
+    "that needs etcd 3.4.31, 3.5.13 or later"
+)
+_Read = Callable[[AsyncClient, History], AsyncGenerator[list[Event], None]]
 
 
 class Changes(Protocol):
@@ -34,15 +42,17 @@ class Changes(Protocol):
 
 
 class ClusterChanges(contextlib.ExitStack):
-    """The `Changes` of the running command's cluster. The end of its block ends all iterations."""
+    """The `Changes` of the running command's cluster. Closing it ends all iterations, and warns unless `confirmed`."""
 
-    compacted_revision = 0
-    confirmed = True
+    def __init__(self) -> None:
+        super().__init__()
+        self.compacted_revision, self.confirmed = 0, True
+        self.callback(self._warn)
 
     def history(self, key: bytes) -> Iterator[Event]:
         """See `Changes`."""
 
-        async def read(found: History, last: int) -> AsyncGenerator[list[Event], None]:
+        async def read(_: AsyncClient, found: History) -> AsyncGenerator[list[Event], None]:
             async for event in found.changes():
                 yield [event_message(event)]
 
@@ -56,25 +66,28 @@ class ClusterChanges(contextlib.ExitStack):
     def replay(self, key: bytes, *, prefix: bool, puts: bool = True) -> Iterator[Event]:
         """See `Changes`. Without `puts`, yield only deletions."""
 
-        async def read(found: History, last: int) -> AsyncGenerator[list[Event], None]:
-            async for batch in found.replay(last, prefix=prefix, puts=puts):
+        async def read(client: AsyncClient, found: History) -> AsyncGenerator[list[Event], None]:
+            now = await client.call(RANGE, RangeRequest(key=key_range(None, prefix=key)[0], count_only=True))
+            async for batch in found.replay(now.header.revision, prefix=prefix, puts=puts):
                 yield list(map(event_message, batch))
 
         return self._events(key, read)
 
-    def _events(self, key: bytes, read: Callable[[History, int], AsyncGenerator[list[Event], None]]) -> Iterator[Event]:
+    def _events(self, key: bytes, read: _Read) -> Iterator[Event]:
         client = session().async_client()
         found = History(client, key, session()["command-timeout"])
 
         async def batches() -> AsyncGenerator[list[Event], None]:
-            async with client:
-                first_key, _ = key_range(None, prefix=key)
-                now = await client.call(RANGE, RangeRequest(key=first_key, count_only=True))
-                async with contextlib.aclosing(read(found, now.header.revision)) as source:
-                    async for batch in source:
-                        yield batch
+            async with client, contextlib.aclosing(read(client, found)) as source:
+                async for batch in source:
+                    yield batch
 
         for batch in self.enter_context(iterating(batches())):
-            self.confirmed = found.confirmed
+            self.confirmed &= found.confirmed
             yield from batch
-        self.compacted_revision, self.confirmed = found.compacted_revision, found.confirmed
+        self.confirmed &= found.confirmed
+        self.compacted_revision = found.compacted_revision
+
+    def _warn(self) -> None:
+        if not self.confirmed:
+            warn(_UNCONFIRMED)

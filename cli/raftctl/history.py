@@ -22,11 +22,6 @@ from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import ResponseHeader, WatchResponse
 from raftkv.tools.doctor.wording import plural, size
 
-_UNCONFIRMED = (
-    "Warning: the server did not confirm that it has sent all events, so changes may be missing; "
-    "that needs etcd 3.4.31, 3.5.13 or later"
-)
-
 
 @click.command("history", cls=Command, arguments="KEY")
 @switch("--summary", help="Print one line for each changed key, the busiest first.")
@@ -61,8 +56,6 @@ def history(key: str, *, summary: bool, prefix: bool, limit: int, source: str | 
             _summarize(changes, raw(key), min(limit, sys.maxsize), tell, prefix=prefix)
         else:
             _print_changes(changes, raw(key), min(limit, sys.maxsize), tell, printer)
-    if not changes.confirmed:
-        print(_UNCONFIRMED, file=sys.stderr)
 
 
 def _opened(path: str | None, *, skip_hash_check: bool) -> contextlib.AbstractContextManager[Changes]:

@@ -9,7 +9,7 @@ from itertools import islice
 import click
 
 from raftctl.backup import identity_option
-from raftctl.changes import Changes, ClusterChanges
+from raftctl.changes import ClusterChanges
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.files import Snapshot, opened
 from raftctl.flags import INT, Command, GoType, force, skip_hash_check, switch
@@ -126,9 +126,9 @@ def revert(
         elif source is not None:
             file = stack.enter_context(opened(source, skip_hash_check=skip_hash_check))
         target: Deletion | None = Deletion(selection, rev or 0)
+        cluster = stack.enter_context(ClusterChanges())
         if deleted:
-            changes: Changes = file or stack.enter_context(ClusterChanges())
-            target = (find_namespace if prefix else find_key)(client, changes, selection, view)
+            target = (find_namespace if prefix else find_key)(client, file or cluster, selection, view)
         if target is None:
             write_line(f"{name(selection.key)} exists, and is not being deleted.\nNothing to revert.")
             return
@@ -139,9 +139,10 @@ def revert(
 
         for line in describe(plan, rev, sum(1 for _ in batches()), view):
             write_line(line)
+        # Warnings follow the diff, which would otherwise push them off the screen. Closing the history may print one.
+        sys.stdout.flush()
+        cluster.close()
         if warning is not None:
-            # It follows the diff, which would otherwise push it off the screen.
-            sys.stdout.flush()
             print(f"Warning: {warning}", file=sys.stderr)
         check = Check(client, view.keyring, is_revert=True)
         for written, past, present in plan.writes:
