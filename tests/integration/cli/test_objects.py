@@ -6,6 +6,7 @@ tests/interop/test_kubernetes_harm.py shows with an API server why each rule exi
 import base64
 import json
 import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,13 +14,16 @@ import pytest
 
 from raftctl.kubernetes.encryption import label, read_keyring
 from raftctl.kubernetes.objects import decode
+from raftctl.kubernetes.resources import scan
+from raftctl.kubernetes.rules import Rule
 from raftkv.client import Client
+from raftkv.client._core.paging import Pages
 from tests.integration.cli.keys import ONLY_RAFTKV
 from tests.support.builders.registry import GONE, definition, provider, secret, stored, write_configuration
 from tests.support.builders.sample_registry import SAMPLE
 from tests.support.programs import zygote
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.raftctl import LONG_TIMEOUTS, Result
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, run
 
 SHOP, DEFINITION = (
     "/registry/namespaces/shop",
@@ -36,14 +40,14 @@ class Store:
     """A store that has only the namespace shop."""
 
     def __init__(self, endpoint: str, client: Client, directory: Path) -> None:
-        self._endpoint, self.client, self.directory = endpoint, client, directory
+        self.endpoint, self.client, self.directory = endpoint, client, directory
         self.put = client.put
         client.delete(prefix="")
         client.admin.compact(client.put("start", ""))
         client.put(SHOP, stored("Namespace", "shop"))
 
     def run(self, line: str, stdin: bytes = b"") -> Result:
-        return zygote.raftctl("--endpoints", self._endpoint, *LONG_TIMEOUTS, *line.split(), stdin=stdin)
+        return zygote.raftctl("--endpoints", self.endpoint, *LONG_TIMEOUTS, *line.split(), stdin=stdin)
 
     def output(self, line: str, stdin: bytes = b"") -> str:
         done = self.run(line, stdin)
@@ -129,6 +133,65 @@ def test_a_broken_rule_stops_the_whole_plan(store: Store, key: str, value: bytes
         )
     forced = store.run("import --force", export)
     assert (forced.status, f"Warning: {key}: " in forced.stderr, store.value(key)) == (0, True, value)
+
+
+def test_an_object_that_the_user_cannot_check_is_refused(store: Store) -> None:
+    store.put(DEFINITION, definition("v1"))
+    store.put(WIDGET, widget())
+    export = store.output(f"export {WIDGET}").encode()
+    store.client.delete(WIDGET)
+    for line in (
+        "user add root:s3cret",
+        "user add ann:s3cret",
+        "role add widgets",
+        "role grant-permission widgets readwrite /registry/example.com/ --prefix",
+        "user grant-role ann widgets",
+        "auth enable",
+    ):
+        store.output(line)
+    doctor = "doctor --objects /registry/example.com/ -w json --user"
+    try:
+        refused = store.run("import --user ann:s3cret", export)
+        assert refused.status == 1
+        assert refused.stderr.startswith(f"{WIDGET}: it cannot be checked without reading")
+        assert Rule.ACCESS.value in refused.stderr
+        assert "Imported 1 key" in store.output("import --force --user ann:s3cret", export)
+        (found,) = json.loads(store.run(f"{doctor} ann:s3cret").stdout)["findings"]
+        assert (found["code"], found["severity"], found["advice"]) == ("object-unchecked", "warning", Rule.ACCESS.value)
+        assert json.loads(store.output(f"{doctor} root:s3cret"))["findings"] == []
+    finally:
+        store.output("auth disable --user root:s3cret")
+
+
+@ONLY_RAFTKV
+def test_the_remedies_of_the_doctor_repair_the_objects(store: Store) -> None:
+    intact = store.put(MAP + "a", stored("ConfigMap", "shop/a"))
+    store.put(MAP + "a", b"k8s\0\x0a\xff")
+    store.put(DEFINITION, definition("v2"))
+    store.put(WIDGET, widget())
+    store.put_secret(LOGIN, "aescbc", "old", a="1")
+    report = store.run(f"doctor --objects /registry/ -w json {store.config(provider('aescbc', 'new'))}")
+    assert {one["code"]: one["advice"] for one in json.loads(report.stdout)["findings"]} == {
+        "object-damaged": Rule.DAMAGE.value,
+        "object-version": Rule.VERSION.value,
+        "object-encryption": Rule.ENCRYPTION.value,
+    }
+    assert f"revision {intact}\n" in store.output(f"history {MAP}a")
+    store.output(f"revert {MAP}a --rev {intact} -y")
+    store.put(DEFINITION, definition("v1", "v2"))
+    assert store.codes(store.config(provider("aescbc", "new", "old"))) == {}
+
+
+@ONLY_RAFTKV
+def test_a_paused_scan_survives_deletions_and_a_compaction(store: Store) -> None:
+    keys = [f"{MAP}{number:03}".encode() for number in range(Pages.FIRST_KEYS + 2)]
+    for key in keys:
+        store.put(key, "")
+    found = scan(store.client, MAP.encode())
+    next(found)
+    store.client.delete(keys.pop())
+    store.client.admin.compact(store.put("other", ""))
+    assert [kv.key for kv in found] == keys[1:]
 
 
 def test_other_values_and_internal_objects_break_no_rule(store: Store) -> None:
@@ -250,6 +313,38 @@ def test_a_deleted_namespace_comes_back_as_it_was_when_it_was_marked(store: Stor
         MAP + "b": b"changed since",
         WIDGET: widget(),
     }
+
+
+_UNCONFIRMED = f"""
+from raftctl.main import main
+from raftkv.tools.browse.history import History
+
+def replay(self, *arguments, real=History.replay, **flags):
+    self.confirmed = self._key == b"{SHOP}"
+    return real(self, *arguments, **flags)
+
+History.replay = replay
+main()
+"""
+"""raftctl as if an old etcd confirmed no search, except that of the Namespace's own history, which comes last."""
+
+
+@ONLY_RAFTKV
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [
+        (f"history {MAP}a", 0),
+        (f"revert {MAP}a --deleted --dry-run --force", 0),
+        (f"revert {MAP}missing --deleted --dry-run", 1),
+        (f"revert /registry/ --prefix --match {SHOP} --deleted --dry-run", 0),
+    ],
+)
+def test_an_unconfirmed_search_for_deletions_gets_one_warning(store: Store, line: str, status: int) -> None:
+    store.put(MAP + "a", stored("ConfigMap", "shop/a"))
+    store.client.delete(prefix="/registry/")
+    done = run([sys.executable, "-c", _UNCONFIRMED, "--endpoints", store.endpoint, *LONG_TIMEOUTS, *line.split()])
+    assert (done.status, done.stderr.count("Warning: the server did not confirm")) == (status, 1), done
+    assert "did not confirm" not in store.run(line).stderr
 
 
 def test_the_summary_and_the_headings_name_the_managers(store: Store) -> None:

@@ -14,11 +14,13 @@ from playwright.sync_api import Dialog, Page, expect
 
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import compress
+from raftctl.kubernetes.encryption import read_keyring
 from raftctl.kubernetes.objects import decode
 from raftkv import __version__
 from raftkv.client import Client, Run
 from raftkv.testing import until
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
+from tests.support.builders import registry
 from tests.support.builders.restoring import restored
 from tests.support.certificates import Authority
 from tests.support.folders import sole_member
@@ -147,6 +149,29 @@ def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client,
     expected["spec"]["f"] = 2.5
     expected["metadata"]["generation"] += 1
     assert client.get("/registry/example.com/gadgets/shop/g").value == compress(cbor.dump(expected))
+
+
+def test_an_encrypted_secret_stays_encrypted(page: Page, tmp_path: Path) -> None:
+    key, plain = b"/registry/secrets/shop/login", registry.stored("Secret", "shop/login", body={"data": {"a": "b2xk"}})
+    config = registry.write_configuration(tmp_path / "config", registry.provider("aesgcm", "k"))
+    (cipher,) = read_keyring(Path(config)).providers("secrets", "")
+    with serve("raftkv", tmp_path / "server") as endpoint, Client(endpoint, timeout=60, dial_timeout=30) as client:
+        revision = client.put(key, cipher.encrypt(key, plain))
+        with console(endpoint) as url:
+            page.goto(f"{url}#keys?key={key.decode()}")
+            named(page, "button", "Edit").click()
+            named(page, "textbox", "Value").fill(plain.hex())
+            named(page, "button", "Save").click()
+            expect(page.get_by_role("dialog")).to_contain_text("would be stored in plain text")
+            page.once("dialog", lambda question: question.accept())
+            page.keyboard.press("Escape")
+            expect(page.get_by_role("dialog")).to_have_count(0)
+        assert client.get(key).revision == revision
+        with console(endpoint, "--encryption-config", config) as url:
+            page.goto(f"{url}#keys?key={key.decode()}")
+            edit(page, "a: b2xk", "a: bmV3")
+            save(page)
+        assert cipher.decrypt(key, client.get(key).value) == plain.replace(b"b2xk", b"bmV3")
 
 
 @both_servers
