@@ -31,7 +31,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
     "load/accounts load/allocations load/memory load/policy load/scheduler",
-    "protocol/checksum protocol/chunked protocol/wire",
+    "protocol/checksum protocol/chunked protocol/phases protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "raft/ready",
     "replica/driver/applier replica/driver/consensus replica/driver/fan_out replica/driver/headers",
@@ -41,7 +41,8 @@ MODULES = (
     "replica/reads/key_reader replica/reads/shared_ranges",
     "replica/runtime/background replica/runtime/fail_stop replica/runtime/timings replica/runtime/wakeup",
     "replica/state/entries replica/state/results replica/state/state_machine",
-    "server/api/call_checks server/api/kv server/api/watch_sender",
+    "server/api/call_checks server/api/call_ends server/api/kv server/api/request_keys server/api/samples",
+    "server/api/watch_sender",
     "store/engine/chains store/engine/history store/engine/segment",
     "store/mvcc/duplicates store/mvcc/encoding store/mvcc/events store/mvcc/index store/mvcc/interval",
     "store/mvcc/keyspace store/mvcc/ranges store/mvcc/responses store/mvcc/store store/mvcc/txn store/mvcc/validate",

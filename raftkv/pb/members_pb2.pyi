@@ -7,6 +7,50 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class TopRequest(_message.Message):
+    __slots__ = ("seconds",)
+    SECONDS_FIELD_NUMBER: _ClassVar[int]
+    seconds: float
+    def __init__(self, seconds: _Optional[float] = ...) -> None: ...
+
+class TopResponse(_message.Message):
+    __slots__ = ("header", "seconds", "activities")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    SECONDS_FIELD_NUMBER: _ClassVar[int]
+    ACTIVITIES_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    seconds: float
+    activities: _containers.RepeatedCompositeFieldContainer[Activity]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., seconds: _Optional[float] = ..., activities: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ...) -> None: ...
+
+class Activity(_message.Message):
+    __slots__ = ("measure", "host", "user", "key", "amount")
+    class Measure(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        WRITES: _ClassVar[Activity.Measure]
+        WRITTEN_BYTES: _ClassVar[Activity.Measure]
+        READ_BYTES: _ClassVar[Activity.Measure]
+        WATCHERS: _ClassVar[Activity.Measure]
+        GRANTS: _ClassVar[Activity.Measure]
+        FAILURES: _ClassVar[Activity.Measure]
+    WRITES: Activity.Measure
+    WRITTEN_BYTES: Activity.Measure
+    READ_BYTES: Activity.Measure
+    WATCHERS: Activity.Measure
+    GRANTS: Activity.Measure
+    FAILURES: Activity.Measure
+    MEASURE_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    AMOUNT_FIELD_NUMBER: _ClassVar[int]
+    measure: Activity.Measure
+    host: str
+    user: str
+    key: bytes
+    amount: float
+    def __init__(self, measure: _Optional[_Union[Activity.Measure, str]] = ..., host: _Optional[str] = ..., user: _Optional[str] = ..., key: _Optional[bytes] = ..., amount: _Optional[float] = ...) -> None: ...
+
 class KeepHistoryRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

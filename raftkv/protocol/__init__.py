@@ -2,6 +2,7 @@
 
 - `status`: gRPC status codes, and the exception that carries one.
 - `caller`: the identity behind a request.
+- `phases`: the times at which a call has reached each phase.
 - `wire`: protobuf's wire format.
 - `checksum`: CRC-32C.
 - `chunked`: large messages, kept in chunks.

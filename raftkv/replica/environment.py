@@ -92,7 +92,7 @@ class ReplicaOptions:
     watch_fragment_bytes: int = 2 << 20
     """Size above which a watch response is split, for clients that ask for it."""
     slow_request_seconds: float = 0.1
-    """Requests that take longer are logged."""
+    """Duration above which a proposal counts as slow."""
     snapshot_count: int = 10_000
     """Entries after which the log is compacted."""
     catch_up_entries: int = CATCH_UP_ENTRIES

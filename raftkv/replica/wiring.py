@@ -72,7 +72,7 @@ from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.replica.runtime.timings import SlowRequestLog, Timings
+from raftkv.replica.runtime.timings import SlowRequests, Timings
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -103,7 +103,7 @@ class Components(NamedTuple):
     conditions: Conditions
     jobs: BackgroundJobs
     timings: Timings
-    slow_requests: SlowRequestLog
+    slow_requests: SlowRequests
     disk: DiskMonitor
     space: DiskSpace
     prober: Prober
@@ -181,6 +181,7 @@ def connect(
         standing=requests.standing,
         maintenance=persistence.maintenance,
         peers=environment.peers,
+        slow_requests=runtime.slow_requests,
         until=runtime.conditions.until,
     )
     return Components(
@@ -243,7 +244,7 @@ class _Runtime(NamedTuple):
     jobs: BackgroundJobs
     read_job: RunJob
     timings: Timings
-    slow_requests: SlowRequestLog
+    slow_requests: SlowRequests
     disk: DiskMonitor
     scheduler: ReadScheduler
 
@@ -264,7 +265,7 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
         jobs=jobs,
         read_job=read_job,
         timings=Timings(),
-        slow_requests=SlowRequestLog(environment.clock, options.slow_request_seconds),
+        slow_requests=SlowRequests(environment.clock, options.slow_request_seconds),
         disk=DiskMonitor(
             election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
         ),
@@ -303,7 +304,6 @@ def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
     reads = LinearizableReads(
         node,
         environment.rng,
-        runtime.slow_requests,
         runtime.timings,
         options.request_seconds,
         runtime.wakeup.set,
@@ -388,7 +388,6 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         status,
         runtime.scheduler,
         timings=runtime.timings,
-        slow_requests=runtime.slow_requests,
         clock=environment.clock,
     )
     authenticator = Authenticator(

@@ -34,7 +34,8 @@ OLD_READ = pb.RangeRequest(key=b"key", serializable=True)
 NEW_WATCH = pb.WatchRequest(create_request={"key": b"key"})
 GO = (("user-agent", "grpc-go/1.83.2"), ("client-api-version", "3.7"))
 OWN = (("user-agent", USER_AGENT),)
-FOR_OPERATORS = ("/Status", "/MemberList", "/Snapshot", "/Relay", "Health/Check", "Health/List", "Health/Watch")
+FOR_OPERATORS: tuple[str, ...] = ("/Status", "/MemberList", "/Snapshot", "/Relay", "/Top")
+FOR_OPERATORS += ("Health/Check", "Health/List", "Health/Watch")
 
 
 class Call:

@@ -10,6 +10,7 @@ import pytest
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.pb.members_pb2 import KeepHistoryRequest
 from raftkv.server.api.members import MembersService
+from raftkv.server.api.samples import Samples
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
@@ -504,7 +505,8 @@ def test_only_root_keeps_a_history_whose_log_is_about_to_enable_authentication(s
     assert superseded(alone)
 
     # The simulated network has no certificates.
-    kept = alone.process.loop.create_task(MembersService(api).keep_history(b"", call_context(user="root")))
+    service = MembersService(api, Samples(float), {})
+    kept = alone.process.loop.create_task(service.keep_history(b"", call_context(user="root")))
     assert datacenter.run_until(kept.done, 3)
     assert kept.result()
     assert not api.standing.superseded_by

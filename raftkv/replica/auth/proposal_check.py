@@ -12,6 +12,7 @@ from raftkv import errors
 from raftkv.load.policy import NO_PERMISSION_BYTES, READ_ONLY_USER_BYTES, REFILL_SECONDS
 from raftkv.load.tasks import finish
 from raftkv.protocol.overload import Overloaded
+from raftkv.protocol.phases import Phases
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.persistence.quota import Quota
@@ -48,14 +49,18 @@ class ProposalCheck:
         """Bytes that may still be proposed, by user and the size of the allowance."""
         self._pending_grants = 0
 
-    async def propose(self, operation: str, request: bytes, caller: Caller | None, cost_bytes: int = 0) -> list[bytes]:
+    async def propose(
+        self, operation: str, request: bytes, caller: Caller | None, cost_bytes: int = 0, phases: Phases | None = None
+    ) -> list[bytes]:
         """Check and replicate an operation, with the errors of `check`, `Quota.admit` and `Consensus.propose`.
 
         Args:
             operation, request, caller: as for `Consensus.propose`.
             cost_bytes: the space that the operation needs in the store.
+            phases: records the progress of the proposal.
         """
         proposal = self._consensus.prepare(operation, request, caller)
+        proposal.phases = phases
         await self.check(proposal)
         await self._quota.admit(cost_bytes)
         applied = self._consensus.submit(proposal)

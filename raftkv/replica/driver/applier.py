@@ -16,7 +16,7 @@ from raftkv.replica.driver.watches import Watches
 from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
-from raftkv.replica.runtime.timings import SlowRequestLog
+from raftkv.replica.runtime.timings import SlowRequests
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine.files import REREAD_SECONDS
@@ -44,7 +44,7 @@ class Applier:
         reads: LinearizableReads,
         proposals: Proposals,
         quota: Quota,
-        slow_requests: SlowRequestLog,
+        slow_requests: SlowRequests,
         run_job: RunJob,
         held_back: Callable[[], bool],
         after_flush: Callable[[Callable[[], None]], None],
@@ -65,7 +65,7 @@ class Applier:
             reads: receives the applied index, and releases the reads that wait for it.
             proposals: reports its oldest answered call to `slow_requests`.
             quota: raises NOSPACE if the entries have filled the store.
-            slow_requests: logs slow writes.
+            slow_requests: counts slow writes.
             run_job: runs the disk reads of an entry in a thread.
             held_back: returns whether applying must pause, because the flush has fallen behind.
             after_flush: calls a function when that flush has ended or found the disk full.
@@ -172,6 +172,7 @@ class Applier:
     def _apply_now(self) -> Job | None:
         """Apply entries until the budget is spent. Return the job that the next step needs, if any."""
         started = self._clock()
+        self._proposals.applying(started)
         state = self._state
         counts, leases = state.store.counts, state.leases
         puts, additions = counts.puts, counts.puts + leases.granted_here
@@ -183,7 +184,7 @@ class Applier:
         self._on_puts(counts.puts - puts)
         self._node.applied_to(state.index)
         self._reads.applied(state.index)
-        self._proposals.report(self._slow_requests, started)
+        self._proposals.report(self._slow_requests)
         return job
 
     def _run_tasks(self) -> Job | None:

@@ -22,7 +22,7 @@ from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
 from raftkv.raft import ProposalDropped
-from raftkv.replica.runtime.timings import SlowRequestLog, Timings
+from raftkv.replica.runtime.timings import SlowRequests, Timings
 from raftkv.replica.state.entries import Proposal, encode_proposal
 from raftkv.store.auth import Caller
 from raftkv.transport.grpc.framing import decode
@@ -38,7 +38,7 @@ URGENT_OPERATION: Final = "lease_checkpoints"
 class _Call:
     """A call that waits for its proposal."""
 
-    __slots__ = ("deadline", "future", "offset", "proposal", "submitted", "term")
+    __slots__ = ("deadline", "future", "offset", "proposal", "term")
 
     def __init__(self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float) -> None:
         self.proposal = proposal
@@ -48,8 +48,6 @@ class _Call:
         """Term of the leader that has the proposal; 0 while it is queued."""
         self.offset = 0
         """The value of `Proposals._submitted_bytes` after this proposal was submitted."""
-        self.submitted = 0.0
-        """When the leader got it (loop time, seconds)."""
 
 
 class Proposals:
@@ -97,6 +95,7 @@ class Proposals:
         self._next_id = (member_id & 0xFFFF) << 48 | rng.getrandbits(47)
         self._oldest: _Call | None = None
         """The oldest call answered since the last report."""
+        self._applying = 0.0
         self.failed = 0
         """Number of calls that ended without an answer from the log."""
         self._queued: deque[_Call] = deque()
@@ -199,7 +198,8 @@ class Proposals:
                 self._submitted_bytes += len(call.proposal.framed)
                 call.offset = self._submitted_bytes
                 call.term = term
-                call.submitted = now
+                if call.proposal.phases is not None:
+                    call.proposal.phases.submitted = now
 
     def _may_exceed_limit(self) -> bool:
         return self._loop.time() >= self._probe_at or self._queued[0].proposal.operation == URGENT_OPERATION
@@ -278,19 +278,21 @@ class Proposals:
             self.pending_bytes -= size
             self._settled_bytes = max(self._settled_bytes, call.offset)
             self._memory.release(COPIES * size)
+            if answered and call.proposal.phases is not None:
+                call.proposal.phases.applying = self._applying
             seconds = self._loop.time() - call.deadline + self.timeout_seconds
             self._timings.requests[call.proposal.operation, answered].observe(seconds)
         return call
 
-    def report(self, slow: SlowRequestLog, started: float) -> None:
-        """Pass the oldest call answered since the last report to the slow-request log.
+    def applying(self, now: float) -> None:
+        """Record the time at which a batch begins to be applied (loop time, seconds), until `report`."""
+        self._applying = now
 
-        `started` is when applying began (loop time, seconds).
-        """
-        call, self._oldest = self._oldest, None
+    def report(self, slow: SlowRequests) -> None:
+        """Pass the oldest call answered since the last report to the count of slow requests."""
+        call, self._oldest, self._applying = self._oldest, None, 0.0
         if call is not None:
-            added = call.deadline - self.timeout_seconds
-            slow.applied(call.proposal.framed, added=added, submitted=call.submitted, started=started)
+            slow.applied(call.deadline - self.timeout_seconds)
 
     def entries_skipped(self, error: Callable[[], StatusError]) -> None:
         """End all submitted calls, because a snapshot replaces entries that were never seen here.

@@ -20,7 +20,7 @@ from raftkv import errors
 from raftkv.load.policy import CONFIRM_COST
 from raftkv.load.scheduler import Scheduler
 from raftkv.raft import RaftNode, ReadState
-from raftkv.replica.runtime.timings import SlowRequestLog, Timings
+from raftkv.replica.runtime.timings import Timings
 
 Waiter = tuple[float, "asyncio.Future[None]"]
 """Deadline of the wait (loop time, seconds), and the future to complete."""
@@ -61,7 +61,6 @@ class LinearizableReads:
         self,
         node: RaftNode,
         rng: random.Random,
-        slow: SlowRequestLog,
         timings: Timings,
         timeout_seconds: float,
         wake: Callable[[], None],
@@ -72,7 +71,6 @@ class LinearizableReads:
         Args:
             node: the Raft node, which is only asked for its leader and for read indexes.
             rng: chooses the ID that distinguishes this process's rounds from those before a restart.
-            slow: logs reads that have waited too long.
             timings: the histograms to update.
             timeout_seconds: the timeout of a request.
             wake: schedules a call of `start_round`.
@@ -80,7 +78,6 @@ class LinearizableReads:
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
-        self._slow = slow
         self._timings = timings
         self._timeout = timeout_seconds
         self._life = rng.getrandbits(64)
@@ -212,9 +209,6 @@ class LinearizableReads:
                     future.set_exception(error)
 
     def _release(self, waiters: list[Waiter]) -> None:
-        if waiters:
-            first_deadline, _ = waiters[0]
-            self._slow.confirmed(len(waiters), first_deadline - self._timeout)
         for _, future in waiters:
             if not future.done():
                 future.set_result(None)

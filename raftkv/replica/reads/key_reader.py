@@ -19,7 +19,7 @@ from raftkv.replica.driver.consensus import Consensus
 from raftkv.replica.driver.status import MemberStatus
 from raftkv.replica.reads.shared_ranges import RangeCall, SharedRanges
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.replica.runtime.timings import SlowRequestLog, Timings
+from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
@@ -44,7 +44,6 @@ class KeyReader:
         scheduler: ReadScheduler,
         *,
         timings: Timings,
-        slow_requests: SlowRequestLog,
         clock: Callable[[], float],
     ) -> None:
         """Create the reader of one replica.
@@ -55,7 +54,6 @@ class KeyReader:
             status: encodes response headers.
             scheduler: spreads large reads over event loop iterations.
             timings: the histograms to update.
-            slow_requests: logs slow ranges.
             clock: returns monotonic time in seconds.
         """
         self._store = state.store
@@ -65,7 +63,6 @@ class KeyReader:
         self._status = status
         self._scheduler = scheduler
         self._timings = timings
-        self._slow_requests = slow_requests
         self._clock = clock
         self.shared = SharedRanges(state.store, scheduler, status.header, clock)
         """Serves the ranges that are requested repeatedly."""
@@ -229,7 +226,5 @@ class KeyReader:
         if isinstance(request, rpc_pb2.RangeRequest):
             self._timings.ranges[ok].observe(took)
             self._timings.requests["range", ok].observe(ended - requested)
-            if response is not None and took > self._slow_requests.threshold_seconds:
-                self._slow_requests.ranged(request, took, response)
         else:
             self._timings.requests["readonly_txn", ok].observe(took)

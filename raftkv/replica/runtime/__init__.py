@@ -10,7 +10,7 @@ Failures and measurements:
     fail_stop           stops the replica at its first unexpected error
     failures            explains such errors to the operator
     disk_monitor        detects a stalled disk
-    timings             histograms, and the log of slow requests
+    timings             histograms, and the count of slow requests
 
 Types:
     protocols           the narrow interfaces through which components call each other

@@ -1,107 +1,31 @@
-"""How long work takes: histograms for metrics, and log lines for slow requests.
+"""How long work takes: histograms for metrics, and the count of slow requests."""
 
-A log line shows the parts of the time, so that a slow disk can be told from a long queue. It contains keys and sizes,
-but never values, because they may be secret, nor any part of a request about users.
-"""
-
-import logging
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 
-from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.system.histogram import Histogram, doubling
 
-logger = logging.getLogger(__name__)
 
-_KEY_BYTES = 128
-
-Fields = dict[str, str | int]
-
-
-class SlowRequestLog:
-    """Logs requests that exceed a threshold. A slow batch is one line, for its oldest request."""
+class SlowRequests:
+    """Counts the batches with a slow proposal. `raftkv.server.api.call_ends` logs the slow calls."""
 
     def __init__(self, clock: Callable[[], float], threshold_seconds: float) -> None:
-        """Create a log that times requests with `clock`.
-
-        `clock` has the time scale of `loop.time()`, but must advance within an event loop iteration, which uvloop's
-        time does not.
-        """
+        """`clock` has the time scale of `loop.time()`, but advances within an event loop iteration, unlike uvloop's."""
         self.clock = clock
-        self.threshold_seconds = threshold_seconds
+        self._threshold_seconds = threshold_seconds
         self.applies = 0
         """Number of batches with at least one slow request."""
-        self._last_fsync_seconds = 0.0
+        self.last_fsync_seconds = 0.0
 
     def synced(self, seconds: float) -> None:
         """Record how long the last write of the log took."""
-        self._last_fsync_seconds = seconds
+        self.last_fsync_seconds = seconds
 
-    def applied(self, framed: bytes, *, added: float, submitted: float, started: float) -> None:
-        """Log a batch that has just been applied, if its oldest proposal was slow. Times are loop times (seconds).
-
-        Args:
-            framed: that proposal, encoded as a `raftkvpb.Batch` of one.
-            added: when it was queued.
-            submitted: when it was submitted to the leader.
-            started: when applying began.
-        """
-        now = self.clock()
-        if now - added <= self.threshold_seconds:
-            return
-        self.applies += 1
-        self._log(
-            "a request took too long",
-            now - added,
-            {
-                "queue": _ms(submitted - added),
-                "commit": _ms(started - submitted),
-                "apply": _ms(now - started),
-                "last-fsync": _ms(self._last_fsync_seconds),
-                **describe(log_pb2.Batch.FromString(framed).proposals[0]),
-            },
-        )
-
-    def confirmed(self, reads: int, added: float) -> None:
-        """Log a group of linearizable reads if the oldest, which arrived at `added` (loop time), waited too long."""
-        took = self.clock() - added
-        if took > self.threshold_seconds:
-            self._log("linearizable reads waited too long", took, {"reads": reads})
-
-    def ranged(self, request: rpc_pb2.RangeRequest, took: float, chunks: Iterable[bytes]) -> None:
-        """Log a range if reading it `took` too long (seconds)."""
-        if took > self.threshold_seconds:
-            size = len(chunks) if isinstance(chunks, ChunkedMessage) else sum(map(len, chunks))
-            self._log("a range took too long", took, {"key": _key(request.key), "bytes": size})
-
-    def _log(self, text: str, took: float, fields: Fields) -> None:
-        told: Fields = {"took": _ms(took), "expected-duration": _ms(self.threshold_seconds), **fields}
-        logger.warning(text, extra={"fields": told})
-
-
-def describe(proposal: log_pb2.Proposal) -> Fields:
-    """Describe a proposal without its value."""
-    name = proposal.WhichOneof("operation") or ""
-    fields: Fields = {"operation": name, "bytes": proposal.ByteSize()}
-    if name == "put":
-        fields["key"] = _key(proposal.put.key)
-    elif name == "delete_range":
-        fields["key"] = _key(proposal.delete_range.key)
-    elif name == "txn":
-        txn = proposal.txn
-        fields |= {"compares": len(txn.compare), "success": len(txn.success), "failure": len(txn.failure)}
-    return fields
-
-
-def _key(key: bytes) -> str:
-    text = key[:_KEY_BYTES].decode("utf-8", "backslashreplace")
-    return text if len(key) <= _KEY_BYTES else text + "…"
-
-
-def _ms(seconds: float) -> str:
-    return f"{seconds * 1000:.1f}ms"
+    def applied(self, added: float) -> None:
+        """Record a batch that has just been applied. Its oldest proposal was queued at `added` (loop time, seconds)."""
+        if self.clock() - added > self._threshold_seconds:
+            self.applies += 1
 
 
 class TransferTimings:

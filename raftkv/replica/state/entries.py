@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.pb import log_pb2
+from raftkv.protocol.phases import Phases
 from raftkv.protocol.wire import field_tag, varint
 from raftkv.replica.runtime.failures import UnknownEntry
 from raftkv.store.auth import Caller
@@ -43,7 +44,7 @@ def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Ca
 class Proposal:
     """A decoded operation of a log entry."""
 
-    __slots__ = ("allocation", "compare_and_put", "framed", "id", "message", "operation", "request")
+    __slots__ = ("allocation", "compare_and_put", "framed", "id", "message", "operation", "phases", "request")
 
     def __init__(self, id: int, operation: str, message: log_pb2.Proposal, framed: bytes = b"") -> None:
         """Extract the request from a decoded proposal.
@@ -67,6 +68,8 @@ class Proposal:
         """The encoded proposal, if this member made it."""
         self.allocation: ResponseAllocation | None = None
         """The memory of the response, if a client of this member waits for it. Applying does not look at it."""
+        self.phases: Phases | None = None
+        """The progress of that client's call."""
 
 
 def decode_proposals(data: bytes) -> list[Proposal]:

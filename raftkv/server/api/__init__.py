@@ -7,6 +7,8 @@
 - `lock`, `election`: the concurrency services, both built on `lock_queue`.
 - `backup`: raftkv's own service, which names the cluster's timeline.
 - `members`, `relay`: raftkv's own service, which reconciles the members, and passes the calls of tools to them.
+- `call_ends`: samples each call as it ends, and logs slow ones. `request_keys` finds their keys.
+- `samples`, `top`: keep the samples of the last hour, and report them with the watchers.
 - `messages`: request limits and response encoding.
 - `audit`, `call_checks`: the interceptors, in the order in which a call passes them.
 - `access`: what each RPC requires of its caller.

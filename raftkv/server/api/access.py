@@ -48,7 +48,7 @@ _TABLE = """
     ROOT            etcdserverpb.Auth                        UserList RoleList
     ROOT            etcdserverpb.Cluster                     MemberAdd MemberRemove MemberUpdate MemberPromote
     ROOT            etcdserverpb.Maintenance                 Defragment Downgrade Hash HashKV Snapshot MoveLeader
-    ROOT            raftkvpb.Members                         Reconcile KeepHistory
+    ROOT            raftkvpb.Members                         Reconcile KeepHistory Top
     ROOT_APPLIED    etcdserverpb.KV                          Compact
     ROOT_APPLIED    etcdserverpb.Auth                        AuthEnable AuthDisable UserAdd UserDelete
     ROOT_APPLIED    etcdserverpb.Auth                        UserChangePassword UserGrantRole UserRevokeRole
@@ -204,6 +204,6 @@ async def propose_as_caller(
     context.writes = True
     while True:
         try:
-            return await replica.proposal_check.propose(operation, request, context.caller, cost_bytes)
+            return await replica.proposal_check.propose(operation, request, context.caller, cost_bytes, context.phases)
         except errors.AuthOldRevision:
             await reauthenticate(replica, context)

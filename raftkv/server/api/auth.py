@@ -46,7 +46,7 @@ class AuthService:
         if len(request) > self._max_request_bytes:
             raise errors.RequestTooLarge
         context.writes = True
-        return self._replica.proposal_check.propose(operation, request, context.caller)
+        return self._replica.proposal_check.propose(operation, request, context.caller, 0, context.phases)
 
     auth_enable = _change("auth_enable")
     auth_disable = _change("auth_disable")

@@ -16,7 +16,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
 from raftkv.server.api.drain import ClientDrain, awaits_quorum, requires_leader, with_quorum
 from raftkv.server.api.fail_closed import FailClosed
-from raftkv.server.api.local_calls import RELAY, STATUS
+from raftkv.server.api.local_calls import RELAY, STATUS, TOP
 from raftkv.transport.grpc import Context, Kind, Method, Response, respond_after
 
 
@@ -28,11 +28,11 @@ def end_without_leader(replica: ReplicaApi, context: Context) -> None:
 
 AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 """The path of a login, whose handler waits for a leader."""
-_LEARNER_METHODS: Final = (STATUS, "/etcdserverpb.Maintenance/Snapshot", RELAY)
+_LEARNER_METHODS: Final = (STATUS, "/etcdserverpb.Maintenance/Snapshot", RELAY, TOP)
 
 
 def check_learner_support(path: str, request: bytes = b"") -> None:
-    """Raise NotSupportedForLearner for all methods except Status, Snapshot, Relay and serializable Range requests."""
+    """Raise NotSupportedForLearner for all calls except Status, Snapshot, Relay, Top and a serializable Range."""
     if path in _LEARNER_METHODS:
         return
     try:

@@ -51,6 +51,10 @@ Refusal = Callable[[], Awaitable[NoReturn]]
 """A function that ends a drained call with its status, possibly after a delay."""
 
 
+class Drained(StatusError):
+    """The refusal of an attempt that its client repeats on another member."""
+
+
 class ClientDrain:
     """Decides which calls a member drains. It outlives a replica."""
 
@@ -139,7 +143,7 @@ class ClientDrain:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     await self._changed.wait()
-        raise StatusError(Code.UNAVAILABLE, text)
+        raise Drained(Code.UNAVAILABLE, text)
 
 
 def _pause_seconds(returns: int, left_seconds: float) -> float:

@@ -58,7 +58,7 @@ class KVService:
             return self._when_room(self.put, request, context)
         proposal = self._consensus.prepare("put", request, context.caller)
         validate.check_put(proposal.request)
-        context.writes, proposal.allocation = True, context.allocation
+        context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
         return self._submit(proposal, len(request), validate.PUT_OVERHEAD_BYTES + len(request))
 
     def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
@@ -68,7 +68,7 @@ class KVService:
         proposal = self._consensus.prepare("delete_range", request, context.caller)
         wanted: rpc_pb2.DeleteRangeRequest = proposal.request
         validate.check_delete_range(wanted)
-        context.writes, proposal.allocation = True, context.allocation
+        context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
         if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large(0, 1):
             as_txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_delete_range=wanted)])
             return self._submit_if_answerable(as_txn, context, proposal, len(request), 0)
@@ -80,7 +80,7 @@ class KVService:
             return self._when_room(self.txn, request, context)
         proposal = self._consensus.prepare("txn", request, context.caller)
         if proposal.compare_and_put is not None:
-            context.writes, proposal.allocation = True, context.allocation
+            context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
             return self._submit(proposal, len(request), proposal.compare_and_put.check(self._max_txn_ops))
         wanted: rpc_pb2.TxnRequest = proposal.request
         if len(request) <= SMALL_TXN_BYTES:
@@ -106,7 +106,7 @@ class KVService:
     ) -> Awaitable[Response]:
         if summary.read_only:
             return self._reader.read(proposal.request, context.caller, summary.serializable, context.allocation)
-        context.writes, proposal.allocation = True, context.allocation
+        context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
         intervals = summary.returned_intervals
         bounded_bytes = summary.returned_keys * self._max_request_bytes + intervals * request_bytes
         if bounded_bytes and self._reader.may_be_too_large(bounded_bytes, intervals):

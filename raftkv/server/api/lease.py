@@ -45,12 +45,13 @@ class LeaseService:
         wanted.ID = wanted.ID or self._leases.unused_id()
         context.writes = True
         grant = wanted.SerializeToString()
-        return await self._replica.proposal_check.propose("lease_grant", grant, context.caller, validate.LEASE_BYTES)
+        propose = self._replica.proposal_check.propose
+        return await propose("lease_grant", grant, context.caller, validate.LEASE_BYTES, context.phases)
 
     async def lease_revoke(self, request: bytes, context: Context) -> list[bytes]:
         """Revoke a lease and delete its keys."""
         context.writes = True
-        return await self._replica.proposal_check.propose("lease_revoke", request, context.caller)
+        return await self._replica.proposal_check.propose("lease_revoke", request, context.caller, 0, context.phases)
 
     def lease_keep_alive(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed."""

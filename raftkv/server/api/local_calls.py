@@ -9,13 +9,14 @@ RANGE = "/etcdserverpb.KV/Range"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
 RELAY = "/raftkvpb.Members/Relay"
 KEEP_HISTORY = "/raftkvpb.Members/KeepHistory"
+TOP = "/raftkvpb.Members/Top"
 _LOCAL = frozenset(
     f"/etcdserverpb.{method}"
     for method in (
         *(f"Maintenance/{name}" for name in ("Status", "Snapshot", "Hash", "HashKV", "Defragment", "MoveLeader")),
         "Lease/LeaseLeases",
     )
-) | {RELAY, KEEP_HISTORY}
+) | {RELAY, KEEP_HISTORY, TOP}
 
 
 def is_local(path: str, message: bytes) -> bool:

@@ -51,7 +51,7 @@ class MaintenanceService:
         """List, raise or disarm alarms."""
         replica, wanted = self._replica, decode(rpc_pb2.AlarmRequest, request)
         if wanted.action != wanted.GET or not replica.state.auth.enabled:
-            return await replica.proposal_check.propose("alarm", request, context.caller)
+            return await replica.proposal_check.propose("alarm", request, context.caller, 0, context.phases)
         # Health checks list the alarms, often as a user without permissions, whose use of the log is limited.
         await replica.consensus.linearizable()
         replica.state.auth.check_user(caller(context))

@@ -1,22 +1,28 @@
-"""raftkvpb.Members: changes the members to a list, and relays calls to them. etcd has no such service."""
+"""raftkvpb.Members: changes the members to a list, relays calls to them, and reports on clients. etcd lacks it."""
+
+from collections.abc import Mapping
+from functools import partial
 
 from raftkv import errors
-from raftkv.pb.members_pb2 import KeepHistoryResponse, ReconcileRequest, RelayRequest, RelayResponse
+from raftkv.pb.members_pb2 import KeepHistoryResponse, ReconcileRequest, RelayRequest, RelayResponse, TopRequest
 from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api import relay
+from raftkv.server.api import relay, top
 from raftkv.server.api.access import Rule, authorize
 from raftkv.server.api.messages import decode
+from raftkv.server.api.samples import Samples
 from raftkv.store.auth.permissions import ROOT
+from raftkv.store.watch.stream import WatchStream
 from raftkv.transport.grpc import Context
 
 
 class MembersService:
-    """Reconcile, Relay and KeepHistory."""
+    """Reconcile, Relay, KeepHistory and Top."""
 
-    def __init__(self, replica: ReplicaApi) -> None:
+    def __init__(self, replica: ReplicaApi, samples: Samples, watch_streams: Mapping[WatchStream, Context]) -> None:
         self._replica = replica
+        self._report = partial(top.report, samples, watch_streams)
 
     async def reconcile(self, request: bytes, context: Context) -> list[bytes]:
         """Make at most one change towards the listed members, and return what remains."""
@@ -31,6 +37,14 @@ class MembersService:
         else:
             response = MemberListResponse(members=self._replica.state.membership.members).SerializeToString()
         return [self._replica.status.header(revision=0), RelayResponse(response=response).SerializeToString()]
+
+    async def top(self, request: bytes, context: Context) -> list[bytes]:
+        """Return what this member's clients have done recently. Raise StatusError if the period is negative."""
+        seconds = decode(TopRequest, request).seconds
+        if not seconds >= 0:
+            raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: the period is {seconds} seconds: give a positive one")
+        chunks = await self._replica.scheduler.run(partial(self._report, seconds), context.allocation)
+        return [self._replica.status.header(revision=0), *chunks]
 
     async def keep_history(self, request: bytes, context: Context) -> list[bytes]:
         """Let this member's superseded history serve again.

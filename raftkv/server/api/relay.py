@@ -11,7 +11,7 @@ from urllib.parse import parse_qs
 from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol import tls_report
 from raftkv.protocol.status import Code, StatusError
-from raftkv.server.api.local_calls import RANGE
+from raftkv.server.api.local_calls import RANGE, TOP
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.http.requests import Request
@@ -31,7 +31,7 @@ _METADATA = ("token", "authorization", "hasleader", "user-agent")
 def _check(call: members_pb2.RelayRequest) -> None:
     """Raise StatusError unless a call is about its receiver. Any member can answer the others."""
     is_health_read = (call.path, call.request) == (RANGE, _HEALTH_READ)
-    is_known = is_health_read or call.path in _MAINTENANCE or call.path.partition("?")[0] in PAGES
+    is_known = is_health_read or call.path in (*_MAINTENANCE, TOP) or call.path.partition("?")[0] in PAGES
     if not is_known or call.ByteSize() > MAX_REQUEST_BYTES:
         raise StatusError(Code.INVALID_ARGUMENT, "raftkv: this call is not relayed: send it to the member's own URL")
 

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import re
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -22,6 +23,7 @@ from raftkv.server.api.lock import LockService
 from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.members import MembersService
 from raftkv.server.api.messages import RequestLimits
+from raftkv.server.api.samples import Samples
 from raftkv.server.api.watch import WatchService
 from raftkv.server.config import Config
 from raftkv.transport.grpc import Kind, Method, health, reflection
@@ -54,6 +56,7 @@ def client_methods(
     caught_up: asyncio.Event | None = None,
     drain: ClientDrain | None = None,
     fail_closed: FailClosed | None = None,
+    samples: Samples | None = None,
 ) -> dict[str, Method]:
     """Return the methods by path, with their checks.
 
@@ -64,14 +67,16 @@ def client_methods(
         caught_up: set once the replica has caught up since its start; None: it has.
         drain: selects the calls that are sent to other members; None: no call is.
         fail_closed: refuses calls while authentication is off; None: everyone is served then.
+        samples: the calls that Top reports; None: there are none.
 
     Raises:
         RuntimeError: a method cannot be served safely, for example because it has no access rule.
     """
     limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
+    watch = WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds)
     services = (
         KVService(replica, limits),
-        WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds),
+        watch,
         LeaseService(replica, caught_up),
         LockService(replica, limits),
         ElectionService(replica, limits),
@@ -79,7 +84,7 @@ def client_methods(
         MaintenanceService(replica),
         AuthService(replica, limits),
         BackupService(replica),
-        MembersService(replica),
+        MembersService(replica, samples or Samples(time.monotonic), watch.streams),
     )
     by_class = {type(service): service for service in services}
     methods = {path: Method(kind, getattr(by_class[owner], handler)) for path, kind, owner, handler in _rpcs()}

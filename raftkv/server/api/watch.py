@@ -24,7 +24,7 @@ from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet
 from raftkv.store.watch import watched_interval
-from raftkv.store.watch.stream import cancel_reason
+from raftkv.store.watch.stream import WatchStream, cancel_reason
 from raftkv.transport.grpc import Context, Requests, without_messages
 
 _TOO_MANY_WATCHERS = "watchers exist for this member's memory limit"
@@ -40,6 +40,8 @@ class WatchService:
         self._access = WatchAccess(replica.state.auth, replica.hub)
         self._abandoned: Counter[Account] = Counter()
         """Number of streams in `_keep_open`, for each connection that has any."""
+        self.streams: dict[WatchStream, Context] = {}
+        """The open streams, with their calls."""
 
     def watch(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Create and cancel watchers as requested, and send their events."""
@@ -48,12 +50,14 @@ class WatchService:
     async def _serve(self, requests: Requests, context: Context) -> None:
         stream = _Stream(self._replica, requests, context, self._progress, self._access)
         self._replica.memory.holders[stream.outlet] = context.peer, stream.evict
+        self.streams[stream.outlet.watches] = context
         try:
             await stream.serve()
             if stream.uncanceled:
                 await self._keep_open(stream.account)
         finally:
             self._replica.memory.holders.pop(stream.outlet, None)
+            del self.streams[stream.outlet.watches]
             stream.close()
 
     async def _keep_open(self, account: Account) -> None:

@@ -14,17 +14,21 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.call_checks import AUTHENTICATE, call_after
+from raftkv.server.api.call_ends import CallObserver
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.fail_closed import FailClosed
-from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS
+from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS, TOP
+from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
 from raftkv.server.member.states import CurrentState, State
 from raftkv.transport.grpc import App, Context, Kind, Method, Requests, Response, respond_after
-from raftkv.transport.grpc.timing import with_timing
 from raftkv.transport.http import ServerLoad
 
-NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Snapshot", RELAY, "/grpc.health.")
+NEVER_WAIT = (
+    *(STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Snapshot"),
+    *(RELAY, TOP, "/grpc.health."),
+)
 """Beginnings of the paths that operators and probes need while there is no quorum."""
 NEED_NO_DATA = (STATUS, "/grpc.")
 """Beginnings of the paths that any replica answers: Status, health checks and reflection."""
@@ -32,6 +36,8 @@ WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, KEEP_HISTORY)
 """Beginnings of the paths with which an operator examines, saves or keeps a superseded history."""
 GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
+DURATION_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+"""Upper bounds of the buckets of grpc_server_handling_seconds."""
 
 ClientInterceptor = Callable[[str, Method, ReplicaApi, ClientDrain], Method]
 """Wraps the method of a replica that has this path."""
@@ -81,6 +87,10 @@ class ClientGate:
         self.methods = {path: self._method(path, kind) for path, kind in method_kinds().items()}
         """The methods by path."""
         self.app = make_app(self.methods, load)
+        self._samples = Samples(self.app.clock)
+        slow_seconds = config.warning_apply_duration_seconds
+        for path, method in self.methods.items():
+            method.on_end = CallObserver(path, method, self._samples, slow_seconds, self._last_fsync).ended
         current.subscribe(self._follow_state)
         self._follow_state()
 
@@ -98,7 +108,12 @@ class ClientGate:
         # The log names the handler of a call that fails because of a bug.
         unary.__qualname__ = stream.__qualname__ = path
         method = Method(kind, unary if kind is Kind.UNARY else stream)
-        return with_timing(method) if self._config.metrics == "extensive" else method
+        if self._config.metrics == "extensive":
+            method.calls.measure_durations(DURATION_BOUNDS)
+        return method
+
+    def _last_fsync(self) -> float:
+        return 0.0 if self._replica is None else self._replica.slow_requests.last_fsync_seconds
 
     @property
     def reason(self) -> str:
@@ -118,6 +133,7 @@ class ClientGate:
             caught_up=self._current.caught_up,
             drain=self.drain,
             fail_closed=self.fail_closed,
+            samples=self._samples,
         )
         if intercept is not None:
             methods = {path: intercept(path, method, replica, self.drain) for path, method in methods.items()}

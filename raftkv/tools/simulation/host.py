@@ -69,7 +69,7 @@ class SimulatedHost:
         self.loop.executor = partial(in_thread, self._threads[-1].run)
         clients = self.server.ports["client"]
         self._gate = ClientGate(
-            config, self._current, clients.load, partial(App, urgent=URGENT_CALLS, locks=LOCK_CALLS)
+            config, self._current, clients.load, partial(App, urgent=URGENT_CALLS, locks=LOCK_CALLS, clock=loop.time)
         )
         gateway = Gateway(self._gate.app, max_receive_bytes=config.max_request_bytes)
         clients.app = Multiplexer(self._gate.app, Router({}, gateway=gateway))

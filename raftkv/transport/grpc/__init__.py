@@ -12,7 +12,7 @@ In reading order:
     waiter                      wakes the task of a stream
     cancellation                deadlines and disconnected clients
     timeouts                    the time in which a request must arrive
-    counters, timing            metrics
+    counters                    metrics
     health, reflection          gRPC's standard services
 """
 

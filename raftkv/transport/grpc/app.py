@@ -1,12 +1,13 @@
 """Starts calls, whichever protocol carries them, and runs the streaming ones."""
 
+import time
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import STREAM_COST, Priority
 from raftkv.protocol.status import Code, StatusError
-from raftkv.transport.grpc.call import Call, to_status
+from raftkv.transport.grpc.call import Call, UnaryResult, to_status
 from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, TaskCancelScope
 from raftkv.transport.grpc.counters import ClientVersionCounter
 from raftkv.transport.grpc.method import Context, Kind, Method
@@ -32,6 +33,7 @@ class App:
         client_versions: ClientVersionCounter | None = None,
         urgent: Collection[str] = (),
         locks: Collection[str] = (),
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Create an application that serves these methods.
 
@@ -43,7 +45,9 @@ class App:
             client_versions: counts calls by the version that their client reports.
             urgent: the paths whose calls have `Priority.URGENT`.
             locks: the paths whose calls have `Priority.LOCK`.
+            clock: returns the time of the event loop (seconds). Unlike uvloop's, it advances within an iteration.
         """
+        self.clock = clock
         self.methods = dict(methods)
         self._services = {path.split("/")[1] for path in methods}
         self._client_versions = client_versions
@@ -93,19 +97,19 @@ class App:
             return call.end(self._unknown_method(request.path))
         if method.kind is not Kind.UNARY:
             return self._serve_stream(call, method)
-        self._count_start(method, request)
         context = Context(request, ResponseAllocation(request.connection.account))
+        self._count_start(method, context)
         UnaryCall(call, method, context, self.allocation(request, Priority.SMALL, False), self._settings).start()
         return None
 
-    def _count_start(self, method: Method, request: Request) -> None:
+    def _count_start(self, method: Method, context: Context) -> None:
+        context.phases.arrived = self.clock()
         method.calls.started += 1
         if self._client_versions is not None:
-            self._client_versions.count(request.fields, method.kind is Kind.UNARY)
+            self._client_versions.count(context.request.fields, method.kind is Kind.UNARY)
 
     async def _serve_stream(self, call: Call, method: Method) -> None:
         request = call.request
-        self._count_start(method, request)
         counts = method.limited and not call.is_counted
         self.load.streams += counts
         # Calls with a single request, such as RangeStream, are small even if they are served as streams.
@@ -113,28 +117,36 @@ class App:
         allocation = self.allocation(request, priority, method.limited)
         response_allocation = ResponseAllocation(allocation.account)
         responses = StreamResponses(self._settings.max_send_bytes, method.calls, response_allocation, call.sink)
+        cancel_scope = TaskCancelScope()
+        context = Context(request, response_allocation, cancel_scope, responses)
+        self._count_start(method, context)
         code = Code.CANCELED
+        result: UnaryResult = None
         try:
-            with TaskCancelScope() as cancel_scope:
-                context = Context(request, response_allocation, cancel_scope, responses)
+            with cancel_scope:
                 context.check_headers()
                 if context.deadline is not None:
                     self._settings.deadlines.add(context.deadline, cancel_scope)
                 if method.limited:
                     await call.admit(allocation)
                 await self._run_handler(call, method, context, cancel_scope)
-            code = Code.OK
+            code, result = Code.OK, b""
             await call.end(None)
         except Disconnected:
             pass
         except Exception as error:
-            code = error.code if isinstance(error, StatusError) else Code.INTERNAL
-            await call.end(to_status(error, method.handler))
+            result = to_status(error, method.handler)
+            code = result.code
+            await call.end(result)
         finally:
             self.load.streams -= counts
             allocation.release()
             response_allocation.release()
             method.calls.handled[code] += 1
+            if method.on_end is not None:
+                method.on_end(context, result, responses.sent_bytes)
+            # The traceback of an error refers to this frame, so keeping it would create a reference cycle.
+            result = None
 
     async def _run_handler(self, call: Call, method: Method, context: Context, cancel_scope: TaskCancelScope) -> None:
         if self._stopping:
@@ -150,6 +162,7 @@ class App:
                 await context.responses.send(response)
             else:
                 request = requests if method.kind is Kind.BIDI else await requests.only()
+                context.message = request if isinstance(request, bytes) else b""
                 # Send the headers immediately: clients may wait for them, and the first message may come much later.
                 call.start_responses()
                 # Start no handler for a client that has left while its call waited.

@@ -19,7 +19,7 @@ class MethodCounters:
     sent: int = 0
     sent_bytes: int = 0
     durations: Histogram | None = None
-    """Durations of the handlers, if they are measured (`with_timing`)."""
+    """Durations of the calls, if they are measured (`--metrics extensive`)."""
 
     def measure_durations(self, bounds: tuple[float, ...]) -> Histogram:
         """Create `durations` with these upper bounds of its buckets (seconds), and return it."""

@@ -9,7 +9,9 @@ from typing import cast
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.protocol.caller import Caller
+from raftkv.protocol.phases import Phases
 from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.grpc.call import UnaryResult
 from raftkv.transport.grpc.cancellation import TaskCancelScope, deadline_of
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import Response
@@ -48,6 +50,9 @@ class Context:
             deadline: applies unless `check_headers` finds a timeout.
         """
         self.request = request
+        self.message = b""
+        """The encoded request, once it has arrived; empty if the client streams its requests."""
+        self.phases = Phases()
         self.account = allocation.account
         """The memory of the call's connection."""
         self.allocation = allocation
@@ -154,6 +159,8 @@ class Method:
     limited: bool = True
     """Whether calls ask for their memory. False for streams between members,
     whose handlers immediately refuse any caller that is not a member."""
+    on_end: Callable[[Context, UnaryResult, int], None] | None = None
+    """Receives each call as it ends, its result (empty for a successful stream), and the bytes of its responses."""
 
     def call_unary(self, request: bytes, context: Context) -> Awaitable[Response]:
         """Call the handler of a unary method."""

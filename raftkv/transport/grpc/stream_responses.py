@@ -35,6 +35,7 @@ class StreamResponses:
     _allocation: ResponseAllocation
     _sink: Stream | Sink
     _frames: Deframer | None = None
+    sent_bytes: int = 0
 
     async def send(self, message: Response) -> None:
         """Send a message and wait until the server has taken it.
@@ -66,6 +67,7 @@ class StreamResponses:
         return within(READ_SECONDS, drained) if size > CHUNK_BYTES else drained
 
     def _count(self, size: int, count: int) -> None:
+        self.sent_bytes += size - count * PREFIX_BYTES
         self._calls.sent += count
         self._calls.sent_bytes += size - count * PREFIX_BYTES
 

@@ -121,7 +121,7 @@ class UnaryCall(CancelScope):
             self._done(task)
 
     def _handle(self, message: bytes) -> None:
-        calls = self._method.calls
+        self.context.message, calls = message, self._method.calls
         calls.received += 1
         calls.received_bytes += len(message)
         try:
@@ -185,5 +185,7 @@ class UnaryCall(CancelScope):
         if self._is_stream:
             self._settings.load.streams -= 1
         self._call.respond(result, size, self.context.allocation)
+        if self._method.on_end is not None:
+            self._method.on_end(self.context, result, size)
         self._allocation.release()
         self.context.allocation.release()

@@ -20,7 +20,7 @@ def fill(message: Message, secret: str = "s3cret", depth: int = 0) -> None:
         inner = field.message_type
         if inner is None:
             value = values.get(field.cpp_type, 7)
-            if isinstance(getattr(message, field.name), (str, bytes, int, bool)):
+            if isinstance(getattr(message, field.name), (str, bytes, int, float)):
                 setattr(message, field.name, value)
             else:
                 getattr(message, field.name).append(value)

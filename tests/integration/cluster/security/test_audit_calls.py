@@ -21,7 +21,7 @@ from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
 from raftkv.pb.backup_pb2 import TimelineRequest
 from raftkv.pb.descriptors import POOL
-from raftkv.pb.members_pb2 import KeepHistoryRequest, ReconcileRequest, RelayRequest
+from raftkv.pb.members_pb2 import KeepHistoryRequest, ReconcileRequest, RelayRequest, TopRequest
 from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.server.api.access import RULES, Rule
 from raftkv.server.api.audit import AUDITED
@@ -208,6 +208,7 @@ READS: dict[str, Case] = {
     LEASE + "LeaseLeases": Case(pb.LeaseLeasesRequest(), {}),
     CLUSTER + "MemberList": Case(pb.MemberListRequest(linearizable=True), {"linearizable": True}),
     "/raftkvpb.Members/Relay": Case(RelayRequest(path="/metrics"), {"path": "/metrics"}),
+    "/raftkvpb.Members/Top": Case(TopRequest(seconds=60), {}),
     "/raftkvpb.Backup/Timeline": Case(TimelineRequest(), {}),
     MAINTENANCE + "Status": Case(pb.StatusRequest(), {}),
     MAINTENANCE + "Hash": Case(pb.HashRequest(), {}),

@@ -31,7 +31,6 @@ async def test_only_a_serializable_read_is_served_before_the_leader_confirms(ran
         new_status(one),
         read_scheduler(),
         timings=Timings(),
-        slow_requests=one.slow,
         clock=float,
     )
 

@@ -1,0 +1,189 @@
+"""Observes each call of a client as it ends: samples it for `Members.Top`, and logs it if it was slow.
+
+Samples and lines contain keys and sizes, but never values, because they may be secret, nor any part of an Auth request.
+"""
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from raftkv import errors
+from raftkv.protocol.status import GO_NAMES, Code, StatusError
+from raftkv.server.api import request_keys
+from raftkv.server.api.drain import Drained
+from raftkv.server.api.samples import Sampler, Samples
+from raftkv.store.mvcc.txn import SUCCEEDED
+from raftkv.system.histogram import Histogram
+from raftkv.transport.grpc.call import UnaryResult
+from raftkv.transport.grpc.cancellation import RESOLUTION_SECONDS, deadline_exceeded
+from raftkv.transport.grpc.method import Context, Kind, Method
+
+logger = logging.getLogger(__name__)
+
+_KEY_FIELDS: Final[dict[str, tuple[int, ...]]] = {
+    **dict.fromkeys(("Range", "RangeStream", "Put", "DeleteRange", "Lock", "Unlock"), (1,)),
+    **dict.fromkeys(("Campaign", "Leader", "Observe"), (1,)),
+    **dict.fromkeys(("Proclaim", "Resign"), (1, 1)),
+}
+"""The field numbers that lead to the key in the request of a method."""
+_WAITING: Final = ("Lock", "Campaign", "Observe")
+"""The methods that wait for other clients."""
+_LONG: Final = (
+    *("Snapshot", "Defragment", "Hash", "HashKV", "Compact", "MoveLeader", "Reconcile", "KeepHistory", "Relay", "Top"),
+    *("Authenticate", "UserAdd", "UserChangePassword"),
+)
+"""The other methods that are long by nature. The last ones hash a password."""
+SEPARATOR: Final = b"\xff"
+"""Separates the host, the user and the key in a label. UTF-8 never contains it."""
+_MAX_NAME_BYTES: Final = 56
+MAX_LINES: Final = 50
+"""Lines per method, text and host that are passed to the logger in `_LINES_SECONDS`. Its rate limit is stricter."""
+_LINES_SECONDS: Final = 5.0
+
+
+def is_failure(method: str, error: StatusError) -> bool:
+    """Return whether an error is unexpected. Healthy clients of a healthy cluster get the others."""
+    if error.code is Code.DEADLINE_EXCEEDED:
+        return method not in _WAITING
+    return error.code is not Code.CANCELED and error.message != errors.Compacted.TEXT and not isinstance(error, Drained)
+
+
+def _host(context: Context) -> str:
+    client = context.request.connection.client
+    return client[0] if client else context.identity
+
+
+def client_label(context: Context) -> bytes:
+    """Return the beginning of a label: the host and the user of a call, cut to a bounded length."""
+    names = (_host(context), "" if context.caller is None else context.caller.user)
+    return b"".join([name[:_MAX_NAME_BYTES].encode(errors="replace")[:_MAX_NAME_BYTES] + SEPARATOR for name in names])
+
+
+class CallObserver:
+    """Observes the calls of one method."""
+
+    def __init__(
+        self, path: str, method: Method, samples: Samples, slow_seconds: float, last_fsync: Callable[[], float]
+    ) -> None:
+        """Prepare `ended`, which is meant for `Method.on_end`.
+
+        Args:
+            path, method: the method. The durations of its calls are measured if it has a histogram for them.
+            samples: receives the calls, and has the clock.
+            slow_seconds: the duration above which a call is logged.
+            last_fsync: returns the duration of the latest write of the log (seconds).
+        """
+        self._name = name = path.rpartition("/")[2]
+        self._durations: Histogram | None = method.calls.durations
+        self._is_observed = method.kind is not Kind.BIDI and not path.startswith("/grpc.")
+        self._is_range = name in ("Range", "RangeStream")
+        self._is_long = name in _WAITING or name in _LONG
+        self._samples = samples
+        self._slow_seconds = slow_seconds
+        self._last_fsync = last_fsync
+        self._lines: dict[tuple[str, str], int] = {}
+        self._lines_since = 0.0
+
+    def ended(self, context: Context, result: UnaryResult, size: int) -> None:
+        """Observe a call whose responses have `size` bytes. Most gets only advance a countdown."""
+        samples = self._samples
+        now = samples.clock()
+        took = now - context.phases.arrived
+        if self._durations is not None:
+            self._durations.observe(took)
+        if not self._is_observed:
+            return
+        if self._is_range:
+            self._count(samples.read_bytes, now, size, context)
+        if result is None or isinstance(result, StatusError):
+            self._failed(context, result or _cancellation(context, now), now, size)
+            return
+        if self._name == "Txn":
+            self._count_txn(context, result, now, size)
+        elif self._name == "LeaseGrant":
+            self._count(samples.grants, now, 1, context)
+        elif context.writes and self._name in _KEY_FIELDS:
+            self._count(samples.writes, now, 1, context)
+            self._count(samples.written_bytes, now, len(context.message), context)
+        if took > self._slow_seconds and not self._is_long:
+            self._log("a request took too long", context, Code.OK, now, size)
+
+    def _failed(self, context: Context, error: StatusError, now: float, size: int) -> None:
+        failed = is_failure(self._name, error)
+        if failed:
+            self._count(self._samples.failures, now, 1, context)
+        if failed and (error.code is Code.DEADLINE_EXCEEDED or error.message.startswith(errors.Timeout.TEXT)):
+            self._log("a request timed out", context, error.code, now, size)
+        elif now - context.phases.arrived > self._slow_seconds and not (self._is_long or isinstance(error, Drained)):
+            self._log("a request took too long", context, error.code, now, size)
+
+    def _count(self, sampler: Sampler, now: float, amount: int, context: Context) -> None:
+        if sampler.is_due(now, amount):
+            sampler.add(now, amount, client_label(context) + self._first_key(context))
+
+    def _first_key(self, context: Context) -> bytes:
+        if self._name == "Txn":
+            return request_keys.first_key(memoryview(context.message))
+        return request_keys.key_at(memoryview(context.message), _KEY_FIELDS.get(self._name, ()))
+
+    def _count_txn(self, context: Context, response: object, now: float, size: int) -> None:
+        """Count a transaction under a random key of the branch that has run, which gives each key its share."""
+        samples, txn, branch, writes = self._samples, memoryview(context.message), request_keys.SUCCESS, context.writes
+        # The response to a write is a list, in which `succeeded` directly follows the header.
+        if writes and isinstance(response, list) and not any(one.startswith(SUCCEEDED) for one in response[1:2]):
+            branch = request_keys.FAILURE
+            writes = bool(request_keys.operations(txn, branch, only_writes=True))
+        amounts = [(samples.writes, 1), (samples.written_bytes, len(txn))] if writes else [(samples.read_bytes, size)]
+        for sampler, amount in amounts:
+            if not sampler.is_due(now, amount):
+                continue
+            if found := request_keys.operations(txn, branch, only_writes=writes):
+                sizes = [len(request) + 1 for _, request in found] if sampler is samples.written_bytes else None
+                kind, request = samples.rng.choices(found, sizes)[0]
+                sampler.add(now, amount, client_label(context) + request_keys.operation_key(kind, request))
+            else:
+                # Without any write in its branch, it was no write after all.
+                sampler.add(now, amount, b"" if writes else client_label(context) + request_keys.first_key(txn))
+
+    def _log(self, text: str, context: Context, code: Code, now: float, size: int) -> None:
+        # Under overload every call is slow, and even a line that the logger suppresses costs half as much as a get.
+        if now - self._lines_since > _LINES_SECONDS:
+            self._lines, self._lines_since = {}, now
+        source = text, _host(context)
+        self._lines[source] = self._lines.get(source, 0) + 1
+        if self._lines[source] > MAX_LINES:
+            return
+        phases = context.phases
+        fields: dict[str, str | int] = {
+            "remote": context.peer,
+            "user": "" if context.caller is None else context.caller.user[:_MAX_NAME_BYTES],
+            "method": self._name,
+            "key": self._first_key(context).decode(errors="backslashreplace"),
+            "request-bytes": len(context.message),
+            "response-bytes": size,
+            "status": GO_NAMES[code],
+            "took": _ms(now - phases.arrived),
+            "expected-duration": _ms(self._slow_seconds),
+        }
+        if context.writes:
+            fields["queue"] = _ms((phases.submitted or now) - phases.arrived)
+            if phases.submitted:
+                fields["commit"] = _ms((phases.applying or now) - phases.submitted)
+            if phases.applying:
+                fields["apply"] = _ms(now - phases.applying)
+            fields["last-fsync"] = _ms(self._last_fsync())
+        logger.warning(text, extra={"fields": fields})
+
+
+def _cancellation(context: Context, now: float) -> StatusError:
+    """Return the status of a call that its client has left."""
+    # A client cancels at its own deadline, which is a little earlier: gRPC rounds the timeout up by as much as 1%.
+    slack = RESOLUTION_SECONDS + 0.02 * (now - context.phases.arrived)
+    return (
+        deadline_exceeded() if context.deadline is not None and now + slack >= context.deadline else errors.Canceled()
+    )
+
+
+def _ms(seconds: float) -> str:
+    # uvloop's time lags behind the clock, so a short phase can appear to be negative.
+    return f"{max(seconds, 0.0) * 1000:.1f}ms"

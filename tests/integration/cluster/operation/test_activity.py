@@ -1,0 +1,108 @@
+"""Real members report which clients cause their load, and log who made a slow call."""
+
+import base64
+import contextlib
+import http.client
+import json
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.pb.members_pb2 import Activity, RelayRequest, RelayResponse, TopRequest, TopResponse
+from raftkv.server.api.local_calls import RANGE_STREAM, RELAY, TOP
+from raftkv.testing.waiting import until
+from tests.support.programs.processes import Process, cluster, wait_log
+from tests.support.users import CHEAP, call, client_of, set_up, token_of
+
+
+def encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def post(member: Process, host: str, path: str, body: object, token: str = "") -> int:
+    """Make one call on a new connection from `host`, and return its HTTP status."""
+    connection = http.client.HTTPConnection(member.endpoint, timeout=60, source_address=(host, 0))
+    with contextlib.closing(connection):
+        connection.request("POST", f"/v3/{path}", json.dumps(body), {"Authorization": token} if token else {})
+        return connection.getresponse().status
+
+
+def unary(member: Process, path: str, request: bytes, token: str) -> bytes:
+    with grpc.insecure_channel(member.endpoint) as channel:
+        return bytes(channel.unary_unary(path)(request, timeout=60, metadata=(("token", token),)))
+
+
+def listed(response: bytes, measure: int) -> dict[tuple[str, str, bytes], float]:
+    found = TopResponse.FromString(response).activities
+    return {(one.host, one.user, one.key): one.amount for one in found if one.measure == measure}
+
+
+def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quorum(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, *CHEAP) as running:
+        member, other = running.members
+        with client_of(running) as client:
+            set_up(client)
+        root, ann = (token_of(member.endpoint, user) for user in ("root", "ann"))
+        key = encoded("/ann/pod")
+        put = {"request_put": {"key": key, "value": encoded("x" * 10_000)}}
+        create = {"compare": [{"key": key, "target": "MOD", "mod_revision": 0}], "success": [put]}
+        for _ in range(3):
+            assert post(member, "127.0.0.2", "kv/txn", create, ann) == 200
+            assert post(member, "127.0.0.3", "lease/grant", {"TTL": 600}, ann) == 200
+            assert post(member, "127.0.0.4", "kv/put", {"key": encoded("/secret")}, ann) == 403
+        assert post(member, "127.0.0.5", "kv/put", {"key": encoded("/ann/put")}, ann) == 200
+        assert post(member, "127.0.0.5", "kv/compaction", {"revision": 3}, root) == 200
+        assert post(member, "127.0.0.5", "kv/range", {"key": key, "revision": 1}, ann) == 400
+        listing = pb.RangeRequest(key=b"/ann/", range_end=b"/ann0").SerializeToString()
+        assert unary(member, RANGE_STREAM, listing, ann)
+        watch = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"/ann/watched")).SerializeToString()
+        with grpc.insecure_channel(member.endpoint) as channel:
+            method = channel.stream_stream("/etcdserverpb.Watch/Watch", None, None)
+            watching: Any = method(iter([watch] * 5), timeout=60, metadata=(("token", ann),))
+            for _ in range(5):
+                next(watching)
+            relay = RelayRequest(member_id=member.member_id, path=TOP).SerializeToString()
+            top = RelayResponse.FromString(unary(other, RELAY, relay, root)).response
+        assert listed(top, Activity.WRITES) == {
+            ("127.0.0.2", "ann", b"/ann/pod"): 1,
+            ("127.0.0.5", "ann", b"/ann/put"): 1,
+        }
+        assert 10_000 < listed(top, Activity.WRITTEN_BYTES)["127.0.0.2", "ann", b"/ann/pod"] < 10_100
+        assert 10_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/"] < 10_200
+        assert listed(top, Activity.WATCHERS) == {("127.0.0.1", "ann", b"/ann/watched"): 5}
+        assert listed(top, Activity.GRANTS) == {("127.0.0.3", "ann", b""): 3}
+        failures = {one: count for one, count in listed(top, Activity.FAILURES).items() if one[0] != "127.0.0.1"}
+        assert failures == {("127.0.0.4", "ann", b"/secret"): 3}
+
+        assert call(other.endpoint, RELAY, ann, relay)[1] == errors.PermissionDenied.TEXT
+        negative = TopRequest(seconds=-1).SerializeToString()
+        assert call(member.endpoint, TOP, root, negative)[0] is grpc.StatusCode.INVALID_ARGUMENT
+        until(lambda: not listed(unary(member, TOP, b"", root), Activity.WATCHERS), "the watchers have ended")
+        other.kill()
+        assert listed(unary(member, TOP, b"", root), Activity.GRANTS) == listed(top, Activity.GRANTS)
+
+
+def test_a_slow_call_and_one_that_times_out_are_logged_once(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, "--log-format", "json", "--warning-apply-duration", "1ns") as running:
+        member = running.leader()
+        txn = {"success": [{"request_put": {"key": encoded("/slow"), "value": encoded("hunter2")}}]}
+        assert post(member, "127.0.0.2", "kv/txn", txn) == 200
+        assert post(member, "127.0.0.2", "lease/grant", {"TTL": 600, "ID": 7}) == 200
+        assert post(member, "127.0.0.2", "lock/lock", {"name": encoded("/lock"), "lease": 7}) == 200
+        next(one for one in running.members if one is not member).kill()
+        with grpc.insecure_channel(member.endpoint) as channel, pytest.raises(grpc.RpcError):  # noqa: PT012
+            grpc.channel_ready_future(channel).result(60)
+            channel.unary_unary("/etcdserverpb.KV/Put")(pb.PutRequest(key=b"/lost").SerializeToString(), timeout=2)
+        wait_log(member, "/lost")
+        lines = [json.loads(line) for line in member.log().splitlines() if '"method"' in line]
+    slow, grant = (line for line in lines if line["remote"].startswith("127.0.0.2:"))
+    assert (slow["method"], slow["key"], slow["status"], grant["method"]) == ("Txn", "/slow", "OK", "LeaseGrant")
+    assert all({"took", "queue", "commit", "apply", "last-fsync"} <= line.keys() for line in (slow, grant))
+    [lost] = (line for line in lines if line["key"] == "/lost")
+    assert "queue" in lost
+    assert "apply" not in lost
+    assert "hunter2" not in str(lines)
