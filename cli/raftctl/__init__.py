@@ -9,8 +9,8 @@ printers        the formats of --write-out; `messages` converts the client's res
 kubernetes      stored Kubernetes objects, to and from YAML
 
 The other commands are in `txn`, `watch`, `lease`, `concurrency`, `member`, `endpoint`, `maintenance`, `access`,
-`snapshot`, `backup`, `revert`, `transfer`, `make_mirror`, `check`, `doctor`, `ls`, `history`, `du` and `console`.
-They share these helpers:
+`snapshot`, `backup`, `revert`, `transfer`, `make_mirror`, `check`, `doctor`, `ls`, `history`, `du`, `top` and
+`console`. They share these helpers:
 
 backup_listing  describes the timelines of an archive
 mirror_leases   copies and renews the leases of a mirror

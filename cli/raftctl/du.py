@@ -17,7 +17,7 @@ from raftkv import errors
 from raftkv.client import Refused
 from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.usage import DEPTH, TOP, Tally, Usage, add_history, scan
-from raftkv.tools.doctor.wording import size
+from raftkv.tools.doctor.wording import printable, size
 
 _POSITIVE = click.IntRange(min=1)
 
@@ -91,19 +91,13 @@ def _read_snapshot(tally: Tally, path: str, *, skip_hash_check: bool) -> None:
         add_history(tally, file.sizes())
 
 
-def _name(prefix: bytes) -> str:
-    """Return a key as text that is safe to print to a terminal."""
-    text = prefix.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
-    return "".join(one if one.isprintable() else "".join(f"\\x{byte:02x}" for byte in one.encode()) for one in text)
-
-
 def _row(usage: Usage, name: str, *, history: bool) -> Row:
     return size(usage.size), *([size(usage.history)] if history else []), f"{usage.keys:,}", name
 
 
 def _rows(parent: Usage, indent: str = "", *, history: bool) -> Iterator[Row]:
     for child in parent.children:
-        yield _row(child, indent + _name(child.prefix), history=history)
+        yield _row(child, indent + printable(child.prefix), history=history)
         yield from _rows(child, indent + "  ", history=history)
     if parent.omitted:
         yield _row(parent.rest(), f"{indent}({parent.omitted:,} more)", history=history)
@@ -111,7 +105,7 @@ def _rows(parent: Usage, indent: str = "", *, history: bool) -> Iterator[Row]:
 
 def _record(usage: Usage, *, history: bool) -> dict[str, object]:
     return {
-        "prefix": _name(usage.prefix),
+        "prefix": printable(usage.prefix),
         "keys": usage.keys,
         "bytes": usage.size,
         **({"history_bytes": usage.history} if history else {}),

@@ -57,6 +57,7 @@ PLACES = {
     "revert": CommandEntry("revert.command", "revert", "Put keys back as they were at an earlier revision or time."),
     "role": CommandEntry("access", "role", "Manage roles and their permissions."),
     "snapshot": CommandEntry("snapshot", "snapshot", "Save, inspect, restore and salvage snapshots."),
+    "top": CommandEntry("top", "top", "Print the clients that cause the most load, with their keys."),
     "txn": CommandEntry("txn", "txn", "Run a transaction, read from standard input."),
     "user": CommandEntry("access", "user", "Manage users and their roles."),
     "watch": CommandEntry("watch", "watch", "Print the changes of a key or a range of keys."),

@@ -2,7 +2,7 @@
 
 Subpackages:
 
-    doctor      diagnoses a running cluster (`raftctl doctor`, `raftctl du`)
+    doctor      diagnoses a running cluster (`raftctl doctor`, `raftctl du`, `raftctl top`)
     console     a browser UI for any etcd v3 cluster
     browse      lists keys as folders, and finds their history (the console, `raftctl ls`, `raftctl history`)
     salvage     saves what is intact in a damaged data directory (`raftctl snapshot salvage`)

@@ -7,7 +7,7 @@ keys       the calls that browse, edit and watch keys
 values     converts keys and values to and from text
 listings   the calls for leases, locks, users and roles
 queues     the calls for queues and schedules
-diagnosis  the calls for the Doctor and Space pages
+diagnosis  the calls for the Doctor, Top and Space pages
 static/    the page itself, beginning with main.js
 """
 
@@ -63,5 +63,5 @@ def connect(
     header = Header(client, tls, user, read_only=read_only)
     site.add_calls(header.session, header.cluster)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
-    site.add_calls(diagnosis.doctor, diagnosis.usage)
+    site.add_calls(diagnosis.doctor, diagnosis.top, diagnosis.usage)
     site.add_calls(queues.queue_names, queues.queue, queues.schedule)

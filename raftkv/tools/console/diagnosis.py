@@ -1,4 +1,4 @@
-"""The calls behind the Doctor and Space pages."""
+"""The calls behind the Doctor, Top and Space pages."""
 
 import contextlib
 import dataclasses
@@ -11,6 +11,7 @@ from raftkv.tools.console.site import Json, SiteError
 from raftkv.tools.console.values import key_bytes, key_text
 from raftkv.tools.doctor.gather import Observer
 from raftkv.tools.doctor.rules import judge
+from raftkv.tools.doctor.top import gather
 from raftkv.tools.doctor.usage import Tally, Usage, scan
 
 PROGRESS_SECONDS = 0.2
@@ -18,7 +19,7 @@ PROGRESS_SECONDS = 0.2
 
 
 class Diagnosis:
-    """Runs the analyses of `raftctl doctor` and `raftctl du` for the page. Methods may raise `ClientError`."""
+    """Runs the analyses of `raftctl doctor`, `top` and `du` for the page. Methods may raise `ClientError`."""
 
     def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
         self._client = client
@@ -27,6 +28,11 @@ class Diagnosis:
     async def doctor(self) -> Json:
         """Observe the cluster for a few seconds, and return the report of `raftctl doctor`."""
         return dataclasses.asdict(judge(await self._observer.gather()))
+
+    async def top(self, seconds: int) -> Json:
+        """Return the table of `raftctl top` for the last `seconds`."""
+        found = await gather(self._client, seconds)
+        return {"summary": found.summary(), "gaps": found.gaps(), "rows": found.rows()}
 
     async def usage(self, prefix: str) -> AsyncGenerator[Json, None]:
         """Yield the progress of `raftctl du`, and then its result.

@@ -1,18 +1,17 @@
 """Collects the facts. Members are observed concurrently, so that a hung member does not hold up the others."""
 
 import asyncio
-import contextlib
 import math
 import time
 from collections.abc import Sequence
 
 from raftkv import errors
-from raftkv.client import AsyncClient, ClientError, ClientTls, Member, NotConnected
+from raftkv.client import AsyncClient, ClientError, ClientTls, Member
 from raftkv.client._core.causes import NO_RESPONSE
-from raftkv.client._core.endpoints import HTTPS, target, with_scheme
+from raftkv.client._core.endpoints import HTTPS, with_scheme
 from raftkv.errors import NotSupportedForLearner
 from raftkv.protocol.status import Code
-from raftkv.tools.doctor import certificates, histories, pages, tls_reports, wording
+from raftkv.tools.doctor import certificates, culprits, histories, pages, tls_reports, top, wording
 from raftkv.tools.doctor.facts import (
     MIN_READS,
     NEEDS_ROOT,
@@ -24,7 +23,8 @@ from raftkv.tools.doctor.facts import (
     Sample,
 )
 from raftkv.tools.doctor.folders import read_own_files
-from raftkv.tools.doctor.relays import list_members, relayed_endpoints
+from raftkv.tools.doctor.relays import advertised_endpoint, cause, list_members, relayed_endpoints
+from raftkv.tools.doctor.rules import judge
 
 OBSERVE_SECONDS = 3.0
 """Default time for which the doctor samples the status, reads and metrics of each member."""
@@ -55,7 +55,7 @@ class Observer:
         """
         members, refusal = await self._members()
         given = self._client.endpoints
-        advertised = {member.id: self._endpoint_of(member) for member in members}
+        advertised = {member.id: advertised_endpoint(self._client, member) for member in members}
         advertised |= await relayed_endpoints(self._client, members)
         async with asyncio.TaskGroup() as group:
             endpoints = {*given, *filter(None, advertised.values())}
@@ -83,14 +83,23 @@ class Observer:
             used = {one.seen.endpoint for one in found}
             facts.stray_endpoints = [one for one in seen if one.endpoint not in used and one.id not in advertised]
         else:
-            facts.unlisted, facts.members = _cause(refusal), list(map(_unlisted, seen))
+            facts.unlisted, facts.members = cause(refusal), list(map(_unlisted, seen))
             facts.refused = isinstance(refusal, errors.AuthenticationOff) or not any(one.responds for one in seen)
             if facts.refused and not certificates.explains_refusal(facts):
                 raise refusal
         histories.separate_strangers(facts, list(observed.values()))
         serving = [] if facts.unlisted else [one.seen for one in facts.members if one.seen.serves]
         facts.unhashed = await self._hash(serving, hash_all=hash_all)
+        await self._ask_about_clients(facts)
         return facts
+
+    async def _ask_about_clients(self, facts: Facts) -> None:
+        """Fill `facts.clients` for the periods that the findings need. Members that refuse are left out."""
+        asked = [one for one in facts.members if one.seen.is_raftkv and one.seen.status]
+        for seconds in {culprits.CAUSES[one.code][0] for one in judge(facts).findings if one.code in culprits.CAUSES}:
+            calls = (top.ask(self._client, one.member, [with_scheme(one.seen.endpoint)], seconds) for one in asked)
+            answers = await asyncio.gather(*calls)
+            facts.clients[seconds] = top.merge(zip((one.member for one in asked), answers, strict=True))
 
     async def _members(self) -> tuple[list[Member], ClientError | None]:
         """Return the members, or an empty list and the error if the cluster is in no state to list them.
@@ -104,19 +113,6 @@ class Observer:
             if not passing or isinstance(error, errors.AuthFailed):
                 raise
             return [], error
-
-    def _endpoint_of(self, member: Member) -> str:
-        """Return the advertised endpoint at which to observe a member; empty if none is usable.
-
-        If all given endpoints use TLS, this one must too, so that the auth token is never sent unencrypted.
-        """
-        given, usable = self._client.endpoints, []
-        for url in member.client_urls:
-            with contextlib.suppress(ValueError):
-                usable.append(target(url))
-        if all(endpoint.startswith(HTTPS) for endpoint in given):
-            usable = [endpoint for endpoint in usable if endpoint.startswith(HTTPS)]
-        return min(usable, key=lambda endpoint: endpoint not in given, default="")
 
     async def _observe(self, endpoint: str, seconds: float) -> Observation:
         seen = Observation(endpoint)
@@ -140,7 +136,7 @@ class Observer:
             try:
                 status = await self._client.admin.status(url)
             except ClientError as error:
-                seen.error = _cause(error)
+                seen.error = cause(error)
             else:
                 seen.error = ""
                 seen.samples.append(Sample(started, time.monotonic() - started, status))
@@ -153,7 +149,7 @@ class Observer:
             try:
                 seen.reads.append(ReadProbe(await self._client.admin.health(url)))
             except ClientError as error:
-                seen.reads.append(ReadProbe(time.monotonic() - started, _cause(error)))
+                seen.reads.append(ReadProbe(time.monotonic() - started, cause(error)))
             if time.monotonic() > times[-1] and (seen.reads[-1].error or len(seen.reads) >= MIN_READS):
                 return
 
@@ -194,7 +190,7 @@ class Observer:
             except errors.PermissionDenied:
                 return NEEDS_ROOT
             except ClientError as error:
-                return f"{seen.endpoint} returned no hash: {_cause(error)}"
+                return f"{seen.endpoint} returned no hash: {cause(error)}"
             return ""
 
         return next(filter(None, await asyncio.gather(*map(ask, serving))), "")
@@ -225,12 +221,6 @@ def _unlisted(seen: Observation) -> MemberFacts:
 
 def _without_endpoint(member: Member) -> Observation:
     return Observation("", "it advertises no client URL that can be used" if member.client_urls else "")
-
-
-def _cause(error: ClientError) -> str:
-    if isinstance(error, NotConnected) and error.causes:
-        return next(iter(error.causes.values()))
-    return NO_RESPONSE if error.code is Code.DEADLINE_EXCEEDED else error.message
 
 
 async def _sleep_until(due: float) -> float:

@@ -7,14 +7,19 @@ valid as the `endpoint` of a call that asks about one member.
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Coroutine, Iterable, Sequence
+from typing import TypeVar, cast
 
-from raftkv.client import AsyncClient, ClientError, Member
+from raftkv.client import AsyncClient, ClientError, Member, NotConnected
 from raftkv.client._core import endpoints
+from raftkv.client._core.causes import NO_RESPONSE
 from raftkv.client._core.relay import RELAY
 from raftkv.errors import NotSupportedForLearner
 from raftkv.pb.members_pb2 import RelayRequest, RelayResponse
 from raftkv.pb.rpc_pb2 import MemberListResponse
+from raftkv.protocol.status import Code
+
+T = TypeVar("T")
 
 
 async def list_members(client: AsyncClient) -> list[Member]:
@@ -43,18 +48,50 @@ def _has_socket(member: Member) -> bool:
     return any(url.startswith("unix:") for url in member.client_urls)
 
 
+def advertised_endpoint(client: AsyncClient, member: Member) -> str:
+    """Return the advertised endpoint at which to ask a member; empty if none is usable.
+
+    If all given endpoints use TLS, this one must too, so that the auth token is never sent unencrypted.
+    """
+    given, usable = client.endpoints, []
+    for url in member.client_urls:
+        with contextlib.suppress(ValueError):
+            usable.append(endpoints.target(url))
+    if all(endpoint.startswith(endpoints.HTTPS) for endpoint in given):
+        usable = [endpoint for endpoint in usable if endpoint.startswith(endpoints.HTTPS)]
+    return min(usable, key=lambda endpoint: endpoint not in given, default="")
+
+
 async def relayed_endpoints(client: AsyncClient, members: Sequence[Member]) -> dict[int, str]:
     """Return an endpoint, by ID, for each member that advertises a Unix socket or the loopback URL of another member.
 
     The result is empty if no endpoint of the client can relay calls, as with etcd.
     """
+    return await _through_relay(client, _hidden(members))
+
+
+async def routes(client: AsyncClient, members: Sequence[Member]) -> dict[int, list[str]]:
+    """Return the URLs of each member, by ID: its own unless that is hidden, and then one through a given endpoint."""
+    hidden, relayed = _hidden(members), await _through_relay(client, members)
+    found = {}
+    for member in members:
+        own = "" if member in hidden else advertised_endpoint(client, member)
+        urls = (own and endpoints.with_scheme(own), relayed.get(member.id))
+        found[member.id] = list(dict.fromkeys(filter(None, urls)))
+    return found
+
+
+def _hidden(members: Sequence[Member]) -> list[Member]:
     misleading = with_shared_loopback_url(members)
-    hidden = [member.id for member in members if _has_socket(member) or member in misleading]
-    if not hidden or not (found := await _first_relay(client)):
+    return [member for member in members if _has_socket(member) or member in misleading]
+
+
+async def _through_relay(client: AsyncClient, members: Sequence[Member]) -> dict[int, str]:
+    if not members or not (found := await _first_relay(client)):
         return {}
     url, answer = found
     own = answer.header.member_id
-    return {member: url if member == own else f"{url}{endpoints.RELAY_MARK}{member:x}" for member in hidden}
+    return {one.id: url if one.id == own else f"{url}{endpoints.RELAY_MARK}{one.id:x}" for one in members}
 
 
 async def _first_relay(client: AsyncClient) -> tuple[str, RelayResponse] | None:
@@ -63,13 +100,26 @@ async def _first_relay(client: AsyncClient) -> tuple[str, RelayResponse] | None:
     async def ask(url: str) -> tuple[str, RelayResponse]:
         return url, await client.call(RELAY, RelayRequest(), endpoint=url)
 
-    tasks = [asyncio.create_task(ask(endpoints.with_scheme(target))) for target in client.endpoints]
+    found = await first_success(ask(endpoints.with_scheme(target)) for target in client.endpoints)
+    return None if isinstance(found, ClientError) else found
+
+
+async def first_success(calls: Iterable[Coroutine[None, None, T]]) -> T | ClientError:
+    """Run one or more calls concurrently. Return the earliest result or, if all fail, the error of the first call."""
+    tasks = [asyncio.create_task(call) for call in calls]
     try:
         for answer in asyncio.as_completed(tasks):
             with contextlib.suppress(ClientError):
                 return await answer
-        return None
+        return cast(ClientError, tasks[0].exception())
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def cause(error: ClientError) -> str:
+    """Return why a call to one endpoint has failed."""
+    if isinstance(error, NotConnected) and error.causes:
+        return next(iter(error.causes.values()))
+    return NO_RESPONSE if error.code is Code.DEADLINE_EXCEEDED else error.message

@@ -1,4 +1,4 @@
-"""Numbers and lists as they appear in sentences."""
+"""Numbers, lists and keys as they appear in sentences."""
 
 from collections.abc import Iterable
 
@@ -42,3 +42,9 @@ def listed(words: Iterable[str]) -> str:
     """
     *others, last = words
     return f"{', '.join(others)} and {last}" if others else last
+
+
+def printable(key: bytes) -> str:
+    """Return a key as text that is safe to print to a terminal."""
+    text = key.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
+    return "".join(one if one.isprintable() else "".join(f"\\x{byte:02x}" for byte in one.encode()) for one in text)

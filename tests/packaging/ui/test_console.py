@@ -387,6 +387,23 @@ def test_the_doctor_shows_a_problem_with_its_remedy(page: Page, client: Client, 
 
 
 @one_server
+def test_top_names_a_client_and_escapes_its_key(page: Page, client: Client, url: str) -> None:
+    # Several watchers, so that those of earlier tests cannot displace them.
+    with contextlib.ExitStack() as stack:
+        for _ in range(20):
+            stack.enter_context(client.watch(b"<img src=x>\x1b\xff" + b"k" * 100))
+        page.goto(url)
+        named(page, "link", "Top").click()
+        row = page.get_by_role("row").filter(has=named(page, "cell", "watchers"))
+        expect(row).to_contain_text(re.compile(r"127\.0\.0\.1-<img src=x>\\x1b\\xffkkk"))
+        expect(page.get_by_text("Clients of 1 member in the last")).to_be_visible()
+        check_usable(page)
+    named(page, "link", "1 hour").click()
+    expect(named(page, "link", "5 minutes")).to_be_visible()
+    expect(page.get_by_role("alert")).to_be_empty()
+
+
+@one_server
 def test_space_is_measured_on_request_and_by_folder(page: Page, client: Client, url: str) -> None:
     put_all(client, [("a/b/c/1", bytes(93)), ("a/b/c/2", bytes(93)), ("z", bytes(49))])
     page.goto(url + "#space")

@@ -62,11 +62,16 @@ def header_block(endpoint: str, path: str, *metadata: tuple[str, str]) -> bytes:
 
 
 class Connection:
-    """A connection to a member, for the methods with these paths. Errors of the socket are not caught."""
+    """A connection to a member, for the methods with these paths. Errors of the socket are not caught.
 
-    def __init__(self, endpoint: str, *paths: str) -> None:
+    It comes from the address `source`, if that is given, and sends `token` with each call.
+    """
+
+    def __init__(self, endpoint: str, *paths: str, source: str = "", token: str = "") -> None:
         host, _, port = endpoint.partition("://")[2].rpartition(":")
-        self.socket = socket.create_connection((host, int(port)), timeout=30.0)
+        self.socket = socket.create_connection(
+            (host, int(port)), timeout=30.0, source_address=(source, 0) if source else None
+        )
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if uses_tls(endpoint):
             # Like h2load, this client does not verify the server.
@@ -74,7 +79,8 @@ class Connection:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             context.set_alpn_protocols(["h2"])
             self.socket = context.wrap_socket(self.socket)
-        self._blocks = [header_block(endpoint, path) for path in paths]
+        metadata = [("token", token)] if token else []
+        self._blocks = [header_block(endpoint, path, *metadata) for path in paths]
         self._window = WINDOW_DEFAULT
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._next_stream = 1

@@ -8,10 +8,12 @@ import { leasesPage } from "./leases.js";
 import { overviewPage } from "./overview.js";
 import { queuesPage } from "./queues.js";
 import { spacePage } from "./space.js";
+import { topPage } from "./top.js";
 
 export const consolePages = {
   overview: { title: "Overview", create: overviewPage },
   doctor: { title: "Doctor", create: doctorPage },
+  top: { title: "Top", create: topPage },
   keys: { title: "Keys", create: keysPage },
   space: { title: "Space", create: spacePage },
   changes: { title: "Changes", create: changesPage },

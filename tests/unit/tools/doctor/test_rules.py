@@ -21,6 +21,7 @@ from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.rules import judge
 from raftkv.tools.doctor.tls_reports import Answer
+from raftkv.tools.doctor.top import Load, Top
 from tests.support.paths import ROOT
 from tests.support.remedies import remedies_in
 from tests.unit.tools.doctor.followed import CODES, followed
@@ -848,3 +849,19 @@ def test_members_that_are_down_or_cut_off_say_nothing_about_the_backup(world: He
     assert world.found() == ["warning isolated m3"]
     world.kill(3)
     assert world.found() == ["warning down m3"]
+
+
+@pytest.mark.parametrize(("rate", "share", "named"), [(1 << 20, 0.9, True), (1 << 20, 0.5, False), (100, 1.0, False)])
+def test_only_a_client_with_most_of_a_real_load_is_named(
+    world: HealthyCluster, rate: float, share: float, named: bool
+) -> None:
+    world.syncs(2, [], [0.3] * 8)
+    (plain,) = world.findings()
+    loads = {"written": [Load("10.0.0.7", "ann", "/a/", rate, share)], "writes": []}
+    world.others["clients"] = {60: Top(60, {}, {}, loads)}
+    (found,) = world.findings()
+    added = [
+        "The client 10.0.0.7 (user ann) caused 90% of the bytes written in the last 60 s: ~1.0 MiB/s, mostly at /a/.",
+        "`raftctl top --since 1m` lists the other clients.",
+    ]
+    assert found == replace(plain, evidence=plain.evidence + added * named)

@@ -1,0 +1,129 @@
+"""top: the clients that cause the most load."""
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from raftctl.failure import BAD_ARGUMENTS, Failure
+from raftctl.flags import DURATION, Command
+from raftctl.printers import write_line
+from raftctl.printers.columns import columns
+from raftctl.progress import waiting
+from raftctl.session import session
+from raftkv.client import ClientError
+from raftkv.tools.doctor.relays import cause
+from raftkv.tools.doctor.top import HEADINGS, LIMIT, MAX_SECONDS, SECONDS, Top, gather
+from raftkv.tools.doctor.wording import printable
+
+if TYPE_CHECKING:
+    from rich.console import Console, Group
+
+REFRESH_SECONDS = 2.0
+_CELL_CHARACTERS = 60
+"""Longest key or user name in a terminal. A longer one could push the other measures off the screen."""
+
+
+@click.command("top", cls=Command)
+@click.option(
+    "--since",
+    type=DURATION,
+    default=f"{SECONDS // 60}m",
+    metavar="DURATION",
+    show_default=True,
+    help="Period over which the rates are averaged, up to 1h.",
+)
+@click.option(
+    "--limit", type=click.IntRange(min=1), default=LIMIT, metavar="N", help=f"Clients per measure.  [default: {LIMIT}]"
+)
+def top(*, since: float, limit: int) -> None:
+    """Print the clients that cause the most load, with their keys.
+
+    A client is a host and a user. Behind a proxy, the host is the proxy's. Each row shows the client's share of the
+    measure, and the key or the prefix that explains most of its load.
+
+    \b
+      writes     successful calls that put or delete keys
+      written    bytes of those calls
+      read       bytes of the responses to reads
+      watchers   watchers that exist now
+      grants     granted leases
+      failures   calls that failed with an unexpected error
+
+    Watchers are counted. The rates are estimated from samples, so small ones are rough. Each member remembers the last
+    hour, but nothing from before its start. Members that cannot be reached are named below the table.
+
+    In a terminal, the table is refreshed until Ctrl-C. It is printed once into a pipe, or with -w. The command needs
+    raftkv and, with authentication, the role root.
+
+    \b
+    Examples:
+      raftctl top
+      raftctl top --since 10m --limit 10 --user root
+      raftctl top -w json | jq -r '.measures.writes[0].host'
+    """
+    session().printer("simple", "json")
+    if not 1 <= since <= MAX_SECONDS:
+        raise Failure(f"--since {since:g}s is out of range: give 1s to 1h, which members remember", BAD_ARGUMENTS)
+    client = session().async_client()
+    refreshes = sys.stdout.isatty() and not session().is_set("write-out") and os.environ.get("TERM") != "dumb"
+
+    async def run() -> None:
+        async with client:
+            with waiting("asking the members"):
+                found = await gather(client, since, limit)
+            if refreshes:
+                await _refresh(found, partial(gather, client, since, limit))
+            elif session().form == "json":
+                measures = {name: [one._asdict() for one in loads] for name, loads in found.measures.items()}
+                write_line(json.dumps(found._asdict() | {"measures": measures}))
+            else:
+                write_line("\n".join([*columns([HEADINGS, *found.rows()], "<>><<<"), found.summary(), *found.gaps()]))
+
+    asyncio.run(run())
+
+
+async def _refresh(found: Top, ask: Callable[[], Awaitable[Top]]) -> None:
+    """Redraw the table until the task is cancelled. The last one stays on the screen."""
+    # Imported here because it would slow down scripts.
+    from rich.live import Live
+
+    problems: list[str] = []
+    with Live(auto_refresh=False) as live:
+        # rich hides the cursor, which would stay hidden if the command is killed or suspended.
+        live.console.show_cursor()
+        while True:
+            live.update(_screen(live.console, found, problems), refresh=True)
+            await asyncio.sleep(REFRESH_SECONDS)
+            try:
+                found, problems = await ask(), []
+            except ClientError as error:
+                problems = [f"This table is out of date: {printable(cause(error).encode())}."]
+
+
+def _screen(console: "Console", found: Top, problems: list[str]) -> "Group":
+    """Return the table with as many clients as fit on the screen. Long keys and user names wrap in their columns."""
+    from rich.console import Group
+    from rich.table import Table
+    from rich.text import Text
+
+    warnings = [Text(line, "yellow") for line in (*found.gaps(), *problems)]
+    for limit in range(min(console.height, max(1, *map(len, found.measures.values()))), 0, -1):
+        table = Table(box=None, pad_edge=False)
+        for number, heading in enumerate(HEADINGS):
+            table.add_column(
+                heading, justify="right" if number in (1, 2) else "left", no_wrap=number < 3, overflow="fold"
+            )
+        for row in found.rows(limit):
+            cells = (cell if len(cell) <= _CELL_CHARACTERS else f"{cell[: _CELL_CHARACTERS - 3]}..." for cell in row)
+            # Unlike a string, a `Text` is not parsed as markup.
+            table.add_row(*map(Text, cells), style="" if row[0] else "dim")
+        screen = Group(table, Text(found.summary()), *warnings)
+        if len(console.render_lines(screen)) < console.height:
+            break
+    return screen

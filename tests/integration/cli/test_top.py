@@ -1,0 +1,150 @@
+"""`raftctl top` with real members, and the clients that `raftctl doctor` names."""
+
+import json
+import os
+import pty
+import select
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.testing import until
+from tests.support.incident import FIVE, LEAKED_WATCHERS, Host, Incident
+from tests.support.paths import ROOT
+from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, Cluster, cluster, free_ports
+from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
+from tests.support.programs.servers import ETCD, serve
+from tests.support.programs.zygote import raftctl
+from tests.support.remedies import doctor
+from tests.support.terminal import CURSOR_UP, TERMINAL
+from tests.support.users import PASSWORD, set_up
+
+AS_ROOT = f"--user=root:{PASSWORD}"
+
+
+def top(endpoints: str, *flags: str) -> dict[str, Any]:
+    done = raftctl("top", "--endpoints", endpoints, "--since=1h", "-w", "json", *flags)
+    assert done.status == 0, done.stderr
+    found: dict[str, Any] = json.loads(done.stdout)
+    return found
+
+
+def first_hosts(found: dict[str, Any]) -> dict[str, Host]:
+    firsts = {measure: loads[0] for measure, loads in found["measures"].items() if loads}
+    return {measure: Host(one["host"], one["user"], one["prefix"]) for measure, one in firsts.items()}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only on Linux are all of 127.0.0.0/8 local")
+def test_each_culprit_of_an_incident_is_named_first(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3) as members:
+        incident = Incident(members, 1, [*FIVE, "failures"])
+        culprits, (given, _, lost) = incident.culprits, members.members
+        with incident.watching():
+            incident.load()
+            found = top(given.endpoint, AS_ROOT, *LONG_TIMEOUTS)
+            table = raftctl(
+                "top", "--endpoints", given.endpoint, AS_ROOT, "--since=10m", *LONG_TIMEOUTS
+            ).stdout.decode()
+        assert (first_hosts(found), found["unreached"]) == (culprits, {})
+        assert found["measures"]["watchers"][0]["amount"] == 3 * LEAKED_WATCHERS
+        rows = {line.split()[0]: line.split() for line in table.splitlines()}
+        for measure, host in culprits.items():
+            assert rows[measure][-3:] == [host.address, host.user, host.prefix or "-"]
+            assert rows[measure][1].startswith("~") == (measure != "watchers")
+        assert len(table.splitlines()) < 24
+        assert " ".join(rows["MEASURE"]) in " ".join((ROOT / "README.md").read_text().split())
+
+        # All hosts have disconnected. Only their watchers are gone with them.
+        del culprits["watchers"]
+        until(lambda: first_hosts(top(given.endpoint, AS_ROOT, *LONG_TIMEOUTS)) == culprits, "only the past remains")
+
+        for flags in ([], [f"--user={culprits['writes'].user}:{PASSWORD}"]):
+            denied = raftctl("top", "--endpoints", given.endpoint, *flags, *LONG_TIMEOUTS)
+            assert (denied.status, "top needs the role root" in denied.stderr) == (1, True)
+
+        lost.kill()
+
+        def without_one_member() -> bool:
+            done = raftctl(
+                "top", "--endpoints", given.endpoint, AS_ROOT, "--since=1h", "-wjson", "--command-timeout=2s"
+            )
+            found.update(json.loads(done.stdout or "{}"))
+            return list(found["unreached"]) == [lost.name]
+
+        until(without_one_member, "only the killed member is missing", START_SECONDS)
+        assert first_hosts(found) == culprits
+
+
+def test_the_doctor_names_the_client_that_fills_the_quota_only_to_root(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, f"--quota-backend-bytes={32 << 20}") as members, members.client() as client:
+        for _ in range(54):
+            client.put("/ann/hot", os.urandom(1 << 19))
+        set_up(client)
+
+        def findings(user: str) -> list[dict[str, Any]]:
+            report = doctor(members.endpoints, f"--user={user}:{PASSWORD}", "--observe=1s", *LONG_TIMEOUTS)
+            return [one for one in report["findings"] if one["code"] == "quota"]
+
+        until(lambda: findings("ann"), "the store is nearly full")
+        (plain,), (named,) = findings("ann"), findings("root")
+    assert (len(plain["evidence"]), len(named["evidence"])) == (1, 3)
+    assert named["evidence"][1].startswith("The client 127.0.0.1 caused 100% of the bytes written in the last ")
+    assert named["evidence"][1].endswith("/s, mostly at /ann/hot.")
+
+
+def test_a_member_whose_url_does_not_work_is_reached_through_another(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, *STABLE_LEADER) as members:
+        given, closed, misleading = members.members
+        closed.set_flag("--advertise-client-urls", f"http://127.0.0.1:{free_ports(1)[0]}")
+        misleading.set_flag("--advertise-client-urls", f"http://localhost:{given.endpoint.rpartition(':')[2]}")
+        members.start()
+        with closed.client() as one, misleading.client() as two, one.watch("k"), two.watch("k"), two.watch("k"):
+
+            def counts_all() -> bool:
+                found = top(given.endpoint, *LONG_TIMEOUTS)
+                return len(found["members"]) == 3 and [load["amount"] for load in found["measures"]["watchers"]] == [3]
+
+            until(counts_all, "the watchers of both members are counted once")
+
+
+def test_a_terminal_is_refreshed_until_ctrl_c(tmp_path: Path) -> None:
+    ours, theirs = pty.openpty()
+    shown = bytearray()
+
+    def shows(text: bytes) -> bool:
+        while select.select([ours], [], [], 0)[0]:
+            shown.extend(os.read(ours, 65536))
+        return text in shown
+
+    with cluster(tmp_path, 1) as members, members.client() as client, open(ours), open(theirs):
+        command = [sys.executable, "-m", "raftctl", "top", "--endpoints", members.endpoints]
+        variables = environment(**TERMINAL, LINES="24", RAFTCTL_COMMAND_TIMEOUT="60s")
+        with subprocess.Popen(command, stdout=theirs, stderr=subprocess.PIPE, env=variables) as process:
+            try:
+                until(lambda: shows(b"marks an estimate"), "the first table is shown", START_SECONDS)
+                with client.watch(b"evil\x1b[2J"):
+                    until(lambda: shows(rb"evil\x1b[2J"), "a later table has the watcher", START_SECONDS)
+                process.send_signal(signal.SIGINT)
+                assert (process.communicate(timeout=START_SECONDS)[1], process.returncode) == (b"", -signal.SIGINT)
+            finally:
+                process.kill()
+        # It redraws in place, and never clears the screen.
+        assert (shows(CURSOR_UP.encode()), shows(b"\x1b[2J")) == (True, False)
+        assert shown.rfind(b"\x1b[?25h") > shown.rfind(b"\x1b[?25l")
+
+
+@pytest.mark.parametrize("kind", [ETCD])
+def test_on_etcd_it_says_that_it_needs_raftkv(kind: str, tmp_path: Path) -> None:
+    with serve(kind, tmp_path) as endpoint:
+        done = raftctl("top", "--endpoints", endpoint, *LONG_TIMEOUTS)
+    assert (done.status, done.stderr.startswith("Error: top needs raftkv: ")) == (1, True)
+
+
+@pytest.mark.parametrize("since", ["0s", "-1m", "61m"])
+def test_a_period_that_members_do_not_remember_is_refused(since: str) -> None:
+    done = raftctl("top", f"--since={since}")
+    assert (done.status, "give 1s to 1h" in done.stderr) == (128, True)
