@@ -69,7 +69,7 @@ def top(*, since: float, limit: int) -> None:
     """
     session().printer("simple", "json")
     if not 1 <= since <= MAX_SECONDS:
-        raise Failure(f"--since {since:g}s is out of range: give 1s to 1h, which members remember", BAD_ARGUMENTS)
+        raise Failure(f"--since {since:g}s is out of range: give a duration from 1s to 1h", BAD_ARGUMENTS)
     client = session().async_client()
     refreshes = sys.stdout.isatty() and not session().is_set("write-out") and os.environ.get("TERM") != "dumb"
 

@@ -151,6 +151,144 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvStalledDisk", instance="a"}', value: 1}
 
+  - name: 6% of a method fail, but 4%, a burst, and one failure a minute are quiet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'grpc_server_handled_total{job="raftkv-6", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OK"}', values: 0+94x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-6", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="ResourceExhausted"}', values: 0+6x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-6", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OK"}', values: 0+10000x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-4", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="OK"}', values: 0+96x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-4", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}', values: 0+4x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-burst", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}', values: 0 0 500 1000x17}
+      - {series: 'grpc_server_handled_total{job="raftkv-idle", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}', values: 0+1x20}
+    promql_expr_test:
+      - expr: &ever count by (alertname, job) (last_over_time(ALERTS{alertstate="firing"}[1d]))
+        eval_time: 5m
+        exp_samples: []
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-6"}', value: 1}
+
+  - name: expected errors are quiet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OutOfRange"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="Unauthenticated"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Lease", grpc_method="LeaseRevoke", grpc_code="NotFound"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Lease", grpc_method="LeaseGrant", grpc_code="FailedPrecondition"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Lease", grpc_method="LeaseKeepAlive", grpc_code="Unavailable"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Watch", grpc_method="Watch", grpc_code="Unavailable"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="v3lockpb.Lock", grpc_method="Lock", grpc_code="DeadlineExceeded"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="v3electionpb.Election", grpc_method="Campaign", grpc_code="DeadlineExceeded"}', values: 0+100x20}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples: []
+
+  - name: drained calls fail only if all members drain
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'grpc_server_handled_total{job="raftkv-one", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}', values: 0+100x20}
+      - {series: 'raftkv_drained_calls_total{job="raftkv-one", instance="a"}', values: 0+100x20}
+      - {series: 'raftkv_draining_clients{job="raftkv-one", instance="a"}', values: 1x20}
+      - {series: 'raftkv_draining_clients{job="raftkv-one", instance="b"}', values: 0x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-all", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}', values: 0+100x20}
+      - {series: 'raftkv_drained_calls_total{job="raftkv-all", instance="a"}', values: 0+100x20}
+      - {series: 'raftkv_draining_clients{job="raftkv-all", instance="a"}', values: 1x20}
+      - {series: 'raftkv_draining_clients{job="raftkv-all", instance="b"}', values: 1x20}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-all"}', value: 1}
+
+  - name: reads that time out fail, and drained calls hide no other failures
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'grpc_server_handled_total{job="raftkv-late", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="Canceled"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-other", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}', values: 0+3000x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-other", instance="b", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="ResourceExhausted"}', values: 0+100x20}
+      - {series: 'raftkv_drained_calls_total{job="raftkv-other", instance="a"}', values: 0+3000x20}
+      - {series: 'raftkv_draining_clients{job="raftkv-other", instance="b"}', values: 0x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-same", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="PermissionDenied"}', values: 0+1000x20}
+      - {series: 'raftkv_drained_calls_total{job="raftkv-same", instance="a"}', values: 0+1x20}
+      - {series: 'raftkv_draining_clients{job="raftkv-same", instance="b"}', values: 0x20}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-late"}', value: 1}
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-other"}', value: 1}
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-same"}', value: 1}
+
+  - name: most writes are slow, but some slow writes and slow reads are quiet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-most", instance="a", type="Txn", le="0.064"}', values: 0+40x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-most", instance="a", type="Txn", le="0.128"}', values: 0+40x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-most", instance="a", type="Txn", le="0.256"}', values: 0+100x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-most", instance="a", type="Txn", le="+Inf"}', values: 0+100x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-some", instance="a", type="Txn", le="0.064"}', values: 0+60x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-some", instance="a", type="Txn", le="0.128"}', values: 0+60x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-some", instance="a", type="Txn", le="0.256"}', values: 0+100x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-some", instance="a", type="Txn", le="+Inf"}', values: 0+100x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-reads", instance="a", type="Range", le="0.064"}', values: 0x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-reads", instance="a", type="Range", le="0.128"}', values: 0x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-reads", instance="a", type="Range", le="0.256"}', values: 0+100x20}
+      - {series: 'etcd_server_request_duration_seconds_bucket{job="raftkv-reads", instance="a", type="Range", le="+Inf"}', values: 0+100x20}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 5m
+        exp_samples: []
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RaftkvSlowWrites", job="raftkv-most"}', value: 1}
+
+  - name: after a calm hour, the quota fills in 30 minutes or in four hours
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x180}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv-30m", instance="a"}', values: 0x59 0+80x22}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv-30m", instance="a"}', values: 2400x180}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv-4h", instance="a"}', values: 0x59 0+10x70}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv-4h", instance="a"}', values: 2400x180}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 72m
+        exp_samples:
+          - {labels: '{alertname="RaftkvQuotaFilling", job="raftkv-30m"}', value: 1}
+      - expr: *ever
+        eval_time: 120m
+        exp_samples:
+          - {labels: '{alertname="RaftkvQuotaFilling", job="raftkv-30m"}', value: 1}
+          - {labels: '{alertname="RaftkvQuotaFilling", job="raftkv-4h"}', value: 1}
+
+  - name: hourly compaction with varying peaks, an import, a new cluster, slow growth and no quota are quiet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x180}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv-hourly", instance="a"}', values: 700+12x59 700+14x59 800+11x59}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv-hourly", instance="a"}', values: 2400x180}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv-import", instance="a"}', values: 100x59 1500+1x120}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv-import", instance="a"}', values: 2400x180}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv-new", instance="a"}', values: 0+12x10 120x170}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv-new", instance="a"}', values: 2400x180}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv-slow", instance="a"}', values: 0+3x180}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv-slow", instance="a"}', values: 2400x180}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv-unlimited", instance="a"}', values: 0+80x180}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv-unlimited", instance="a"}', values: '-1+0x180'}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 180m
+        exp_samples: []
+
   - name: 79% of the quota, 81%, and no quota
     interval: 1m
     input_series:

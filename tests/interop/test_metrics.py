@@ -319,8 +319,10 @@ def test_watches_and_leases_are_counted(member: Process) -> None:
     sent = "grpc_server_msg_sent_total Watch"
     assert (during[sent] - before[sent], after[sent] - before[sent]) == (2, 3)
     granted = json.loads(post(member, "/v3/lease/grant", b'{"TTL":"60"}'))
+    assert values(scrape(member.endpoint))["raftkv_leases"] == before["raftkv_leases"] + 1
     post(member, "/v3/lease/revoke", b'{"ID":"%s"}' % granted["ID"].encode())
     end = values(scrape(member.endpoint))
+    assert end["raftkv_leases"] == before["raftkv_leases"]
     ttl = "etcd_debugging_lease_ttl_total_bucket"
     assert [end[f"{ttl} {bound}"] - before[f"{ttl} {bound}"] for bound in ("32", "64", "+Inf")] == [0, 1, 1]
     for name in ("granted", "revoked"):

@@ -33,6 +33,8 @@ _LONG: Final = (
     *("Authenticate", "UserAdd", "UserChangePassword"),
 )
 """The other methods that are long by nature. The last ones hash a password."""
+_EXPECTED: Final = (Code.CANCELED, Code.NOT_FOUND, Code.FAILED_PRECONDITION)
+"""The codes of normal work, such as the revocation of a lease that has expired."""
 SEPARATOR: Final = b"\xff"
 """Separates the host, the user and the key in a label. UTF-8 never contains it."""
 _MAX_NAME_BYTES: Final = 56
@@ -45,7 +47,7 @@ def is_failure(method: str, error: StatusError) -> bool:
     """Return whether an error is unexpected. Healthy clients of a healthy cluster get the others."""
     if error.code is Code.DEADLINE_EXCEEDED:
         return method not in _WAITING
-    return error.code is not Code.CANCELED and error.message != errors.Compacted.TEXT and not isinstance(error, Drained)
+    return error.code not in _EXPECTED and error.message != errors.Compacted.TEXT and not isinstance(error, Drained)
 
 
 def _host(context: Context) -> str:

@@ -224,14 +224,14 @@ class Metrics:
         yield histogram(f"{prefix}_total_duration_milliseconds", "Durations of whole compactions.", totals)
 
     def _watches_and_leases(self) -> Iterator[str]:
-        watches = self._components.api.hub.count()
+        watches, timings = self._components.api.hub.count(), self._components.timings
         leases, stored = self._components.api.leases, self._components.state.leases
         yield gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", watches.streams)
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watches.watchers)
         yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Unsynced watchers.", watches.unsynced)
         yield counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", watches.events)
-        ttls = self._components.timings.lease_ttl
-        yield histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", ttls)
+        yield gauge("raftkv_leases", "Number of leases.", len(self._components.state.store.leases))
+        yield histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", timings.lease_ttl)
         yield counter("etcd_debugging_lease_granted_total", "Granted leases.", stored.granted_here)
         yield counter("etcd_debugging_lease_revoked_total", "Revoked leases.", stored.revoked_here)
         yield counter("etcd_debugging_lease_renewed_total", "Renewals granted as the leader.", leases.renewed)

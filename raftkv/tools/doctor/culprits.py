@@ -37,5 +37,6 @@ def with_culprits(facts: Facts, finding: Finding) -> Finding:
                 evidence.append(f"The client {client} caused {one.share:.0%} of the {noun} {when}: {load}.")
     if not evidence:
         return finding
+    evidence += top.gaps()
     evidence.append(f"`raftctl top --since {seconds // 60}m` lists the other clients.")
     return replace(finding, evidence=[*finding.evidence, *evidence])

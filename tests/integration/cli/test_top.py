@@ -40,9 +40,10 @@ def first_hosts(found: dict[str, Any]) -> dict[str, Host]:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only on Linux are all of 127.0.0.0/8 local")
 def test_each_culprit_of_an_incident_is_named_first(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3) as members:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as members:
+        given, lost = members.serving_members(members.leader())
         incident = Incident(members, 1, [*FIVE, "failures"])
-        culprits, (given, _, lost) = incident.culprits, members.members
+        culprits = incident.culprits
         with incident.watching():
             incident.load()
             found = top(given.endpoint, AS_ROOT, *LONG_TIMEOUTS)
@@ -147,4 +148,4 @@ def test_on_etcd_it_says_that_it_needs_raftkv(kind: str, tmp_path: Path) -> None
 @pytest.mark.parametrize("since", ["0s", "-1m", "61m"])
 def test_a_period_that_members_do_not_remember_is_refused(since: str) -> None:
     done = raftctl("top", f"--since={since}")
-    assert (done.status, "give 1s to 1h" in done.stderr) == (128, True)
+    assert (done.status, "from 1s to 1h" in done.stderr) == (128, True)

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import re
-import shutil
 import subprocess
 import urllib.parse
 import urllib.request
@@ -20,17 +19,12 @@ from raftkv.supervision.program import spawn
 from raftkv.testing import until
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, HISTORY
 from raftkv.transport.peer.paths import DESCRIBE
+from tests.packaging.deploy.alert_rules import PROMETHEUS, PROMTOOL, RULES, needs_prometheus
 from tests.support.certificates import Authority
 from tests.support.paths import ROOT
-from tests.support.programs.etcd_build import CACHE
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
 
-PROMETHEUS, PROMTOOL = (
-    shutil.which(name, path=CACHE / "prometheus/usr/bin") or shutil.which(name) for name in ("prometheus", "promtool")
-)
-needs_prometheus = pytest.mark.skipif(not (PROMETHEUS and PROMTOOL), reason="prometheus or promtool is not installed")
 DIRECTORY = ROOT / "deploy/prometheus"
-RULES = yaml.safe_load((ROOT / "deploy/helm/raftkv/files/alerts.yml").read_text())["groups"][0]["rules"]
 Query = Callable[[str], list[dict[str, str]]]
 
 
@@ -98,7 +92,7 @@ def prometheus(directory: Path, targets: list[str]) -> Iterator[Query]:
 @needs_prometheus
 def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
     # The disk of a busy machine may really be slow.
-    ignored = ["RaftkvSlowDisk"]
+    ignored = ["RaftkvSlowDisk", "RaftkvSlowWrites"]
 
     def expect(*wanted: tuple[str, str]) -> None:
         def firing() -> set[tuple[str, str]]:

@@ -69,6 +69,45 @@ groups:
           summary: "{{ $labels.job }} has had four or more leaders in 15 minutes."
           runbook: docs/guides/runbook.md#frequent-elections
 
+      # Each method counts separately, so that gets cannot hide failing puts. Watches, keep-alives and locks are left
+      # out, because they wait until they are ended. The ignored codes are part of normal work, such as a compacted
+      # revision or an expired lease or token. Canceled counts, because clients cancel their calls at the deadline.
+      # A drained call is repeated on another member, unless all members drain.
+      - alert: RaftkvCallsFailing
+        expr: |
+          (sum by (job, grpc_method) (
+            increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_service=~"etcdserverpb.(KV|Lease|Auth)", grpc_method!="LeaseKeepAlive", grpc_code!~"OK|OutOfRange|NotFound|FailedPrecondition|Unauthenticated"}[3m])
+            unless (
+              grpc_server_handled_total{job=~".*raftkv.*", grpc_code="Unavailable"}
+              and on (job, instance) increase(raftkv_drained_calls_total{job=~".*raftkv.*"}[3m]) > 0
+              and on (job) raftkv_draining_clients{job=~".*raftkv.*"} == 0
+            )
+          ) >= 5)
+          / sum by (job, grpc_method) (
+            increase(grpc_server_handled_total{job=~".*raftkv.*"}[3m])
+            unless (
+              grpc_server_handled_total{job=~".*raftkv.*", grpc_code="Unavailable"}
+              and on (job, instance) increase(raftkv_drained_calls_total{job=~".*raftkv.*"}[3m]) > 0
+              and on (job) raftkv_draining_clients{job=~".*raftkv.*"} == 0
+            )
+          ) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls to {{ $labels.job }} fail."
+          runbook: docs/guides/runbook.md#calls-fail
+
+      - alert: RaftkvSlowWrites
+        expr: |
+          histogram_quantile(0.5, sum by (job, le) (
+            rate(etcd_server_request_duration_seconds_bucket{job=~".*raftkv.*", type=~"Put|DeleteRange|Txn"}[3m])
+          )) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The median write to {{ $labels.job }} takes about {{ $value | humanizeDuration }}."
+          runbook: docs/guides/runbook.md#slow-writes
+
       - alert: RaftkvSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*raftkv.*"}[5m])) > 0.5
         for: 10m
@@ -84,6 +123,24 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has stalled."
           runbook: docs/guides/runbook.md#slow-disk
+
+      # Periodic compaction runs at least hourly, so the peak of 70 minutes does not follow its sawtooth. A forecast of
+      # four hours needs an hour of evidence, but one of 45 minutes cannot wait. A sudden jump leaves the short window
+      # before the alert fires.
+      - alert: RaftkvQuotaFilling
+        expr: |
+          predict_linear(max_over_time(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*raftkv.*"}[70m])[7m:1m], 45 * 60)
+          > (etcd_server_quota_backend_bytes{job=~".*raftkv.*"} > 0)
+          or predict_linear(max_over_time(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*raftkv.*"}[70m])[7m:1m], 4 * 3600)
+          > (etcd_server_quota_backend_bytes{job=~".*raftkv.*"} > 0)
+          and predict_linear(max_over_time(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*raftkv.*"}[70m])[1h:1m], 4 * 3600)
+          > (etcd_server_quota_backend_bytes{job=~".*raftkv.*"} > 0)
+          and etcd_server_quota_backend_bytes{job=~".*raftkv.*"} offset 1h
+        for: 7m
+        labels: {severity: warning}
+        annotations:
+          summary: "At its current growth, {{ $labels.instance }} reaches its quota within four hours."
+          runbook: docs/guides/runbook.md#quota-and-disk-space
 
       - alert: RaftkvQuotaNearlyReached
         expr: |
