@@ -8,6 +8,7 @@ import os
 import socket
 import sys
 import time
+import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -36,10 +37,23 @@ IDLE_SECONDS = 5.0
 def serve(config: Config, bound: dict[str, socket.socket]) -> int:
     """Run a member until it stops, and return the exit status. `bound` is the result of `bound_in_advance`."""
     try:
-        logs.set_up(config.log_level, config.log_format, config.log_outputs)
+        logs.set_up_queued(config.log_level, config.log_format, config.log_outputs)
     except OSError as error:
         problem = f"--log-outputs: cannot write {error.filename}: {(error.strerror or str(error)).lower()}"
         return logs.refuse(with_sources(f"{problem}: choose a file in a writable directory", config.sources))
+    try:
+        status = _serve(config, bound)
+    except Exception:
+        # Python's own report would wait for stderr without a time limit.
+        status = 1
+        logs.say(f"stopped by a bug: please report it with the log\n{traceback.format_exc().rstrip()}")
+    if not logs.flush():
+        # A normal exit would wait for the blocked output, in `logging.shutdown`.
+        os._exit(status)
+    return status
+
+
+def _serve(config: Config, bound: dict[str, socket.socket]) -> int:
     for warning in (*environment_warnings(os.environ), *config.warnings, *tls_warnings(config)):
         logger.warning(warning)
     for fallback in fallbacks.of_member():
@@ -249,6 +263,7 @@ def _stop_event(member: MemberServer) -> Iterator["asyncio.Future[None]"]:
 
     def stop(name: str) -> None:
         if asked.done():
+            logs.flush(0.2)
             os._exit(1)
         logger.info("%s: transferring leadership and finishing calls; send it again to stop immediately", name)
         asked.set_result(None)
@@ -280,5 +295,7 @@ def _die(member: MemberServer, reason: BaseException) -> NoReturn:
 
     bug = f"{str(reason).strip() or type(reason).__name__}. This is a bug: please report it with the log"
     known = str(reason) if isinstance(reason, StartError) else explain(reason, member.identity.member_id)
-    logs.refuse(f"stopped: {known or bug}")
-    os._exit(1)
+    try:
+        logs.refuse(f"stopped: {known or bug}")
+    finally:
+        os._exit(1)

@@ -5,6 +5,7 @@ accepted, and unauthenticated ones make room for each other. Clients cannot take
 """
 
 import asyncio
+import logging
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
@@ -14,7 +15,9 @@ from raftkv.load.accounts import Account, Trust
 from raftkv.load.evictor import Evictor
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import CONNECTED_EIGHTHS, SHRUNK_EIGHTHS
-from raftkv.system import resources
+from raftkv.system import logs, resources
+
+logger = logging.getLogger(__name__)
 
 MIN_RESERVED_FILES = 128
 MAX_RESERVED_FILES = 2048
@@ -64,6 +67,7 @@ class ConnectionBudget:
         self._clients: dict[Account, None] = {}
         self._in_reserve: set[Account] = set()
         """Clients that have arrived since memory has run short."""
+        self.refused_certificates = 0
 
     def may_accept(self, listener: str) -> bool:
         """Return whether the listener with this address may accept a connection. If not, that waits in the backlog."""
@@ -108,6 +112,12 @@ class ConnectionBudget:
             del self.memory.holders[account]
         self._remove_unauthenticated(account)
         account.promote(trust)
+
+    def record_refused_certificate(self, listener: str, client: tuple[str, int] | None, reason: str) -> None:
+        """Count and log a connection whose certificate is refused or missing. `client` is None for a Unix socket."""
+        self.refused_certificates += 1
+        address = "{}:{}".format(*client) if client else ""
+        logger.warning("refused a certificate at %s: %s", listener, reason, extra=logs.remote(address))
 
     def _find_memory(self, account: Account) -> bool:
         memory = self.memory

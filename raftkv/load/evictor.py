@@ -18,7 +18,6 @@ from raftkv.load.memory import Holder, MemoryBudget
 from raftkv.load.policy import IDLE_BYTES, SHRUNK_EIGHTHS, SMALL_BYTES, STALLED_SECONDS, Priority
 from raftkv.load.waiting import queue_of
 from raftkv.system import resources
-from raftkv.system.logs import is_logged
 
 logger = logging.getLogger(__name__)
 
@@ -170,7 +169,7 @@ class Evictor:
             return
         name, close = entry
         kind = f"{holder.trust.value} connection" if isinstance(holder, Account) else "watch stream"
-        self._record(f"closing the {kind} from {name}", reason)
+        self._record(f"closing the {kind}", name, reason)
         try:
             close()
         except Exception as error:
@@ -180,7 +179,7 @@ class Evictor:
         if (entry := self._memory.holders.get(holder)) is not None:
             name, _ = entry
             for stream in streams:
-                self._record(f"resetting a stream from {name}", "memory is short, and it does not read")
+                self._record("resetting a stream", name, "memory is short, and it does not read")
                 try:
                     stream.evict()
                 except Exception as error:
@@ -188,9 +187,11 @@ class Evictor:
                     self.evict(holder, "one of its streams cannot be reset")
                     return
 
-    def _record(self, action: str, reason: str) -> None:
-        if is_logged(self.evictions):
-            logger.warning("%s: %s. If that affects your clients, %s", action, reason, resources.MORE_CONNECTIONS)
+    def _record(self, action: str, name: str, reason: str) -> None:
+        # The log has a rate limit for each host. A name is "HOST to LISTENER", or HOST:PORT for a watch stream.
+        host = name if " " in name else name.rpartition(":")[0]
+        message = "%s from %s: %s. If that affects your clients, %s"
+        logger.warning(message, action, name, reason, resources.MORE_CONNECTIONS, extra={"host": host})
         self.evictions += 1
 
 

@@ -49,7 +49,7 @@ class ServerProcess:
         return self.name
 
     def log(self) -> str:
-        """Return the output of all starts so far."""
+        """Return the output of all starts so far. A running member writes each line shortly after its event."""
         return self.log_file.read_text(errors="replace") if self.log_file.exists() else ""
 
     @property

@@ -1,13 +1,19 @@
-"""Logging to standard streams and files: text for people, or JSON with etcd's field names."""
+"""Logging to standard streams and files: text for people, or JSON with etcd's field names.
+
+A member never waits for its log: a thread writes the lines, and a bounded queue holds them until then.
+"""
 
 import json
 import logging
 import logging.handlers
+import queue
 import sys
+import threading
 import time
-from collections import Counter
-from collections.abc import Sequence
-from typing import TextIO
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, TextIO
 
 from raftkv.system import files, systemd
 from raftkv.system.token_bucket import TokenBucket
@@ -16,31 +22,34 @@ _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING
 _NAMES = {level: name for name, level in _LEVELS.items()} | {logging.CRITICAL: "fatal"}
 _STDERR = ("default", "stderr", "systemd/journal")
 """etcd's names of outputs that mean stderr here. systemd connects it to the journal."""
-_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.replica.auth.authentication", "asyncio")
+_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.load.", "asyncio")
 """Prefixes of the loggers whose code runs for callers without credentials."""
-BURST_LINES = 50
-"""Lines that one statement of such a logger may write at once."""
-LINES_PER_SECOND = 0.1
-"""Rate at which it may continue."""
+BURST_LINES, LINES_PER_SECOND = 50, 0.1
+"""Lines that one statement may write at once about one host, and the rate at which it may continue."""
+TOTAL_BURST_LINES, TOTAL_LINES_PER_SECOND = 200, 1.0
+"""The same for all hosts together. New hosts have a second allowance of this size."""
+NEW_HOST_SECONDS = 600.0
+"""Time without a line after which a host is new again."""
+MAX_SOURCES = 1024
+"""Maximum number of pairs of a statement and a host that the rate limit remembers."""
 MAX_MESSAGE_CHARACTERS = 1000
-"""Length at which its messages are cut, because they may quote the caller."""
+"""Length at which rate-limited messages are cut, because they may quote the caller."""
+MAX_QUEUED_LINES = 2048
+"""Maximum number of lines that wait to be written."""
+EXIT_SECONDS = 2.0
+"""Maximum wait for the last lines before an exit."""
 
 
-def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
+def set_up(level: str, log_format: str, handler: logging.Handler | None = None) -> None:
     """Log everything from `level` (debug, info, warn, error) up, as "text" or "json" lines.
 
-    Each of `outputs` is stderr (the default), stdout, or the path of a file.
-
-    Raises:
-        OSError: a file cannot be opened.
+    Without `handler`, each call writes to stderr and waits, which suits only a process whose stderr is a file.
     """
-    distinct = dict.fromkeys("stderr" if output in _STDERR else output for output in outputs or ("stderr",))
-    handlers = [_handler(output) for output in distinct]
-    for handler in handlers:
-        handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
-        handler.addFilter(_FloodFilter())
+    handler = handler or _output("stderr")
+    handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
+    handler.addFilter(_FloodFilter())
     root = logging.getLogger()
-    root.handlers[:] = handlers
+    root.handlers[:] = [handler]
     root.setLevel(_LEVELS[level])
     # If stderr is broken, logging would otherwise print a traceback to it for every line.
     logging.raiseExceptions = False
@@ -49,10 +58,45 @@ def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
             logging.getLogger(library).setLevel(logging.WARNING)
 
 
+def set_up_queued(level: str, log_format: str, outputs: Sequence[str]) -> None:
+    """Log as `set_up` does, but through a queue. Call `flush` before the process exits.
+
+    Each of `outputs` is stderr (the default), stdout, or the path of a file.
+
+    Raises:
+        OSError: a file cannot be opened.
+    """
+    distinct = dict.fromkeys("stderr" if output in _STDERR else output for output in outputs or ("stderr",))
+    set_up(level, log_format, _LogQueue([_output(name) for name in distinct]))
+    # Python would print warnings and the errors of finalizers to stderr, from within the event loop.
+    logging.captureWarnings(True)
+    sys.unraisablehook = lambda lost: logging.getLogger("raftkv").error(
+        "%s: %r", lost.err_msg or "Exception ignored in", lost.object, exc_info=lost.exc_value
+    )
+
+
+def flush(seconds: float = EXIT_SECONDS) -> bool:
+    """Wait until all lines so far are written. Return False if that takes longer than `seconds`."""
+    return all(one.drain(seconds) for one in logging.getLogger().handlers if isinstance(one, _LogQueue))
+
+
+def remote(address: str) -> dict[str, object]:
+    """Return the `extra` of a line about the client at host:port. Such lines are rate-limited for each host."""
+    return {"fields": {"remote": address}}
+
+
 def say(line: str, level: int = logging.ERROR) -> None:
-    """Print one of the last lines of `raftkv` on stderr, whatever the settings of the log are."""
+    """Print one of the last lines of `raftkv` on stderr, after the log and whatever its settings are.
+
+    It waits up to `EXIT_SECONDS` for the log, and as long again for the line.
+    """
+    flush(EXIT_SECONDS)
     line = f"raftkv: {line}"
-    print(systemd.with_priority(line, level) if systemd.is_journal(sys.stderr) else line, file=sys.stderr, flush=True)
+    line = systemd.with_priority(line, level) if systemd.is_journal(sys.stderr) else line
+    # The log's thread may be stuck at another output.
+    printing = threading.Thread(target=partial(print, line, file=sys.stderr, flush=True), daemon=True)
+    printing.start()
+    printing.join(EXIT_SECONDS)
 
 
 def refuse(problem: object) -> int:
@@ -61,35 +105,102 @@ def refuse(problem: object) -> int:
     return 1
 
 
-def _handler(output: str) -> logging.Handler:
+def _output(name: str) -> logging.Handler:
     streams = {"stderr": sys.stderr, "stdout": sys.stdout}
-    if output in streams:
-        return (_Journal if systemd.is_journal(streams[output]) else logging.StreamHandler)(streams[output])
-    return _LogFile(files.path_of_url(output), encoding="utf-8", errors="backslashreplace")
+    if name not in streams:
+        return _LogFile(files.path_of_url(name), encoding="utf-8", errors="backslashreplace")
+    handler = (_Journal if systemd.is_journal(streams[name]) else logging.StreamHandler)(streams[name])
+    handler.addFilter(lambda record: not hasattr(record, "files_only"))
+    return handler
+
+
+class _Writer(logging.handlers.QueueListener):
+    """The thread that writes the records in a queue, and calls the functions between them."""
+
+    def handle(self, record: logging.LogRecord | Callable[[], None]) -> None:
+        if callable(record):
+            record()
+        else:
+            super().handle(record)
+
+
+class _LogQueue(logging.handlers.QueueHandler):
+    """Formats lines and queues them. Once it is full, it drops all but fatal lines until the writer has caught up."""
+
+    def __init__(self, outputs: Sequence[logging.Handler]) -> None:
+        # A bounded `queue.Queue` would deadlock if a finalizer logged while its thread holds the queue's lock.
+        self._waiting: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        super().__init__(self._waiting)
+        self._dropped = 0
+        self._writer = _Writer(self._waiting, *outputs)
+        self._writer.start()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.levelno >= logging.CRITICAL or (not self._dropped and self._waiting.qsize() < MAX_QUEUED_LINES):
+            super().emit(record)
+            return
+        self._dropped += 1
+        if self._dropped == 1:
+            self._waiting.put(self._report_dropped)
+
+    def _report_dropped(self) -> None:
+        self.acquire()
+        dropped, self._dropped = self._dropped, 0
+        self.release()
+        message = "dropped %d log lines, because an output was blocked or too slow: check the reader of the log"
+        record = logging.LogRecord(__name__, logging.WARNING, __file__, 0, message, (dropped,), None)
+        self._writer.handle(self.prepare(record))
+
+    def drain(self, seconds: float) -> bool:
+        """Wait until the writer has passed the current end of the queue. Return False after `seconds`."""
+        passed = threading.Event()
+        self._waiting.put(passed.set)
+        return passed.wait(seconds)
+
+
+class _Source:
+    """The lines of one statement about one host."""
+
+    def __init__(self) -> None:
+        self.allowance = TokenBucket(BURST_LINES, LINES_PER_SECOND)
+        self.logged_at = float("-inf")
+        self.suppressed = 0
 
 
 class _FloodFilter(logging.Filter):
-    """Limits the lines that any caller can cause, except at the level debug. A later line counts the dropped ones."""
+    """Limits the lines that callers can cause, except at the level debug. A later line counts the suppressed ones.
+
+    These are the lines of `_EXPOSED` loggers, and all lines with the field `remote`.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self._allowances: dict[tuple[str, int, str], TokenBucket] = {}
-        self._suppressed: Counter[tuple[str, int, str]] = Counter()
+        self._sources: OrderedDict[object, _Source] = OrderedDict()
+        """By statement and host, least recently seen first."""
+        self._totals: dict[object, TokenBucket] = defaultdict(
+            partial(TokenBucket, TOTAL_BURST_LINES, TOTAL_LINES_PER_SECOND)
+        )
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if record.levelno <= logging.DEBUG or not record.name.startswith(_EXPOSED):
+        address, now = _fields(record).get("remote"), record.created
+        if record.levelno <= logging.DEBUG or (address is None and not record.name.startswith(_EXPOSED)):
             return True
-        # Compiled code has no frames, so only the format tells its statements apart. The record keeps it for the
-        # filters of other outputs. asyncio formats its messages itself, so they differ each time.
-        template = vars(record).setdefault("template", "" if record.name == "asyncio" else record.msg)
-        statement = record.pathname, record.lineno, template
-        allowance = self._allowances.setdefault(statement, TokenBucket(BURST_LINES, LINES_PER_SECOND))
-        if not allowance.take(record.created):
-            self._suppressed[statement] += 1
+        # Compiled code has no frames, so only the format tells its statements apart. asyncio formats its messages
+        # itself, so they differ each time.
+        statement = record.pathname, record.lineno, "" if record.name == "asyncio" else record.msg
+        key = statement, getattr(record, "host", None) or str(address).rpartition(":")[0]
+        # Threads may log at the same time, so no step relies on the key still being there.
+        source = self._sources[key] = self._sources.pop(key, _Source())
+        if len(self._sources) > MAX_SOURCES:
+            self._sources.popitem(last=False)
+        is_new = now - source.logged_at > NEW_HOST_SECONDS
+        if not (source.allowance.take(now) and self._totals[statement, is_new].take(now)):
+            source.suppressed += 1
             return False
         record.msg, record.args = record.getMessage()[:MAX_MESSAGE_CHARACTERS], ()
-        if suppressed := self._suppressed.pop(statement, 0):
-            record.fields = {**_fields(record), "suppressed": suppressed}
+        if source.suppressed:
+            record.fields = {**_fields(record), "suppressed": source.suppressed}
+        source.logged_at, source.suppressed = now, 0
         return True
 
 
@@ -113,10 +224,7 @@ class _LogFile(logging.handlers.WatchedFileHandler):
 
 def log_to_files(logger: logging.Logger, line: str) -> None:
     """Log a fatal error to the files only, because it is printed to stderr in another form."""
-    record = logger.makeRecord(logger.name, logging.CRITICAL, __file__, 0, line, (), None)
-    for handler in logging.getLogger().handlers:
-        if isinstance(handler, _LogFile):
-            handler.handle(record)
+    logger.critical(line, extra={"files_only": True})
 
 
 def timestamp(created: float) -> str:
@@ -132,16 +240,20 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
 
 
 class TextFormatter(logging.Formatter):
-    """`time level module: message field=value …`, then the traceback if there is one."""
+    """`time level module: message field=value …`, then the indented traceback if there is one."""
 
     def format(self, record: logging.LogRecord) -> str:
         name = record.name.removeprefix("raftkv.")
         level = _NAMES.get(record.levelno, record.levelname.lower())
         line = f"{timestamp(record.created)} {level:5} {name}: {record.getMessage()}"
         line += "".join(f" {field}={value!r}" for field, value in _fields(record).items())
-        if record.exc_info:
-            line += "\n" + self.formatException(record.exc_info)
-        return line
+        traceback = self.formatException(record.exc_info).split("\n") if record.exc_info else ()
+        # Messages and errors may quote a caller, who must not be able to begin a line or to control a terminal.
+        return "\n  ".join(map(_printable, (line, *traceback)))
+
+
+def _printable(text: str) -> str:
+    return text if text.isprintable() else "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
 
 
 def _caller(record: logging.LogRecord) -> str:
@@ -164,9 +276,6 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             fields["stacktrace"] = self.formatException(record.exc_info)
-        return json.dumps(fields, ensure_ascii=False)
-
-
-def is_logged(count: int) -> bool:
-    """Return True for the 1st, 2nd, 3rd, 5th, 9th, … event, so that a flood of them does not flood the log."""
-    return not count & (count - 1)
+        line = json.dumps(fields, ensure_ascii=False)
+        # Some readers also end a line at U+0085 or U+2028.
+        return line if line.isprintable() else json.dumps(fields)

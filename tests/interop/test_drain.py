@@ -14,6 +14,7 @@ from tests.support.load import go_client
 from tests.support.load.steady_puts import STEADY, steady_puts
 from tests.support.load.tls import certificates, member_flags
 from tests.support.programs import processes
+from tests.support.programs.processes import wait_log
 
 DRAIN_SECONDS = 4.0
 """Time for which the client writes afterwards. It is longer than 100 attempts without delays would take."""
@@ -123,5 +124,5 @@ def test_no_put_fails_because_a_member_is_repaired() -> None:
             flip_bit(path, path.read_bytes().index(value))
             until(lambda: "serving all clients again" in victim.log(), "the member returns")
             cluster.wait_ready()
-        assert "repaired the store from member" in victim.log()
+        wait_log(victim, "repaired the store from member")
         assert puts.failures == []

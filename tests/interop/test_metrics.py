@@ -17,7 +17,15 @@ from raftkv import errors
 from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from tests.support.programs.etcd_programs import required
-from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports
+from tests.support.programs.processes import (
+    CALL_SECONDS,
+    STABLE_LEADER,
+    Cluster,
+    Process,
+    cluster,
+    free_ports,
+    wait_log,
+)
 from tests.support.programs.servers import serve
 
 SECRET = "hunter2"
@@ -344,6 +352,7 @@ def test_logs_and_pages_contain_no_values_or_secrets(member: Process) -> None:
         post(member, "/v3/auth/authenticate", b'{"name":"root","password":"hunter2"}', authorization=SECRET)
     except urllib.error.HTTPError as error:
         error.close()
+    wait_log(member, "a request took too long")
     lines = [json.loads(line) for line in member.log().splitlines()]
     assert any(line["msg"] == "a request took too long" for line in lines)
     with urllib.request.urlopen(f"http://{member.endpoint}/debug/stacks", timeout=60) as answer:

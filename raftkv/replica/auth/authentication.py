@@ -31,6 +31,7 @@ from raftkv.replica.auth.password_checker import Origin, PasswordChecker
 from raftkv.replica.runtime.protocols import Linearizable, Proposer
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
+from raftkv.system import logs
 from raftkv.system.token_bucket import TokenBucket
 
 logger = logging.getLogger(__name__)
@@ -76,6 +77,8 @@ class Authenticator:
         """Remaining logins of the users without permissions."""
         self.streams: defaultdict[str, dict[Any, None]] = defaultdict(dict)
         """The cancel scopes of each user's streaming calls, which end when that user is deleted."""
+        self.refused = {"password": 0, "token": 0}
+        """Number of refused credentials of each kind."""
         store.subscribe(self._end_streams_of_deleted)
 
     # Callers
@@ -104,6 +107,12 @@ class Authenticator:
         if user is None:
             raise errors.InvalidAuthToken
         return Caller(user, self._store.revision)
+
+    def record_refused_token(self, address: str, error: StatusError) -> None:
+        """Count and log the error of the client at host:port, if it means that the client's token is refused."""
+        if error.message in (errors.InvalidAuthToken.TEXT, errors.AuthOldRevision.TEXT):
+            self.refused["token"] += 1
+            logger.warning("refused a token: %s", error.message, extra=logs.remote(address))
 
     def token_user(self, metadata: Mapping[str, str | bytes]) -> str | None:
         """Return the user of the metadata's token; None unless this member knows the token and it has not expired."""
@@ -146,12 +155,15 @@ class Authenticator:
         with self._admitted(origin):
             await self._linearizable()
             while True:
-                hashed = self._password_hash(name)
+                try:
+                    hashed = self._password_hash(name)
+                except errors.NoPasswordUser:
+                    self._record_refused_login(origin, f" of user {name!r}: the user needs a certificate")
+                    raise
                 if not await self._passwords.matches(name, password, hashed, origin):
-                    if hashed:
-                        logger.warning("refused a login of user %r: wrong password", name)
-                    else:
-                        logger.warning("refused a login: unknown user, or no password set")
+                    # An unknown name is not logged, because it may be a password in the wrong field.
+                    details = f" of user {name!r}: wrong password" if hashed else ": unknown user, or no password set"
+                    self._record_refused_login(origin, details)
                     raise errors.AuthFailed
                 if isinstance(self._tokens, JwtTokens):
                     await self._scheduler.signatures.admit(SIGNATURE_COST)
@@ -159,6 +171,11 @@ class Authenticator:
                     # The password may have changed while this login waited.
                     if self._password_hash(name) == hashed and (token := await self._issue(name)):
                         return token
+
+    def _record_refused_login(self, origin: Origin, details: str) -> None:
+        self.refused["password"] += 1
+        address = origin.host and f"{origin.host}:{origin.port}"
+        logger.warning("refused a login%s", details, extra=logs.remote(address))
 
     def _password_hash(self, name: str) -> bytes | None:
         if not self._store.enabled:

@@ -149,16 +149,20 @@ async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
         AuthOldRevision: the user has changed since it authenticated.
         PermissionDenied: the user does not exist, or lacks the root role that the rule requires.
     """
-    user = await authenticate(replica, context)
-    if not replica.state.auth.enabled:
-        return
-    end_with_user(replica, context)
-    if rule is Rule.ROOT:
-        replica.state.auth.check_root(user)
-    elif not user.user:
-        raise errors.UserEmpty
-    elif rule is Rule.USER:
-        await check_user(replica, user)
+    try:
+        user = await authenticate(replica, context)
+        if not replica.state.auth.enabled:
+            return
+        end_with_user(replica, context)
+        if rule is Rule.ROOT:
+            replica.state.auth.check_root(user)
+        elif not user.user:
+            raise errors.UserEmpty
+        elif rule is Rule.USER:
+            await check_user(replica, user)
+    except errors.EtcdError as error:
+        replica.authenticator.record_refused_token(context.peer, error)
+        raise
 
 
 async def check_user(replica: ReplicaApi, user: Caller) -> None:
@@ -185,8 +189,12 @@ async def reauthenticate(replica: ReplicaApi, context: Context) -> None:
         AuthOldRevision: the token was issued for an older auth revision.
     """
     before = caller(context)
-    if (await authenticate(replica, context)).revision <= before.revision:
-        raise errors.AuthOldRevision
+    try:
+        if (await authenticate(replica, context)).revision <= before.revision:
+            raise errors.AuthOldRevision
+    except errors.EtcdError as error:
+        replica.authenticator.record_refused_token(context.peer, error)
+        raise
 
 
 async def propose_as_caller(

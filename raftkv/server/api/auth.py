@@ -123,7 +123,11 @@ class AuthService:
         """Return whether authentication is enabled, and the auth revision. Any caller may ask."""
         await self._replica.consensus.linearizable()
         if self._auth.enabled:
-            await authenticate(self._replica, context)
+            try:
+                await authenticate(self._replica, context)
+            except errors.InvalidAuthToken as error:
+                self._replica.authenticator.record_refused_token(context.peer, error)
+                raise
         response = rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
         return encode(self._replica, response)
 

@@ -224,6 +224,7 @@ class _Stream:
         except errors.EtcdError as error:
             if error.code is Code.UNAVAILABLE:
                 raise
+            self._replica.authenticator.record_refused_token(self._context.peer, error)
             return error
         return None
 

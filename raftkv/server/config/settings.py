@@ -282,7 +282,11 @@ class Config:
         "Format of log lines: text for people, or json for programs.",
         kinds.choice("text", "json", console="text"),
     )
-    log_outputs: tuple[str, ...] = _setting(("stderr",), "Where to log: stderr, stdout or files, separated by commas.")
+    log_outputs: tuple[str, ...] = _setting(
+        ("stderr",),
+        "Where to log: stderr, stdout or files, separated by commas. While one of them is blocked, the member keeps "
+        "serving. It holds back 2048 lines for all outputs, and then drops and counts further ones.",
+    )
     audit_log: str = _setting("", "File that records every call of the API.", kinds.FILE)
     audit_log_max_bytes: int = _setting(100 << 20, "Size at which the audit log is rotated to FILE.1.", kinds.BYTES)
     audit_log_backups: int = _setting(10, "Number of rotated audit logs to keep.", kinds.COUNT)

@@ -245,6 +245,9 @@ class Metrics:
         earlier = self._components.state.membership.lineage(self._components.node.id).predecessors
         yield counter("raftkv_rejoins_total", "Times this member has rejoined with a new ID.", len(earlier))
         yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._components.state.auth.revision)
+        kinds = {"certificate": self._connections.refused_certificates, **self._components.api.authenticator.refused}
+        credentials = (({"kind": kind}, count) for kind, count in kinds.items())
+        yield counter("raftkv_refused_credentials_total", "Refused certificates, passwords and tokens.", credentials)
 
     def _versions(self) -> Iterator[str]:
         versions = self._components.state.membership.versions

@@ -20,8 +20,8 @@ from typing import cast
 from raftkv.load.accounts import Account
 from raftkv.load.policy import MAX_HANDSHAKES, SILENT_SECONDS, TLS_BYTES
 from raftkv.load.scheduler import Group
-from raftkv.system.logs import is_logged
 from raftkv.transport.http.limits import peer_closed
+from raftkv.transport.http.requests import address_of
 from raftkv.transport.http.tls import ListenerTls
 from raftkv.transport.http.tls_transport import RECORD_BYTES, TlsTransport
 
@@ -32,6 +32,7 @@ MAX_WAITING_BYTES = 2 * RECORD_BYTES
 _RECORD_HEADER_BYTES = 5
 _HANDSHAKE_RECORD = 22
 _CHECK_SECONDS = 0.1
+Refuse = Callable[[tuple[str, int] | None, str], None]
 
 
 class Handshakes:
@@ -43,19 +44,19 @@ class Handshakes:
     2. `_ready` is empty unless all slots are taken.
     """
 
-    def __init__(self, tls: ListenerTls, group: Group, address: str, timeout_seconds: Callable[[], float]) -> None:
+    def __init__(self, tls: ListenerTls, group: Group, refuse: Refuse, timeout_seconds: Callable[[], float]) -> None:
         """Begin without handshakes.
 
         Args:
             tls: provides the context of each handshake.
             group: runs the steps.
-            address: the listener's address, for the log.
+            refuse: reports a refused certificate, with the client's address and the reason.
             timeout_seconds: returns the time for which a client may keep the server waiting.
         """
         self._tls = tls
         self._outgoing = ssl.MemoryBIO()
         self._group = group
-        self._address = address
+        self._refuse = refuse
         self._timeout_seconds = timeout_seconds
         self._all: set[Handshake] = set()
         self._ready: dict[Handshake, None] = {}
@@ -64,7 +65,6 @@ class Handshakes:
         """Loop time since which each client is silent."""
         self._silent_in_slot: dict[Handshake, float] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._dropped = self._untrusted = 0
 
     def has_room(self) -> bool:
         """Return whether another handshake may begin, because none waits for a slot."""
@@ -125,13 +125,12 @@ class Handshakes:
             self._timer.cancel()
             self._timer = None
 
-    def log_failure(self, error: ssl.SSLError) -> None:
+    def log_failure(self, socket: asyncio.Transport, error: ssl.SSLError) -> None:
         """Log why a handshake has failed."""
         if isinstance(error, ssl.SSLCertVerificationError):
-            if is_logged(self._untrusted):
-                reason = self._tls.untrusted(error)
-                logger.warning("rejected the certificate of a connection at %s: %s", self._address, reason)
-            self._untrusted += 1
+            self._refuse(address_of(socket, "peername"), self._tls.untrusted(error))
+        elif getattr(error, "reason", None) == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
+            self._refuse(address_of(socket, "peername"), "the client has no certificate")
         else:
             logger.debug("a TLS handshake failed: %s", error)
 
@@ -146,9 +145,7 @@ class Handshakes:
         handshake = _first_silent_for(SILENT_SECONDS, self._silent_in_slot)
         if handshake is None:
             return False
-        if is_logged(self._dropped):
-            logger.warning("dropping a silent one of %d TLS handshakes for a new connection", len(self._all))
-        self._dropped += 1
+        logger.warning("dropping a silent one of %d TLS handshakes for a new connection", len(self._all))
         handshake.abort()
         return True
 
@@ -231,7 +228,7 @@ class Handshake(asyncio.Protocol):
             flights = tls.flights
             complete = tls.handshake(data)
         except ssl.SSLError as error:
-            self._handshakes.log_failure(error)
+            self._handshakes.log_failure(socket, error)
             socket.close()
             self.connection_lost(None)
             return

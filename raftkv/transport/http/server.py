@@ -91,10 +91,11 @@ class HttpServer:
         self._tls = ListenerTls(tls) if isinstance(tls, Tls) else tls
         self._started = self._stopping = False
         self._retry: asyncio.TimerHandle | None = None
+        self._refuse = partial(budget.record_refused_certificate, self.address)
         self._handshakes: Handshakes | None = None
         if self._tls is not None:
             group = self.load.scheduler.handshakes
-            self._handshakes = Handshakes(self._tls, group, self.address, lambda: FIRST_BYTES_SECONDS)
+            self._handshakes = Handshakes(self._tls, group, self._refuse, lambda: FIRST_BYTES_SECONDS)
         self._connecting: set[asyncio.Task[None]] = set()
         """Tasks that create the transports of accepted sockets."""
         self._connections: set[ServerConnection] = set()
@@ -224,8 +225,7 @@ class HttpServer:
         try:
             user = self._tls.authenticate(transport)
         except CertificateRefused as error:
-            client = address_of(transport, "peername")
-            logger.warning("rejected connection from %s at %s: %s", client, self.address, error)
+            self._refuse(address_of(transport, "peername"), str(error))
             return None
         if self._tls.requires_certificate:
             self.budget.promote(account, self.load.trust)

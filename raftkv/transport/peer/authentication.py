@@ -15,6 +15,7 @@ from raftkv.protocol import cluster_version
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
+from raftkv.system.logs import remote
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.method import parse_metadata
 from raftkv.transport.peer.addresses import Announcement
@@ -103,7 +104,7 @@ def check_cluster_version(context: Context, refusals: "LogThrottle") -> None:
     number = _hexadecimal(context.metadata.get(CLUSTER_VERSION))
     if problem := cluster_version.too_old(f"member {claimed_sender(context):x}", number):
         if refusals.allows(problem):
-            logger.warning("refused a call from %s: %s", context.peer, problem)
+            logger.warning("refused a call: %s", problem, extra=remote(context.peer))
         raise StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
 
 
@@ -209,7 +210,9 @@ class PeerAuthenticator:
     def _refuse(self, sender: NodeId, address: str, problem: str) -> None:
         self._count_refusal(sender)
         if self._refusals.allows((sender, problem)):
-            logger.warning("refused a member of another history, at %s: %s. %s", address, problem, STRANGER_REMEDY)
+            logger.warning(
+                "refused a member of another history: %s. %s", problem, STRANGER_REMEDY, extra=remote(address)
+            )
         raise StatusError(Code.FAILED_PRECONDITION, f"{STRANGER}: {problem}")
 
     async def checked(self, requests: AsyncIterable[bytes], context: Context) -> AsyncIterator[bytes]:
@@ -244,7 +247,11 @@ class PeerAuthenticator:
             refusal = StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
         if self._refusals.allows((cluster, sender, to)):
             logger.warning(
-                "refused messages from member %x of cluster %x, at %s: %s", sender, cluster, context.peer, problem
+                "refused messages from member %x of cluster %x: %s",
+                sender,
+                cluster,
+                problem,
+                extra=remote(context.peer),
             )
         raise refusal
 

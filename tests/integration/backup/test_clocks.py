@@ -8,6 +8,7 @@ import pytest
 
 from raftkv.backup.archive import Bucket, Catalog, format_time
 from raftkv.backup.archiver import Problem
+from raftkv.testing import until
 from tests.integration.backup.operating import (
     ExportRefused,
     check_backup_works,
@@ -96,7 +97,7 @@ def test_a_wrong_clock_deletes_nothing_and_shifts_no_time(
         set_clock(0)
         corrected = pass_moment(running, b"corrected")
         reported(member, Problem.FUTURE, "can only be restored by revision")
-        assert way == "restarted" or member.log().count("the clock has jumped") >= 3
+        until(lambda: way == "restarted" or member.log().count("the clock has jumped") >= 3, "all jumps are logged")
         clock.stop_member()
 
     assert Catalog.read(bucket).spans[0].first.revision == 1

@@ -115,7 +115,8 @@ def test_objects_are_deleted(kind: str, bucket: Bucket, tmp_path: Path) -> None:
         assert metric(member, "oldest_revision") == 2
         assert f"{timeline_of(member)}-manifest" in bucket.list()
         if kind == "base":
-            assert (metric(member, "gaps_total"), "the backup has a gap" in member.log()) == (1, True)
+            wait_log(member, "the backup has a gap")
+            assert metric(member, "gaps_total") == 1
 
 
 @pytest.mark.soak

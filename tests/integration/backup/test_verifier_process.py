@@ -171,6 +171,7 @@ def test_an_archive_on_the_disk_of_the_data_gets_its_own_storage(sole: Cluster, 
         sole.start()
         run(sole, quoted(logged(member, Problem.MISSING), "raftctl backup init"))
         check_backup_works(sole, open_bucket(f"file://{tmp_path}/archive"))
+        wait_log(member, "same file system")
         assert member.log().count("same file system") == 1
 
 

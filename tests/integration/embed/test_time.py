@@ -101,6 +101,6 @@ def test_stopped_time_does_not_count_while_a_process_is_attached(root: Path) -> 
         os.kill(supervisor, signal.SIGKILL)
         with member(data) as newcomer:
             assert newcomer.get("session")
-        assert "timers resume after 0.0 s" in RunDirectory.of(data).log.read_text()
+        until(lambda: "timers resume after 0.0 s" in RunDirectory.of(data).log.read_text(), "the timers resume")
         held.lease.renew()
         until(lambda: client.get("session") is None, "the key has expired")

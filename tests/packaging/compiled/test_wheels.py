@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.testing import until
 from scripts import compile as script
 from tests.packaging.compiled.compiler import needs_compiler
 from tests.support.paths import ROOT
@@ -47,7 +48,7 @@ def check_cluster(package: Path, form: str) -> None:
         first, _, last = (member.endpoint for member in running.members)
         assert installation.raftctl(first, "put", "hello", "world") == "OK\n"
         assert installation.raftctl(last, "get", "hello") == "hello\nworld\n"
-        assert all(f"({form})" in member.log() for member in running.members)
+        until(lambda: all(f"({form})" in member.log() for member in running.members), f"all members are {form}")
 
 
 @needs_compiler

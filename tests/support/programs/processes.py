@@ -111,7 +111,8 @@ class Process(MemberProcess):
     @property
     def member_id(self) -> int:
         """The member ID from the log."""
-        return int(re.findall(rf"member {re.escape(self.name)} \(([0-9a-f]+)\)", self.log())[-1], 16)
+        pattern = rf"member {re.escape(self.name)} \(([0-9a-f]+)\)"
+        return int(until(lambda: re.findall(pattern, self.log()), f"{self} has logged its ID", pause=0.02)[-1], 16)
 
     def wait(self, seconds: float = START_SECONDS) -> int:
         status = super().wait(seconds)
@@ -232,8 +233,11 @@ class Cluster(MemberGroup):
             super().close()
 
 
-def wait_log(member: Process, words: str, times: int = 1) -> None:
-    """Wait until a member has logged `words` at least `times` times."""
+def wait_log(member: MemberProcess, words: str, times: int = 1) -> None:
+    """Wait until a member has logged `words` at least `times` times.
+
+    A thread writes the log, so a line may appear after a client has seen the effect of its event.
+    """
     until(lambda: member.log().count(words) >= times, f"{words!r} is {times} times in {member.log_file}", pause=0.02)
 
 

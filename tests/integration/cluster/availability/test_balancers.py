@@ -17,7 +17,7 @@ from raftkv.testing import until
 from tests.integration.cluster.overload.connections import connect
 from tests.integration.cluster.overload.limited_members import ALL, MIB, fill, metric
 from tests.support.programs.balancers import PROGRAMS, balancer, needs
-from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, cluster
+from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, cluster, wait_log
 from tests.support.watching import Stream
 
 PUT = "/etcdserverpb.KV/Put"
@@ -124,4 +124,4 @@ async def test_stalled_readers_do_not_block_the_others_on_their_connection(tmp_p
                 assert len(pb.RangeResponse.FromString(response).kvs) == 20
             await healthy.unary("KV/Put", pb.PutRequest(key=b"quiet"))
             assert pb.WatchResponse.FromString(await watch.next()).events
-        assert "resetting a stream" in member.log()
+        wait_log(member, "resetting a stream")

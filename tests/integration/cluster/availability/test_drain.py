@@ -15,6 +15,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.health_pb2 import HealthCheckResponse
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from tests.support.programs.processes import wait_log
 from tests.support.programs.raftctl import raftctl
 from tests.support.watching import SECONDS, Stream
 
@@ -86,7 +87,7 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
             assert watch.next().created
         with cluster.isolate(member):
             wait_until_draining(member)
-            assert f"{DRAIN_LOG_LINE} is cut off" in member.log()
+            wait_log(member, f"{DRAIN_LOG_LINE} is cut off")
             assert end_of(strict) == (grpc.StatusCode.UNAVAILABLE, errors.NoLeader.TEXT)
             with Stream(member.endpoint, metadata=WITH_LEADER) as late:
                 late.create(key=b"key")
@@ -105,7 +106,7 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
             waiting = channel.unary_unary(PUT).future(put(b"waiting"), timeout=SECONDS)
         assert waiting.exception() is None or waiting.details().startswith(errors.Timeout.TEXT)
         wait_until_draining(member, False)
-        assert "serving all clients again" in member.log()
+        wait_log(member, "serving all clients again")
         channel.unary_unary(PUT)(put(b"key"), timeout=SECONDS)
         assert [watch.next().events[0].kv.value for watch in (patient, resuming)] == [b"v"] * 2
     assert cluster.client().get("refused") is None

@@ -10,6 +10,7 @@ import pytest
 from raftkv.client import AsyncClient, ClientError
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from tests.support.programs.processes import wait_log
 
 TTL_SECONDS = 5
 
@@ -50,7 +51,7 @@ async def test_sessions_survive_a_stall_of_the_leaders_disk(cluster: Cluster, se
             assert [await asyncio.to_thread(page, member, "/readyz") for member in healthy] == [(200, "ok\n")] * 2
         for lease in leases:
             lease.check()
-    assert "transferring leadership to member" in leader.log()
+    wait_log(leader, "transferring leadership to member")
     until(lambda: page(leader, "/readyz") == (200, "ok\n"), "the member is ready again")
     assert cluster.leader() is not leader
 
@@ -63,7 +64,7 @@ def test_leadership_stays_where_it_is_when_all_disks_are_slow(cluster: Cluster) 
         client = stack.enter_context(leader.client())
         for number in range(3):
             client.put("key", str(number))
-    assert "the disk is stalled" in leader.log()
+    wait_log(leader, "the disk is stalled")
     assert not any("transferring leadership" in member.log() for member in cluster.members)
 
 

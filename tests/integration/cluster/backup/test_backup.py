@@ -13,7 +13,7 @@ import pytest
 from raftkv import ETCD_API_VERSION, testing
 from tests.integration.cluster.store_files import wait_tidy
 from tests.support.builders.restoring import history_of
-from tests.support.programs.processes import CALL_SECONDS, Cluster, cluster
+from tests.support.programs.processes import CALL_SECONDS, Cluster, cluster, wait_log
 
 RAFTCTL = [sys.executable, "-m", "raftctl"]
 
@@ -133,5 +133,5 @@ def test_a_backup_without_a_quorum_is_saved_with_a_warning(tmp_path: Path) -> No
         saved = run(*save)
         assert saved.returncode == 0
         assert b"may lack acknowledged writes" in saved.stderr
-        assert "may lack acknowledged writes" in survivor.log()
+        wait_log(survivor, "may lack acknowledged writes")
     assert history_of(path)[1] == written

@@ -166,7 +166,7 @@ def test_a_member_added_to_a_restored_cluster_gets_its_data(saved: Saved, tmp_pa
     with restored(tmp_path, 1, saved.file) as running, running.client() as client:
         added, _ = add(running, client, "m1")
         running.wait_ready(added)
-        assert "continues from a snapshot" in added.log()
+        wait_log(added, "continues from a snapshot")
         with added.client() as added_client:
             assert all_keys(added_client) == saved.keys
             assert changes(added_client, saved.compacted, saved.revision) == saved.events

@@ -110,7 +110,7 @@ def test_a_moved_member_gets_a_snapshot_although_no_survivor_knows_that_the_move
         survivor.start()
         moved.start()
         assert_serve(survivor, moved)
-        assert "continues from a snapshot" in moved.log()
+        wait_log(moved, "continues from a snapshot")
 
 
 def move_and_restart(*members: Process) -> None:

@@ -199,7 +199,7 @@ def test_force_new_cluster_keeps_all_writes_that_the_member_has_acknowledged(thr
     survivor.kill()
     survivor.start()
     three.wait_ready(survivor)
-    assert "--force-new-cluster is ignored" in survivor.log()
+    wait_log(survivor, "--force-new-cluster is ignored")
     survivor.arguments.remove("--force-new-cluster")
     three.members[:] = [survivor]
     with survivor.client() as client:
@@ -265,7 +265,7 @@ def test_a_new_member_gets_a_snapshot_if_the_log_is_compacted(tmp_path: Path) ->
         wait_log(running.leader(), "compacted the log up to")
         added, _ = add(running, client, "m3")
         running.wait_ready(added)
-        assert "continues from a snapshot" in added.log()
+        wait_log(added, "continues from a snapshot")
         # The snapshot contains members that are no longer in the log, so the member can lead and answer other new
         # members.
         added.kill()

@@ -219,6 +219,7 @@ def test_a_superseded_member_ends_its_streams_and_serves_only_operators(tmp_path
             assert client.admin.status().member_id == member.member_id
             client.admin.save_snapshot(tmp_path / "saved.db")
         assert run(running, f"raftctl member list --consistency s --endpoints {member.endpoint}").count("\n") == 3
+        wait_log(member, "raftctl member keep-history")
         run(running, quoted(member.log(), "raftctl member keep-history"))
         other.start()
         check_healthy(running, [member, other])

@@ -57,6 +57,7 @@ def shrink_index(one: Cluster, leases: Iterable[int] = ()) -> None:
         client.delete(prefix="k/")
         for lease in leases:
             client.call(rpcs.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease))
+    wait_log(member, "raftctl compaction")
     run(one, quoted(member.log(), "raftctl compaction").replace("REVISION", str(member.status().revision)))
 
 
@@ -109,7 +110,7 @@ def repeatedly(*calls: Callable[[], object]) -> Iterator[None]:
 def test_lists_wait_for_memory_and_watchers_that_never_read_are_dropped(tmp_path: Path) -> None:
     with limited(tmp_path, 1, 192 * MIB) as running:
         member = running.members[0]
-        assert "the memory limit is 192 MiB" in member.log()
+        wait_log(member, "the memory limit is 192 MiB")
         assert metric(member, "raftkv_memory_limit_bytes") == 192 * MIB
         fill(member, 200, 1_000_000)
         assert at_once([partial(listed, member, limit=limit) for limit in range(25, 33)]) == list(range(25, 33))
@@ -202,7 +203,7 @@ def test_a_limit_that_the_last_deleted_keys_exceed_is_raised(tmp_path: Path) -> 
         shrink_index(running)
         with pytest.raises(grpc.RpcError, match="database space exceeded"):
             fill(member, 1, 1)
-        assert "If that is not enough, raise the memory limit" in member.log()
+        wait_log(member, "If that is not enough, raise the memory limit")
         member.stop()
         member.set_flag("--memory-limit-bytes", str(8 * MIB))
         running.start()
@@ -222,6 +223,7 @@ def test_the_memory_limit_is_raised_as_the_log_advises(tmp_path: Path) -> None:
 
         group.confine(member)
         running.start()
+        wait_log(member, "is too low")
         (advised,) = re.findall(r"too low.*: raise it to (\d+) MiB", member.log())
         restart(int(advised))
         assert member.log().count("is too low") == 1
@@ -371,5 +373,7 @@ def test_a_follower_catches_up_at_256_mib(tmp_path: Path, by_snapshot: bool) -> 
             follower.signal(signal.SIGCONT)
             with repeatedly(*[partial(listed, follower, serializable=True, limit=100_000 + n) for n in range(3)]):
                 until(lambda: follower.status().raft_applied_index >= index, "it has caught up", SECONDS)
+        if by_snapshot:
+            wait_log(follower, "continues from a snapshot")
         assert ("continues from a snapshot" in follower.log()) == by_snapshot
         assert listed(follower) == 100_000

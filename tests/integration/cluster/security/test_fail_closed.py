@@ -73,7 +73,7 @@ def test_a_revocation_outlasts_older_lists_restarts_and_the_data(tmp_path: Path)
         assert [site.report(one) for one in (site.ann, bob)] == [None, None]
         assert site.report().revoked == {serial(site.ann), serial(bob)}
         assert site.report().unlisted == {serial(site.ann)}
-        assert "lacks 1 of the revocations that this member has seen" in member.log()
+        wait_log(member, "lacks 1 of the revocations that this member has seen")
         assert "ignoring other files" not in member.log()
         assert site.report(site.authority.client_tls("ann")), "a new certificate cures a mistaken revocation"
 

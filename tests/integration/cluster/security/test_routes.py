@@ -21,7 +21,7 @@ from raftkv.server.gateway.json_paths import json_routes
 from raftkv.server.member import MemberServer, client_port, gate, peer_port
 from tests.integration.cluster.security.secret_requests import request_for
 from tests.support.certificates import Authority, trusting
-from tests.support.programs.processes import CALL_SECONDS, Cluster, free_ports
+from tests.support.programs.processes import CALL_SECONDS, Cluster, free_ports, wait_log
 from tests.support.users import CHEAP, PASSWORD, grant, set_up
 
 # The listener, the least that a caller must be, and the routes below a prefix. An RPC includes its JSON paths.
@@ -265,6 +265,7 @@ def test_failing_closed_refuses_users_on_every_route(tmp_path):
             answers |= site.answers("client", "/debug/vars", Credential("", name))
             assert len(answers) == 4
             assert not [one for one in answers.values() if "error" in one or "raftkv:" in one or "refused" in one]
+        wait_log(site.member, "refusing clients other than root")
         assert site.member.log().count("refusing clients other than root") == 1
 
 

@@ -10,7 +10,7 @@ import pytest
 from raftkv.client import ClientError
 from tests.integration.cluster.store_files import contents
 from tests.support.builders.restoring import raftctl, restore_flags
-from tests.support.programs.processes import Cluster, Process
+from tests.support.programs.processes import Cluster, Process, wait_log
 
 ETCD_SEGMENT = "0000000000000000-0000000000000000.wal"
 
@@ -68,7 +68,7 @@ def test_files_of_other_programs_cause_a_warning_and_are_kept(new_one: Cluster) 
     member = new_one.members[0]
     create(member.data, "config", "member_id", f"wal/{ETCD_SEGMENT}")
     exchange(new_one, "value")
-    assert f"ignoring other files in {member.data}: config, member_id, wal" in member.log()
+    wait_log(member, f"ignoring other files in {member.data}: config, member_id, wal")
     assert exchange(new_one, "") == b"value"
     assert (member.data / "config").exists()
 

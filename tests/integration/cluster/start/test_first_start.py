@@ -302,7 +302,7 @@ def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(new_thre
         503,
     ]
     assert b"\netcd_server_has_leader 0\n" in get("/metrics")[1]
-    assert f"at {other.peer_url}: [Errno {errno.ECONNREFUSED}]" in member.log()
+    wait_log(member, f"at {other.peer_url}: [Errno {errno.ECONNREFUSED}]")
     other.start()
     new_three.wait_ready(member)
     assert get("/readyz")[0] == 200

@@ -57,7 +57,7 @@ def test_another_token_keeps_a_wiped_member_out_unless_its_state_is_existing(tmp
         wiped.set_flag("--initial-cluster-state", "existing")
         wiped.start()
         check_healthy(three)
-        assert "--initial-cluster-token is ignored" in wiped.log()
+        wait_log(wiped, "--initial-cluster-token is ignored")
 
 
 def test_two_empty_members_wait_to_be_added_by_a_listed_peer_that_has_a_cluster(tmp_path: Path) -> None:
@@ -154,7 +154,7 @@ def test_a_force_beside_a_healthy_majority_is_ignored_and_used_up(tmp_path: Path
         member.arguments.append(FORCE)
         member.start()
         assert size(member) == 3
-        assert "ignored, because a running leader lists a member at this URL" in member.log()
+        wait_log(member, "ignored, because a running leader lists a member at this URL")
         three.kill()
         member.start()
         wait_log(member, "ignored, because an earlier start or a restore has used it up")

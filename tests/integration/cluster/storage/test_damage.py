@@ -67,6 +67,7 @@ def test_a_call_that_needs_a_damaged_value_fails_with_data_loss(damaged: tuple[P
             calls[call]()
     assert error.value.code == Code.DATA_LOSS
     check_key(error.value.message, path)
+    wait_log(member, "in a value of key 'k/bad'")
     check_key(member.log(), path)
 
 

@@ -65,6 +65,7 @@ def test_a_snapshot_a_repair_and_a_scrub(tmp_path: Path) -> None:
         late.start()
         late.wait_ready()
         check(late.client())
+        wait_log(late, "repaired the store from member")
         assert late.log().count("repaired the store from member") == 1
 
 

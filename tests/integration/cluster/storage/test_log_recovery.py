@@ -21,6 +21,7 @@ from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.support.faults.crashes import reboot
+from tests.support.programs.processes import wait_log
 from tests.support.programs.zygote import raftctl
 from tests.support.remedies import advised, wait_gone
 
@@ -109,7 +110,7 @@ def test_two_members_that_were_killed_in_the_middle_of_a_write_serve_without_the
         member.start()
     assert [get(member) for member in followers] == [VALUE] * 2
     for member in followers:
-        assert "which was never acknowledged" in member.log()
+        wait_log(member, "which was never acknowledged")
         assert metric(member, "raftkv_log_losses_total") == 0
 
 
@@ -188,7 +189,9 @@ def test_a_member_whose_store_cannot_be_opened_votes_while_another_is_recovering
     for member in cluster.members:
         member.start()
     assert [get(member) for member in cluster.members] == [VALUE] * 3
-    assert "repaired the store" in unopened.log()
+    wait_log(unopened, "repaired the store")
+    if only_holder:
+        wait_log(unopened, "so that it can be elected")
     assert ("so that it can be elected" in unopened.log()) == only_holder
 
 
@@ -287,5 +290,5 @@ def test_a_sole_member_truncates_and_warns(tmp_path: Path) -> None:
         lose_write(cluster, member, [], tmp_path / "store")
         cluster.restart(member)
         assert get(member) is None
-        assert "It is the only voter, so it continues without them" in member.log()
+        wait_log(member, "It is the only voter, so it continues without them")
         assert metric(member, "raftkv_log_recovering") == 0

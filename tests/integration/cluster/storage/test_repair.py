@@ -248,7 +248,7 @@ def test_the_client_reads_and_watches_elsewhere_if_a_value_is_damaged(tmp_path: 
         damage_value(victim)
         with Client([victim.endpoint, leader.endpoint], timeout=CALL_SECONDS) as client:
             assert [item.value for item in client.range(prefix="bad").items] == [VALUE]
-        assert "the store is damaged" in victim.log()
+        wait_log(victim, "the store is damaged")
         with Client([victim.endpoint, leader.endpoint]) as client, client.watch("bad", start_revision=1) as watch:
             assert [event.item and event.item.value for event in watch.next_batch().events] == [VALUE]
 

@@ -289,7 +289,7 @@ def test_a_member_survives_more_sockets_than_select_takes(raftkv: HostedMember) 
         until(lambda: sum(map(is_connected, opened)) <= 384, "the surplus is closed")
         client.put("key", "value")
         assert changes.next(BOUND_SECONDS).value == b"value"
-    assert "limited to 512 sockets" in raftkv.log()
+    until(lambda: "limited to 512 sockets" in raftkv.log(), "the log names the limit")
 
 
 def test_the_host_works_in_a_virtual_environment_and_ends_with_its_parent(tmp_path: Path) -> None:

@@ -30,7 +30,8 @@ class Dial(asyncio.Protocol):
         certificate, key = authority.issue("server")
         self.jobs: deque[Step] = deque()
         group = Mock(run=self.jobs.append)
-        handshakes = Handshakes(ListenerTls(Tls(certificate=certificate, key=key)), group, "", lambda: TIMEOUT_SECONDS)
+        tls = ListenerTls(Tls(certificate=certificate, key=key))
+        handshakes = Handshakes(tls, group, Mock(), lambda: TIMEOUT_SECONDS)
         self.socket, self.handshake, self.connected = (
             Transport(),
             Handshake(handshakes, self, unlimited_account()),
