@@ -35,6 +35,8 @@ CALL_SECONDS = 60.0
 _READ_AT_START = ("PYTHON", "LD_", "MALLOC_", "PROTOCOL_BUFFERS_", "RAFTKV_PURE")
 """Prefixes of the environment variables that have no effect on a forked member."""
 _LONG_TIMEOUTS: dict[str, Any] = {"timeout": CALL_SECONDS}
+_FUTEX = ("202", "98")
+"""The number of that system call on x86-64 and on ARM64."""
 STABLE_LEADER = ("--election-timeout", "50000")
 """Flags of a cluster whose leader only changes if the test moves or stops it. The first election does not wait for this
 timeout, but one after a pause or a partition would. Leases last at least 75 seconds."""
@@ -82,6 +84,23 @@ def consecutive_ports(count: int) -> Iterator[int]:
     raise AssertionError(f"there are no {count} free ports in a row")
 
 
+def _has_written_log(pid: int) -> bool:
+    """Return whether the thread of a member's log, which is the first that it starts, waits for more lines.
+
+    That wait is a futex without a timeout, unlike a wait for the interpreter lock.
+
+    Raises:
+        OSError: the system does not show this.
+    """
+    _, *threads = os.listdir(f"/proc/{pid}/task")
+    if not threads:
+        return True
+    match Path(f"/proc/{pid}/task/{threads[0]}/syscall").read_text().split():
+        case [number, _, _, _, "0x0", *_]:
+            return number in _FUTEX
+    return False
+
+
 class Process(MemberProcess):
     """A member whose output is searched for secrets."""
 
@@ -107,6 +126,12 @@ class Process(MemberProcess):
         """Return a client of this member only, with long timeouts."""
         secrets.check_marked(more.get("password", ""))
         return super().client(**_LONG_TIMEOUTS | more)
+
+    def log(self) -> str:
+        """Return the output so far, after the member has written the lines that it has queued."""
+        with contextlib.suppress(OSError):
+            until(lambda: not self.serving() or _has_written_log(self.pid), seconds=1, pause=0.002)
+        return super().log()
 
     @property
     def member_id(self) -> int:
