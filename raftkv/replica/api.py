@@ -105,6 +105,6 @@ class ReplicaApi(NamedTuple):
     peers: PeerClient
     """Calls other members."""
     slow_requests: SlowRequests
-    """Knows how long the last write of the log took."""
+    """Has the duration of the last write of the log."""
     until: Until
     """Waits until a condition holds."""

@@ -38,13 +38,15 @@ _EXPECTED: Final = (Code.CANCELED, Code.NOT_FOUND, Code.FAILED_PRECONDITION)
 SEPARATOR: Final = b"\xff"
 """Separates the host, the user and the key in a label. UTF-8 never contains it."""
 _MAX_NAME_BYTES: Final = 56
+_BARE_RESPONSE_BYTES: Final = 128
+"""Size up to which the response to a write does not count as read, because it may consist of headers."""
 MAX_LINES: Final = 50
 """Lines per method, text and host that are passed to the logger in `_LINES_SECONDS`. Its rate limit is stricter."""
 _LINES_SECONDS: Final = 5.0
 
 
 def is_failure(method: str, error: StatusError) -> bool:
-    """Return whether an error is unexpected. Healthy clients of a healthy cluster get the others."""
+    """Return whether an error is unexpected, unlike a compacted revision, a drained attempt or a wait for a lock."""
     if error.code is Code.DEADLINE_EXCEEDED:
         return method not in _WAITING
     return error.code not in _EXPECTED and error.message != errors.Compacted.TEXT and not isinstance(error, Drained)
@@ -135,17 +137,22 @@ class CallObserver:
         if writes and isinstance(response, list) and not any(one.startswith(SUCCEEDED) for one in response[1:2]):
             branch = request_keys.FAILURE
             writes = bool(request_keys.operations(txn, branch, only_writes=True))
-        amounts = [(samples.writes, 1), (samples.written_bytes, len(txn))] if writes else [(samples.read_bytes, size)]
+        amounts = [(samples.writes, 1), (samples.written_bytes, len(txn))] if writes else []
+        if not writes or size > _BARE_RESPONSE_BYTES:
+            amounts.append((samples.read_bytes, size))
         for sampler, amount in amounts:
             if not sampler.is_due(now, amount):
                 continue
-            if found := request_keys.operations(txn, branch, only_writes=writes):
+            only_writes = sampler is not samples.read_bytes
+            if found := request_keys.operations(txn, branch, only_writes=only_writes):
                 sizes = [len(request) + 1 for _, request in found] if sampler is samples.written_bytes else None
                 kind, request = samples.rng.choices(found, sizes)[0]
                 sampler.add(now, amount, client_label(context) + request_keys.operation_key(kind, request))
-            else:
+            elif only_writes and not request_keys.is_too_long(txn):
                 # Without any write in its branch, it was no write after all.
-                sampler.add(now, amount, b"" if writes else client_label(context) + request_keys.first_key(txn))
+                sampler.add(now, amount, b"")
+            else:
+                sampler.add(now, amount, client_label(context) + request_keys.first_key(txn))
 
     def _log(self, text: str, context: Context, code: Code, now: float, size: int) -> None:
         # Under overload every call is slow, and even a line that the logger suppresses costs half as much as a get.

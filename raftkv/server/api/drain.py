@@ -161,13 +161,13 @@ async def with_quorum(leadership: Leadership, start: Callable[[], Awaitable[Resp
     """Start a call once there is a leader with a quorum. If it timed out as a proposal, its client could not repeat it.
 
     Raises:
-        StatusError: there is no such leader in time. The Go client repeats the call.
+        Drained: there is no such leader in time. The Go client repeats the call.
     """
     try:
         async with asyncio.timeout(QUORUM_SECONDS):
             await leadership.wait_for_quorum()
     except TimeoutError:
-        raise StatusError(Code.UNAVAILABLE, GO_RETRY_MESSAGE) from None
+        raise Drained(Code.UNAVAILABLE, GO_RETRY_MESSAGE) from None
     return await start()
 
 

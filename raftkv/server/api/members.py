@@ -1,4 +1,4 @@
-"""raftkvpb.Members: changes the members to a list, relays calls to them, and reports on clients. etcd lacks it."""
+"""raftkvpb.Members: changes the members, relays calls to them, and reports on clients. etcd has no such service."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -42,7 +42,7 @@ class MembersService:
         """Return what this member's clients have done recently. Raise StatusError if the period is negative."""
         seconds = decode(TopRequest, request).seconds
         if not seconds >= 0:
-            raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: the period is {seconds} seconds: give a positive one")
+            raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: the period is {seconds} seconds: give 0 or more")
         chunks = await self._replica.scheduler.run(partial(self._report, seconds), context.allocation)
         return [self._replica.status.header(revision=0), *chunks]
 

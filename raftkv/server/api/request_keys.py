@@ -52,8 +52,13 @@ def operations(txn: memoryview, branch: int, *, only_writes: bool = False) -> li
     return [(kind, request) for kind, request in found if not (only_writes and kind == _RANGE)]
 
 
+def is_too_long(txn: memoryview) -> bool:
+    """Return whether `operations` may have missed some."""
+    return len(_fields(txn, MAX_FIELDS)) == MAX_FIELDS
+
+
 def operation_key(kind: int, request: memoryview, depth: int = 0) -> bytes:
-    """Return the key of one of the `operations`."""
+    """Return the key of one of the `operations`; of a nested transaction, its `first_key`."""
     return first_key(request, depth + 1) if kind == _TXN else key_at(request, (1,))
 
 

@@ -208,6 +208,13 @@ def test_a_transaction_counts_under_the_keys_of_the_branch_that_has_run() -> Non
     assert member.totals(Activity.FAILURES) == {b"compared": 1}
 
 
+def test_the_reads_of_a_write_and_the_writes_after_many_compares_count() -> None:
+    member, get = Member(), pb.RequestOp(request_range=pb.RangeRequest(key=b"read"))
+    member.call("Txn", pb.TxnRequest(success=[get], failure=[put(b"created")]), size=5000, writes=True)
+    member.call("Txn", pb.TxnRequest(compare=[pb.Compare(key=b"first")] * 500, success=[put(b"last")]), writes=True)
+    assert (member.totals(Activity.READ_BYTES), member.totals(Activity.WRITES)) == ({b"read": 5000}, {b"first": 1})
+
+
 def test_the_keys_of_a_transaction_share_its_count_evenly_and_its_bytes_by_size() -> None:
     member, txn = Member(), pb.TxnRequest(success=[put(b"small"), put(b"large", 10_000)])
     for _ in range(1000):
