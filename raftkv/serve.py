@@ -46,7 +46,9 @@ def serve(config: Config, bound: dict[str, socket.socket]) -> int:
     except Exception:
         # Python's own report would wait for stderr without a time limit.
         status = 1
-        logs.say(f"stopped by a bug: please report it with the log\n{traceback.format_exc().rstrip()}")
+        problem = f"stopped by a bug: please report it with the log\n{traceback.format_exc().rstrip()}"
+        logs.log_to_files(logger, problem)
+        logs.say(problem)
     if not logs.flush():
         # A normal exit would wait for the blocked output, in `logging.shutdown`.
         os._exit(status)

@@ -3,6 +3,7 @@
 A member never waits for its log: a thread writes the lines, and a bounded queue holds them until then.
 """
 
+import contextlib
 import json
 import logging
 import logging.handlers
@@ -94,9 +95,15 @@ def say(line: str, level: int = logging.ERROR) -> None:
     line = f"raftkv: {line}"
     line = systemd.with_priority(line, level) if systemd.is_journal(sys.stderr) else line
     # The log's thread may be stuck at another output.
-    printing = threading.Thread(target=partial(print, line, file=sys.stderr, flush=True), daemon=True)
-    printing.start()
-    printing.join(EXIT_SECONDS)
+    write = partial(print, line, file=sys.stderr, flush=True)
+    printing = threading.Thread(target=write, daemon=True)
+    try:
+        printing.start()
+    except RuntimeError:
+        # A lack of threads or memory may be the very reason for the exit.
+        write()
+    else:
+        printing.join(EXIT_SECONDS)
 
 
 def refuse(problem: object) -> int:
@@ -118,10 +125,12 @@ class _Writer(logging.handlers.QueueListener):
     """The thread that writes the records in a queue, and calls the functions between them."""
 
     def handle(self, record: logging.LogRecord | Callable[[], None]) -> None:
-        if callable(record):
-            record()
-        else:
-            super().handle(record)
+        # An exception would end the thread, and silently lose all later lines.
+        with contextlib.suppress(Exception):
+            if callable(record):
+                record()
+            else:
+                super().handle(record)
 
 
 class _LogQueue(logging.handlers.QueueHandler):

@@ -73,7 +73,7 @@ def wake_through(writer: "socket.socket") -> None:
 def deferring_stop() -> Iterator[None]:
     """Keep SIGTERM, SIGINT and SIGUSR1 pending until `accept_stop` or the end of the block.
 
-    Threads inherit this, so start none meanwhile that starts a process. It does nothing on Windows.
+    Threads inherit the mask, so one that starts in the block must not start a process. It does nothing on Windows.
     """
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)

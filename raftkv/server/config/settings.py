@@ -284,8 +284,8 @@ class Config:
     )
     log_outputs: tuple[str, ...] = _setting(
         ("stderr",),
-        "Where to log: stderr, stdout or files, separated by commas. While one of them is blocked, the member keeps "
-        "serving. It holds back 2048 lines for all outputs, and then drops and counts further ones.",
+        "Where to log: stderr, stdout or files, separated by commas. A blocked output delays the others, but not the "
+        "member. Up to 2048 lines are queued; further ones are dropped and counted.",
     )
     audit_log: str = _setting("", "File that records every call of the API.", kinds.FILE)
     audit_log_max_bytes: int = _setting(100 << 20, "Size at which the audit log is rotated to FILE.1.", kinds.BYTES)

@@ -145,7 +145,7 @@ class Handshakes:
         handshake = _first_silent_for(SILENT_SECONDS, self._silent_in_slot)
         if handshake is None:
             return False
-        logger.warning("dropping a silent one of %d TLS handshakes for a new connection", len(self._all))
+        logger.warning("dropping a silent TLS handshake, because %d are under way", len(self._all))
         handshake.abort()
         return True
 

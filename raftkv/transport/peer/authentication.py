@@ -103,7 +103,7 @@ def check_cluster_version(context: Context, refusals: "LogThrottle") -> None:
     """
     number = _hexadecimal(context.metadata.get(CLUSTER_VERSION))
     if problem := cluster_version.too_old(f"member {claimed_sender(context):x}", number):
-        if refusals.allows(problem):
+        if refusals.allows(problem, context.peer):
             logger.warning("refused a call: %s", problem, extra=remote(context.peer))
         raise StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
 
@@ -209,7 +209,7 @@ class PeerAuthenticator:
 
     def _refuse(self, sender: NodeId, address: str, problem: str) -> None:
         self._count_refusal(sender)
-        if self._refusals.allows((sender, problem)):
+        if self._refusals.allows((sender, problem), address):
             logger.warning(
                 "refused a member of another history: %s. %s", problem, STRANGER_REMEDY, extra=remote(address)
             )
@@ -245,7 +245,7 @@ class PeerAuthenticator:
         else:
             problem = self._confusion(sender, to)
             refusal = StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
-        if self._refusals.allows((cluster, sender, to)):
+        if self._refusals.allows((cluster, sender, to), context.peer):
             logger.warning(
                 "refused messages from member %x of cluster %x: %s",
                 sender,
@@ -275,8 +275,10 @@ class LogThrottle:
         self._seconds = seconds
         self._last: dict[object, float] = {}
 
-    def allows(self, event: object) -> bool:
-        """Return whether an event may be logged now. If so, suppress it for the next interval."""
+    def allows(self, event: object, address: str = "") -> bool:
+        """Return whether an event may be logged now. If so, suppress it for the next interval, for this host."""
+        host, _, _ = address.rpartition(":")
+        event = event, host
         now = asyncio.get_running_loop().time()
         if now - self._last.get(event, float("-inf")) < self._seconds:
             return False
