@@ -10,6 +10,7 @@ import inspect
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
+from functools import partial
 from heapq import heappop, heappush
 from typing import Any, cast
 
@@ -299,9 +300,9 @@ class ProcessLoop:
             _close_if_unstarted(coro)
         return asyncio.Task(coro, loop=self.as_asyncio)
 
-    def run_in_executor(self, executor: None, work: Callable[[], Any]) -> "asyncio.Future[Any]":
+    def run_in_executor(self, executor: None, work: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
         assert self.executor is not None
-        return self.executor(work)
+        return self.executor(partial(work, *args))
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if not self.dead:
