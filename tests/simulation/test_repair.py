@@ -385,13 +385,13 @@ def test_a_store_that_is_older_than_the_log_is_refused(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The others may have been restored from a backup with the same IDs."""
-    check_history = StoreRepair._check_history
+    original = StoreRepair._inspect
 
     def further_ahead(self: StoreRepair) -> None:
-        check_history(self)
+        original(self)
         self._contents = replace(self._contents, hard_state=self._contents.hard_state._replace(commit=1000))
 
-    monkeypatch.setattr(StoreRepair, "_check_history", further_ahead)
+    monkeypatch.setattr(StoreRepair, "_inspect", further_ahead)
     machine, files = cluster.machines[0], restart_damaged(cluster)
     with pytest.raises(Violation, match="refused to start: the members have conflicting histories"):
         cluster.run_for(10.0)

@@ -139,6 +139,8 @@ class StoreRepair:
             memory=memory,
             reconnect_seconds=RECONNECT_SECONDS,
         )
+        self._generation = 0
+        """The generation of the new store."""
         self._replaced = False
         self._failure: Exception | None = None
         """The error that ends the repair, which `run` raises.
@@ -160,7 +162,7 @@ class StoreRepair:
             StartError: it has differed before, or is too old for the others.
             OSError, WalError: the disk fails.
         """
-        await in_thread(self._thread, self._check_history)
+        await in_thread(self._thread, self._inspect)
         try:
             return await self._ask_all()
         finally:
@@ -220,10 +222,11 @@ class StoreRepair:
         await self._incoming.close()
         await in_thread(self._thread, lambda: None)
 
-    def _check_history(self) -> None:
+    def _inspect(self) -> None:
         if self._quarantine.unfinished(DIFFERED):
             quarantine_differing_store(self._disk, self._data_dir, "it differed from a majority")
         self._quarantine.check_differences()
+        self._generation = unused_generation(self._disk, self._data_dir.store)
 
     async def _fetch(self, url: str, source: NodeId, *, as_leader: bool) -> str | None:
         """Ask one member for its store, and wait for the end of the transfer. Return what went wrong, if anything."""
@@ -286,8 +289,7 @@ class StoreRepair:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
         if request.confirmed is None or request.confirmed.index != message.metadata.index:
             raise StatusError(Code.UNAVAILABLE, "raftkv: no majority has confirmed this store")
-        directory = self._data_dir.store
-        receiver = SnapshotReceiver(self._disk, directory, unused_generation(self._disk, directory), message)
+        receiver = SnapshotReceiver(self._disk, self._data_dir.store, self._generation, message)
         # Remove files of this generation that a crash has left. The thread does so before it measures the free space.
         self._thread(partial(self._prepare, receiver), lambda error: None)
         self._confirmed = request.confirmed.hash
