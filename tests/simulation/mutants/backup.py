@@ -103,7 +103,7 @@ def merges_delete_first(original: Any) -> Any:
 @replaces(retention.Now, "ages")
 def expires_by_the_wall_clock(original: Any) -> Any:
     """The wall clock alone decides what has expired."""
-    return lambda self, base: (original(self, base)[0],) * 2
+    return lambda self, base: retention.Ages(*[original(self, base).wall_seconds] * 2)
 
 
 @searched("I47", seeds=40, faults="wrong-clock", seconds=6, nodes=3)
