@@ -291,7 +291,8 @@ def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_pat
     bump = ("--bump-revision", str(time.time_ns() // 1000), "--mark-compacted")
     for place, member in enumerate(cluster.members):
         member.kill()
-        member.set_flag("--data-dir", str(tmp_path / member.name))
+        # The cluster outlives this test and its `tmp_path`.
+        member.set_flag("--data-dir", f"{member.data}-restored")
         done = raftctl("snapshot", "restore", str(backup), *restore_flags(cluster, place), *bump)
         assert done.returncode == 0, done.stderr
     cluster.start()
