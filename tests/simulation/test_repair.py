@@ -24,7 +24,7 @@ from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.repair import StoreRepair
-from raftkv.store.engine import MANIFEST, META
+from raftkv.store.engine import MANIFEST, META, unused_generation
 from raftkv.store.wal import Wal
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
@@ -378,6 +378,21 @@ def test_a_store_without_the_confirmed_hash_is_refused(
 
     monkeypatch.setattr(Repairs, "send_store", with_other_hash)
     check_refused_until_undone(cluster, monkeypatch)
+
+
+@replaces_methods
+def test_a_repair_reads_the_manifest_on_a_thread(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In the event loop, a stalled disk would block the member."""
+    in_job = []
+
+    def read(disk: FaultyDisk, directory: str) -> int:
+        in_job.append(any(frame.function == "_finish" for frame in inspect.stack(0)))
+        return unused_generation(disk, directory)
+
+    monkeypatch.setattr("raftkv.server.recovery.repair.unused_generation", read)
+    restart_damaged(cluster)
+    await_repairs(cluster, 1)
+    assert set(in_job) == {True}
 
 
 @replaces_methods
