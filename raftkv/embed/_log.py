@@ -79,7 +79,7 @@ def reasons_for_waiting(log: Path) -> list[str]:
             # The member has its data now.
             reasons.pop("", None)
         elif match := re.match(r"waiting (?:to|for) |no stream to member (\w+)", message):
-            reasons[match[1] or ""] = message
+            reasons[match[1] or ""] = message.partition(" suppressed=")[0]
         elif match := re.match(r"connected to member (\w+)", message):
             reasons.pop(match[1], None)
     return list(reasons.values())

@@ -15,7 +15,8 @@ from raftkv.load.accounts import Account, Trust
 from raftkv.load.evictor import Evictor
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import CONNECTED_EIGHTHS, SHRUNK_EIGHTHS
-from raftkv.system import logs, resources
+from raftkv.system import resources
+from raftkv.system.log_limit import LogLimit
 
 logger = logging.getLogger(__name__)
 
@@ -67,6 +68,7 @@ class ConnectionBudget:
         self._clients: dict[Account, None] = {}
         self._in_reserve: set[Account] = set()
         """Clients that have arrived since memory has run short."""
+        self._log_limit = LogLimit()
         self.refused_certificates = 0
 
     def may_accept(self, listener: str) -> bool:
@@ -117,7 +119,7 @@ class ConnectionBudget:
         """Count and log a connection whose certificate is refused or missing. `client` is None for a Unix socket."""
         self.refused_certificates += 1
         address = "{}:{}".format(*client) if client else ""
-        logger.warning("refused a certificate at %s: %s", listener, reason, extra=logs.remote(address))
+        self._log_limit.log(logger, "refused a certificate at %s: %s", listener, reason, remote=address)
 
     def _find_memory(self, account: Account) -> bool:
         memory = self.memory

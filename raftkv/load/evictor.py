@@ -18,6 +18,7 @@ from raftkv.load.memory import Holder, MemoryBudget
 from raftkv.load.policy import IDLE_BYTES, SHRUNK_EIGHTHS, SMALL_BYTES, STALLED_SECONDS, Priority
 from raftkv.load.waiting import queue_of
 from raftkv.system import resources
+from raftkv.system.log_limit import LogLimit
 
 logger = logging.getLogger(__name__)
 
@@ -49,6 +50,7 @@ class Evictor:
         self._swept_at = float("-inf")
         self._overflowed = False
         """Whether an overflow has caused a search in this iteration. The memory of its victims is not free yet."""
+        self._log_limit = LogLimit()
         self.evictions = 0
         memory.on_shortage, memory.on_overflow = self._relieve, self._end_overflow
         memory.on_crowding = self._relieve_connection
@@ -191,7 +193,7 @@ class Evictor:
         # The log has a rate limit for each host. A name is "HOST to LISTENER", or HOST:PORT for a watch stream.
         host = name if " " in name else name.rpartition(":")[0]
         message = "%s from %s: %s. If that affects your clients, %s"
-        logger.warning(message, action, name, reason, resources.MORE_CONNECTIONS, extra={"host": host})
+        self._log_limit.log(logger, message, action, name, reason, resources.MORE_CONNECTIONS, host=host)
         self.evictions += 1
 
 

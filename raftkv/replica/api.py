@@ -22,7 +22,7 @@ from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.reads.key_reader import KeyReader
 from raftkv.replica.runtime.protocols import Until
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.replica.runtime.timings import SlowRequests
+from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.alarms import Alarms
 from raftkv.replica.state.membership import Membership
 from raftkv.store.auth import AuthStore
@@ -104,7 +104,7 @@ class ReplicaApi(NamedTuple):
     """Hashes, backs up and defragments the store."""
     peers: PeerClient
     """Calls other members."""
-    slow_requests: SlowRequests
+    timings: Timings
     """Has the duration of the last write of the log."""
     until: Until
     """Waits until a condition holds."""

@@ -72,7 +72,7 @@ from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.replica.runtime.timings import SlowRequests, Timings
+from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -103,7 +103,7 @@ class Components(NamedTuple):
     conditions: Conditions
     jobs: BackgroundJobs
     timings: Timings
-    slow_requests: SlowRequests
+    clock: Callable[[], float]
     disk: DiskMonitor
     space: DiskSpace
     prober: Prober
@@ -181,7 +181,7 @@ def connect(
         standing=requests.standing,
         maintenance=persistence.maintenance,
         peers=environment.peers,
-        slow_requests=runtime.slow_requests,
+        timings=runtime.timings,
         until=runtime.conditions.until,
     )
     return Components(
@@ -205,7 +205,7 @@ def connect(
         conditions=runtime.conditions,
         jobs=runtime.jobs,
         timings=runtime.timings,
-        slow_requests=runtime.slow_requests,
+        clock=environment.clock,
         disk=runtime.disk,
         space=persistence.space,
         prober=requests.prober,
@@ -244,7 +244,6 @@ class _Runtime(NamedTuple):
     jobs: BackgroundJobs
     read_job: RunJob
     timings: Timings
-    slow_requests: SlowRequests
     disk: DiskMonitor
     scheduler: ReadScheduler
 
@@ -265,7 +264,6 @@ def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOpt
         jobs=jobs,
         read_job=read_job,
         timings=Timings(),
-        slow_requests=SlowRequests(environment.clock, options.slow_request_seconds),
         disk=DiskMonitor(
             election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
         ),
@@ -541,7 +539,7 @@ def _build_persistence(
         wakeup=runtime.wakeup,
         timer=runtime.disk.log,
         clock=environment.clock,
-        on_synced=runtime.slow_requests.synced,
+        on_synced=runtime.timings.synced,
         on_compacted=state.membership.compact,
         on_retired=retired.grown,
         take_identity_suffix=founding.take_identity_suffix,
@@ -630,7 +628,7 @@ def _build_appliers(
         reads=inputs.reads,
         proposals=inputs.proposals,
         quota=persistence.quota,
-        slow_requests=runtime.slow_requests,
+        slow_seconds=options.slow_request_seconds,
         start_compaction=persistence.compaction.start,
         on_puts=runtime.scheduler.groups.applied,
         on_term=requests.leases.observe,

@@ -25,7 +25,7 @@ The other modules are the same on every system:
 
 - `listening`: listening sockets, built on `sockets`.
 - `disk`: the file system as an interface, which the simulation replaces.
-- `stdio`, `logs`, `progress_bars`: the output of a process.
+- `stdio`, `logs`, `log_limit`, `progress_bars`: the output of a process.
 - `systemd`: notifications to the service manager, and priorities for its journal.
 - `failpoints`: named places at which tests inject faults.
 - `byte_rate`, `timeouts`: a limit on bytes per second, and the timeouts that depend on each other.

@@ -11,30 +11,18 @@ import queue
 import sys
 import threading
 import time
-from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, TextIO
 
 from raftkv.system import files, systemd
-from raftkv.system.token_bucket import TokenBucket
+from raftkv.system.log_limit import LogLimit
 
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "error": logging.ERROR}
 _NAMES = {level: name for name, level in _LEVELS.items()} | {logging.CRITICAL: "fatal"}
 _STDERR = ("default", "stderr", "systemd/journal")
 """etcd's names of outputs that mean stderr here. systemd connects it to the journal."""
-_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.load.", "asyncio")
-"""Prefixes of the loggers whose code runs for callers without credentials."""
-BURST_LINES, LINES_PER_SECOND = 50, 0.1
-"""Lines that one statement may write at once about one host, and the rate at which it may continue."""
-TOTAL_BURST_LINES, TOTAL_LINES_PER_SECOND = 200, 1.0
-"""The same for all hosts together. New hosts have a second allowance of this size."""
-NEW_HOST_SECONDS = 600.0
-"""Time without a line after which a host is new again."""
-MAX_SOURCES = 1024
-"""Maximum number of pairs of a statement and a host that the rate limit remembers."""
-MAX_MESSAGE_CHARACTERS = 1000
-"""Length at which rate-limited messages are cut, because they may quote the caller."""
 MAX_QUEUED_LINES = 2048
 """Maximum number of lines that wait to be written."""
 EXIT_SECONDS = 2.0
@@ -48,7 +36,7 @@ def set_up(level: str, log_format: str, handler: logging.Handler | None = None) 
     """
     handler = handler or _output("stderr")
     handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
-    handler.addFilter(_FloodFilter())
+    handler.addFilter(LogLimit())
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(_LEVELS[level])
@@ -81,11 +69,6 @@ def flush(seconds: float = EXIT_SECONDS) -> bool:
     return all(one.drain(seconds) for one in logging.getLogger().handlers if isinstance(one, _LogQueue))
 
 
-def remote(address: str) -> dict[str, object]:
-    """Return the `extra` of a line about the client at host:port. Such lines are rate-limited for each host."""
-    return {"fields": {"remote": address}}
-
-
 def say(line: str, level: int = logging.ERROR) -> None:
     """Print one of the last lines of `raftkv` on stderr, after the log and whatever its settings are.
 
@@ -115,34 +98,32 @@ def refuse(problem: object) -> int:
 def _output(name: str) -> logging.Handler:
     streams = {"stderr": sys.stderr, "stdout": sys.stdout}
     if name not in streams:
-        return _LogFile(files.path_of_url(name), encoding="utf-8", errors="backslashreplace")
+        # This handler creates the file again after it has been moved away, for example by logrotate.
+        return logging.handlers.WatchedFileHandler(files.path_of_url(name), encoding="utf-8", errors="backslashreplace")
     handler = (_Journal if systemd.is_journal(streams[name]) else logging.StreamHandler)(streams[name])
     handler.addFilter(lambda record: not hasattr(record, "files_only"))
     return handler
 
 
-class _Writer(logging.handlers.QueueListener):
-    """The thread that writes the records in a queue, and calls the functions between them."""
-
-    def handle(self, record: logging.LogRecord | Callable[[], None]) -> None:
-        # An exception would end the thread, and silently lose all later lines.
-        with contextlib.suppress(Exception):
-            if callable(record):
-                record()
-            else:
-                super().handle(record)
+def _raise_again(record: logging.LogRecord) -> None:
+    """Replace `Handler.handleError`, which hides the error that is being handled."""
+    raise
 
 
 class _LogQueue(logging.handlers.QueueHandler):
-    """Formats lines and queues them. Once it is full, it drops all but fatal lines until the writer has caught up."""
+    """Formats lines and queues them for a thread. Once full, it drops all but fatal lines until that has caught up."""
 
     def __init__(self, outputs: Sequence[logging.Handler]) -> None:
         # A bounded `queue.Queue` would deadlock if a finalizer logged while its thread holds the queue's lock.
         self._waiting: queue.SimpleQueue[Any] = queue.SimpleQueue()
         super().__init__(self._waiting)
         self._dropped = 0
-        self._writer = _Writer(self._waiting, *outputs)
-        self._writer.start()
+        self._outputs = outputs
+        self._failures: Counter[logging.Handler] = Counter()
+        """Number of lines that each output has failed to write since its last report."""
+        for output in outputs:
+            output.handleError = _raise_again  # type: ignore[method-assign]
+        threading.Thread(target=self._run, name="log", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.levelno >= logging.CRITICAL or (not self._dropped and self._waiting.qsize() < MAX_QUEUED_LINES):
@@ -152,13 +133,36 @@ class _LogQueue(logging.handlers.QueueHandler):
         if self._dropped == 1:
             self._waiting.put(self._report_dropped)
 
+    def _run(self) -> None:
+        """Write the records in the queue, and call the functions between them."""
+        while True:
+            # An exception, such as a lack of memory, would end the thread and lose all later lines.
+            with contextlib.suppress(Exception):
+                item = self._waiting.get()
+                item() if callable(item) else self._write(item)
+
+    def _write(self, record: logging.LogRecord) -> None:
+        for output in self._outputs:
+            try:
+                if output.handle(record) and self._failures[output]:
+                    # The buffer of a stream may have kept the first of these lines.
+                    output.handle(self._report(f"up to {self._failures[output]}", "this output failed: check its disk"))
+                    del self._failures[output]
+            except Exception:
+                self._failures[output] += 1
+
+    def _report(self, count: object, reason: str) -> logging.LogRecord:
+        message = f"dropped {count} log lines, because {reason}"
+        record: logging.LogRecord = self.prepare(
+            logging.LogRecord(__name__, logging.WARNING, __file__, 0, message, (), None)
+        )
+        return record
+
     def _report_dropped(self) -> None:
         self.acquire()
         dropped, self._dropped = self._dropped, 0
         self.release()
-        message = "dropped %d log lines, because an output was blocked or too slow: check the reader of the log"
-        record = logging.LogRecord(__name__, logging.WARNING, __file__, 0, message, (dropped,), None)
-        self._writer.handle(self.prepare(record))
+        self._write(self._report(dropped, "an output was blocked or too slow: check the reader of the log"))
 
     def drain(self, seconds: float) -> bool:
         """Wait until the writer has passed the current end of the queue. Return False after `seconds`."""
@@ -167,68 +171,11 @@ class _LogQueue(logging.handlers.QueueHandler):
         return passed.wait(seconds)
 
 
-class _Source:
-    """The lines of one statement about one host."""
-
-    def __init__(self) -> None:
-        self.allowance = TokenBucket(BURST_LINES, LINES_PER_SECOND)
-        self.logged_at = float("-inf")
-        self.suppressed = 0
-
-
-class _FloodFilter(logging.Filter):
-    """Limits the lines that callers can cause, except at the level debug. A later line counts the suppressed ones.
-
-    These are the lines of `_EXPOSED` loggers, and all lines with the field `remote`.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._sources: OrderedDict[object, _Source] = OrderedDict()
-        """By statement and host, least recently seen first."""
-        self._totals: dict[object, TokenBucket] = defaultdict(
-            partial(TokenBucket, TOTAL_BURST_LINES, TOTAL_LINES_PER_SECOND)
-        )
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        address, now = _fields(record).get("remote"), record.created
-        if record.levelno <= logging.DEBUG or (address is None and not record.name.startswith(_EXPOSED)):
-            return True
-        # Compiled code has no frames, so only the format tells its statements apart. asyncio formats its messages
-        # itself, so they differ each time.
-        statement = record.pathname, record.lineno, "" if record.name == "asyncio" else record.msg
-        key = statement, getattr(record, "host", None) or str(address).rpartition(":")[0]
-        # Threads may log at the same time, so no step relies on the key still being there.
-        source = self._sources[key] = self._sources.pop(key, _Source())
-        if len(self._sources) > MAX_SOURCES:
-            self._sources.popitem(last=False)
-        is_new = now - source.logged_at > NEW_HOST_SECONDS
-        if not (source.allowance.take(now) and self._totals[statement, is_new].take(now)):
-            source.suppressed += 1
-            return False
-        record.msg, record.args = record.getMessage()[:MAX_MESSAGE_CHARACTERS], ()
-        if source.suppressed:
-            record.fields = {**_fields(record), "suppressed": source.suppressed}
-        source.logged_at, source.suppressed = now, 0
-        return True
-
-
 class _Journal(logging.StreamHandler[TextIO]):
     """Writes to a stream that is connected to systemd's journal, with the priority of each line."""
 
     def format(self, record: logging.LogRecord) -> str:
         return systemd.with_priority(super().format(record), record.levelno)
-
-
-class _LogFile(logging.handlers.WatchedFileHandler):
-    """Appends to a file, and creates it again after it has been moved away, for example by logrotate."""
-
-    def emit(self, record: logging.LogRecord) -> None:
-        try:
-            super().emit(record)
-        except OSError:
-            # The base class lets errors of reopening escape to the caller, where they would stop the member.
-            self.handleError(record)
 
 
 def log_to_files(logger: logging.Logger, line: str) -> None:

@@ -31,7 +31,7 @@ from raftkv.replica.auth.password_checker import Origin, PasswordChecker
 from raftkv.replica.runtime.protocols import Linearizable, Proposer
 from raftkv.store.auth import AuthStore, Caller
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
-from raftkv.system import logs
+from raftkv.system.log_limit import LogLimit
 from raftkv.system.token_bucket import TokenBucket
 
 logger = logging.getLogger(__name__)
@@ -79,6 +79,7 @@ class Authenticator:
         """The cancel scopes of each user's streaming calls, which end when that user is deleted."""
         self.refused = {"password": 0, "token": 0}
         """Number of refused credentials of each kind."""
+        self._log_limit = LogLimit()
         store.subscribe(self._end_streams_of_deleted)
 
     # Callers
@@ -112,7 +113,7 @@ class Authenticator:
         """Count and log the error of the client at host:port, if it means that the client's token is refused."""
         if error.message in (errors.InvalidAuthToken.TEXT, errors.AuthOldRevision.TEXT):
             self.refused["token"] += 1
-            logger.warning("refused a token: %s", error.message, extra=logs.remote(address))
+            self._log_limit.log(logger, "refused a token: %s", error.message, remote=address)
 
     def token_user(self, metadata: Mapping[str, str | bytes]) -> str | None:
         """Return the user of the metadata's token; None unless this member knows the token and it has not expired."""
@@ -175,7 +176,7 @@ class Authenticator:
     def _record_refused_login(self, origin: Origin, details: str) -> None:
         self.refused["password"] += 1
         address = origin.host and f"{origin.host}:{origin.port}"
-        logger.warning("refused a login%s", details, extra=logs.remote(address))
+        self._log_limit.log(logger, "refused a login%s", details, remote=address)
 
     def _password_hash(self, name: str) -> bytes | None:
         if not self._store.enabled:

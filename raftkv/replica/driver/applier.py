@@ -16,7 +16,6 @@ from raftkv.replica.driver.watches import Watches
 from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
-from raftkv.replica.runtime.timings import SlowRequests
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine.files import REREAD_SECONDS
@@ -44,7 +43,7 @@ class Applier:
         reads: LinearizableReads,
         proposals: Proposals,
         quota: Quota,
-        slow_requests: SlowRequests,
+        slow_seconds: float,
         run_job: RunJob,
         held_back: Callable[[], bool],
         after_flush: Callable[[Callable[[], None]], None],
@@ -63,9 +62,9 @@ class Applier:
             budget: the number of small operations to apply in one event loop iteration.
             watches: notifies watchers of the applied entries.
             reads: receives the applied index, and releases the reads that wait for it.
-            proposals: reports its oldest answered call to `slow_requests`.
+            proposals: records when its calls are applied.
             quota: raises NOSPACE if the entries have filled the store.
-            slow_requests: counts slow writes.
+            slow_seconds: the duration above which a proposal counts as slow.
             run_job: runs the disk reads of an entry in a thread.
             held_back: returns whether applying must pause, because the flush has fallen behind.
             after_flush: calls a function when that flush has ended or found the disk full.
@@ -84,7 +83,7 @@ class Applier:
         self._reads = reads
         self._proposals = proposals
         self._quota = quota
-        self._slow_requests = slow_requests
+        self._slow_seconds = slow_seconds
         self._run_job = run_job
         self._held_back = held_back
         self._after_flush = after_flush
@@ -184,7 +183,7 @@ class Applier:
         self._on_puts(counts.puts - puts)
         self._node.applied_to(state.index)
         self._reads.applied(state.index)
-        self._proposals.report(self._slow_requests)
+        self._proposals.report(self._clock, self._slow_seconds)
         return job
 
     def _run_tasks(self) -> Job | None:

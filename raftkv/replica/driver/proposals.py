@@ -22,7 +22,7 @@ from raftkv.pb import log_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
 from raftkv.raft import ProposalDropped
-from raftkv.replica.runtime.timings import SlowRequests, Timings
+from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.entries import Proposal, encode_proposal
 from raftkv.store.auth import Caller
 from raftkv.transport.grpc.framing import decode
@@ -288,11 +288,11 @@ class Proposals:
         """Record the time at which a batch begins to be applied (loop time, seconds), until `report`."""
         self._applying = now
 
-    def report(self, slow: SlowRequests) -> None:
-        """Pass the oldest call answered since the last report to the count of slow requests."""
+    def report(self, clock: Callable[[], float], slow_seconds: float) -> None:
+        """Count the applied batch as slow if one of its calls has taken longer than `slow_seconds` by `clock`."""
         call, self._oldest, self._applying = self._oldest, None, 0.0
-        if call is not None:
-            slow.applied(call.deadline - self.timeout_seconds)
+        if call is not None and clock() - (call.deadline - self.timeout_seconds) > slow_seconds:
+            self._timings.slow_applies += 1
 
     def entries_skipped(self, error: Callable[[], StatusError]) -> None:
         """End all submitted calls, because a snapshot replaces entries that were never seen here.

@@ -1,31 +1,9 @@
 """How long work takes: histograms for metrics, and the count of slow requests."""
 
 from collections import defaultdict
-from collections.abc import Callable
 from functools import partial
 
 from raftkv.system.histogram import Histogram, doubling
-
-
-class SlowRequests:
-    """Counts the batches with a slow proposal. `raftkv.server.api.call_ends` logs the slow calls."""
-
-    def __init__(self, clock: Callable[[], float], threshold_seconds: float) -> None:
-        """`clock` has the time scale of `loop.time()`, but advances within an event loop iteration, unlike uvloop's."""
-        self.clock = clock
-        self._threshold_seconds = threshold_seconds
-        self.applies = 0
-        """Number of batches with at least one slow request."""
-        self.last_fsync_seconds = 0.0
-
-    def synced(self, seconds: float) -> None:
-        """Record how long the last write of the log took."""
-        self.last_fsync_seconds = seconds
-
-    def applied(self, added: float) -> None:
-        """Record a batch that has just been applied. Its oldest proposal was queued at `added` (loop time, seconds)."""
-        if self.clock() - added > self._threshold_seconds:
-            self.applies += 1
 
 
 class TransferTimings:
@@ -72,6 +50,13 @@ class Timings:
         """Duration of whole compactions."""
         self.compacted_at: float | None = None
         """End of the last compaction, on the clock that times requests; None: none since the start."""
+        self.slow_applies = 0
+        """Number of applied batches with at least one slow proposal."""
+        self.last_fsync_seconds = 0.0
+
+    def synced(self, seconds: float) -> None:
+        """Record how long the last write of the log took."""
+        self.last_fsync_seconds = seconds
 
     def compacted(self, started: float, ended: float) -> None:
         """Record a whole compaction, by its start and its end (seconds)."""

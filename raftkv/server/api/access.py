@@ -149,20 +149,16 @@ async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
         AuthOldRevision: the user has changed since it authenticated.
         PermissionDenied: the user does not exist, or lacks the root role that the rule requires.
     """
-    try:
-        user = await authenticate(replica, context)
-        if not replica.state.auth.enabled:
-            return
-        end_with_user(replica, context)
-        if rule is Rule.ROOT:
-            replica.state.auth.check_root(user)
-        elif not user.user:
-            raise errors.UserEmpty
-        elif rule is Rule.USER:
-            await check_user(replica, user)
-    except errors.EtcdError as error:
-        replica.authenticator.record_refused_token(context.peer, error)
-        raise
+    user = await authenticate(replica, context)
+    if not replica.state.auth.enabled:
+        return
+    end_with_user(replica, context)
+    if rule is Rule.ROOT:
+        replica.state.auth.check_root(user)
+    elif not user.user:
+        raise errors.UserEmpty
+    elif rule is Rule.USER:
+        await check_user(replica, user)
 
 
 async def check_user(replica: ReplicaApi, user: Caller) -> None:
@@ -189,12 +185,20 @@ async def reauthenticate(replica: ReplicaApi, context: Context) -> None:
         AuthOldRevision: the token was issued for an older auth revision.
     """
     before = caller(context)
-    try:
-        if (await authenticate(replica, context)).revision <= before.revision:
-            raise errors.AuthOldRevision
-    except errors.EtcdError as error:
-        replica.authenticator.record_refused_token(context.peer, error)
-        raise
+    if (await authenticate(replica, context)).revision <= before.revision:
+        raise errors.AuthOldRevision
+
+
+def propose_once(
+    replica: ReplicaApi, operation: str, request: bytes, context: Context, cost_bytes: int = 0
+) -> Awaitable[list[bytes]]:
+    """Propose the write of a call, and record its phases. `call_authorized` retries it if users or roles have changed.
+
+    Args:
+        replica, operation, request, context, cost_bytes: as for `propose_as_caller`.
+    """
+    context.writes = True
+    return replica.proposal_check.propose(operation, request, context.caller, cost_bytes, context.phases)
 
 
 async def propose_as_caller(
@@ -209,9 +213,8 @@ async def propose_as_caller(
         context: the call. Its caller's permissions are checked when the entry is applied.
         cost_bytes: the space that the operation needs in the store.
     """
-    context.writes = True
     while True:
         try:
-            return await replica.proposal_check.propose(operation, request, context.caller, cost_bytes, context.phases)
+            return await propose_once(replica, operation, request, context, cost_bytes)
         except errors.AuthOldRevision:
             await reauthenticate(replica, context)

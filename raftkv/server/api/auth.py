@@ -8,7 +8,7 @@ from raftkv.protocol.overload import LOGIN_SUFFIX
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.auth.password_checker import Origin
-from raftkv.server.api.access import authenticate, caller
+from raftkv.server.api.access import authenticate, caller, propose_once
 from raftkv.server.api.drain import requires_leader
 from raftkv.server.api.messages import RequestLimits, decode, encode
 from raftkv.store.auth.passwords import check_hash
@@ -45,8 +45,7 @@ class AuthService:
         """
         if len(request) > self._max_request_bytes:
             raise errors.RequestTooLarge
-        context.writes = True
-        return self._replica.proposal_check.propose(operation, request, context.caller, 0, context.phases)
+        return propose_once(self._replica, operation, request, context)
 
     auth_enable = _change("auth_enable")
     auth_disable = _change("auth_disable")
@@ -123,11 +122,7 @@ class AuthService:
         """Return whether authentication is enabled, and the auth revision. Any caller may ask."""
         await self._replica.consensus.linearizable()
         if self._auth.enabled:
-            try:
-                await authenticate(self._replica, context)
-            except errors.InvalidAuthToken as error:
-                self._replica.authenticator.record_refused_token(context.peer, error)
-                raise
+            await authenticate(self._replica, context)
         response = rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
         return encode(self._replica, response)
 

@@ -5,6 +5,7 @@ Samples and lines contain keys and sizes, but never values, because they may be 
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from raftkv import errors
@@ -14,6 +15,7 @@ from raftkv.server.api.drain import Drained
 from raftkv.server.api.samples import Sampler, Samples
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.system.histogram import Histogram
+from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc.call import UnaryResult
 from raftkv.transport.grpc.cancellation import RESOLUTION_SECONDS, deadline_exceeded
 from raftkv.transport.grpc.method import Context, Kind, Method
@@ -40,9 +42,6 @@ SEPARATOR: Final = b"\xff"
 _MAX_NAME_BYTES: Final = 56
 _BARE_RESPONSE_BYTES: Final = 128
 """Size up to which the response to a write does not count as read, because it may consist of headers."""
-MAX_LINES: Final = 50
-"""Lines per method, text and host that are passed to the logger in `_LINES_SECONDS`. Its rate limit is stricter."""
-_LINES_SECONDS: Final = 5.0
 
 
 def is_failure(method: str, error: StatusError) -> bool:
@@ -67,7 +66,15 @@ class CallObserver:
     """Observes the calls of one method."""
 
     def __init__(
-        self, path: str, method: Method, samples: Samples, slow_seconds: float, last_fsync: Callable[[], float]
+        self,
+        path: str,
+        method: Method,
+        samples: Samples,
+        slow_seconds: float,
+        last_fsync: Callable[[], float],
+        *,
+        log_limit: LogLimit,
+        on_error: Callable[[Context, StatusError], None],
     ) -> None:
         """Prepare `ended`, which is meant for `Method.on_end`.
 
@@ -76,6 +83,8 @@ class CallObserver:
             samples: receives the calls, and has the clock.
             slow_seconds: the duration above which a call is logged.
             last_fsync: returns the duration of the latest write of the log (seconds).
+            log_limit: the rate limit that all methods share.
+            on_error: receives each call that ends with an error, unless its client has left.
         """
         self._name = name = path.rpartition("/")[2]
         self._durations: Histogram | None = method.calls.durations
@@ -85,8 +94,8 @@ class CallObserver:
         self._samples = samples
         self._slow_seconds = slow_seconds
         self._last_fsync = last_fsync
-        self._lines: dict[tuple[str, str], int] = {}
-        self._lines_since = 0.0
+        self._log_limit = log_limit
+        self._on_error = on_error
 
     def ended(self, context: Context, result: UnaryResult, size: int) -> None:
         """Observe a call whose responses have `size` bytes. Most gets only advance a countdown."""
@@ -95,6 +104,8 @@ class CallObserver:
         took = now - context.phases.arrived
         if self._durations is not None:
             self._durations.observe(took)
+        if isinstance(result, StatusError):
+            self._on_error(context, result)
         if not self._is_observed:
             return
         if self._is_range:
@@ -155,16 +166,13 @@ class CallObserver:
                 sampler.add(now, amount, client_label(context) + request_keys.first_key(txn))
 
     def _log(self, text: str, context: Context, code: Code, now: float, size: int) -> None:
-        # Under overload every call is slow, and even a line that the logger suppresses costs half as much as a get.
-        if now - self._lines_since > _LINES_SECONDS:
-            self._lines, self._lines_since = {}, now
-        source = text, _host(context)
-        self._lines[source] = self._lines.get(source, 0) + 1
-        if self._lines[source] > MAX_LINES:
-            return
+        # Under overload every call is slow, so a suppressed line must cost little.
+        fields = partial(self._fields, context, code, now, size)
+        self._log_limit.log(logger, text, remote=context.peer, fields=fields)
+
+    def _fields(self, context: Context, code: Code, now: float, size: int) -> dict[str, str | int]:
         phases = context.phases
         fields: dict[str, str | int] = {
-            "remote": context.peer,
             "user": "" if context.caller is None else context.caller.user[:_MAX_NAME_BYTES],
             "method": self._name,
             "key": self._first_key(context).decode(errors="backslashreplace"),
@@ -174,14 +182,14 @@ class CallObserver:
             "took": _ms(now - phases.arrived),
             "expected-duration": _ms(self._slow_seconds),
         }
-        if context.writes:
+        if context.writes or phases.submitted:
             fields["queue"] = _ms((phases.submitted or now) - phases.arrived)
             if phases.submitted:
                 fields["commit"] = _ms((phases.applying or now) - phases.submitted)
             if phases.applying:
                 fields["apply"] = _ms(now - phases.applying)
             fields["last-fsync"] = _ms(self._last_fsync())
-        logger.warning(text, extra={"fields": fields})
+        return fields
 
 
 def _cancellation(context: Context, now: float) -> StatusError:

@@ -157,7 +157,6 @@ class KeepAliveStream:
             yield
         except StatusError as error:
             self._context.report_request(wanted, error.code)
-            self._replica.authenticator.record_refused_token(self._context.peer, error)
             raise
 
     def _has_many_keys(self, lease_id: int) -> bool:

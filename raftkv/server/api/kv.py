@@ -56,19 +56,19 @@ class KVService:
         """Write a key."""
         if not self._consensus.has_room(len(request)):
             return self._when_room(self.put, request, context)
-        proposal = self._consensus.prepare("put", request, context.caller)
+        proposal = self._prepare("put", request, context)
         validate.check_put(proposal.request)
-        context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
+        context.writes, proposal.allocation = True, context.allocation
         return self._submit(proposal, len(request), validate.PUT_OVERHEAD_BYTES + len(request))
 
     def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         """Delete the keys in a range."""
         if not self._consensus.has_room(len(request)):
             return self._when_room(self.delete_range, request, context)
-        proposal = self._consensus.prepare("delete_range", request, context.caller)
+        proposal = self._prepare("delete_range", request, context)
         wanted: rpc_pb2.DeleteRangeRequest = proposal.request
         validate.check_delete_range(wanted)
-        context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
+        context.writes, proposal.allocation = True, context.allocation
         if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large(0, 1):
             as_txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_delete_range=wanted)])
             return self._submit_if_answerable(as_txn, context, proposal, len(request), 0)
@@ -78,9 +78,9 @@ class KVService:
         """Run a transaction. A read-only one does not go through the log."""
         if not self._consensus.has_room(len(request)):
             return self._when_room(self.txn, request, context)
-        proposal = self._consensus.prepare("txn", request, context.caller)
+        proposal = self._prepare("txn", request, context)
         if proposal.compare_and_put is not None:
-            context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
+            context.writes, proposal.allocation = True, context.allocation
             return self._submit(proposal, len(request), proposal.compare_and_put.check(self._max_txn_ops))
         wanted: rpc_pb2.TxnRequest = proposal.request
         if len(request) <= SMALL_TXN_BYTES:
@@ -106,7 +106,7 @@ class KVService:
     ) -> Awaitable[Response]:
         if summary.read_only:
             return self._reader.read(proposal.request, context.caller, summary.serializable, context.allocation)
-        context.writes, proposal.allocation, proposal.phases = True, context.allocation, context.phases
+        context.writes, proposal.allocation = True, context.allocation
         intervals = summary.returned_intervals
         bounded_bytes = summary.returned_keys * self._max_request_bytes + intervals * request_bytes
         if bounded_bytes and self._reader.may_be_too_large(bounded_bytes, intervals):
@@ -121,11 +121,16 @@ class KVService:
 
     async def compact(self, request: bytes, context: Context) -> list[bytes]:
         """Compact the history. With `physical`, respond after this member has removed the old versions."""
-        proposal = self._consensus.prepare("compaction", request, context.caller)
+        proposal = self._prepare("compaction", request, context)
         response = await self._submit(proposal, len(request))
         if proposal.request.physical:
             await self._replica.maintenance.wait_for_compaction()
         return response
+
+    def _prepare(self, operation: str, request: bytes, context: Context) -> Proposal:
+        proposal = self._consensus.prepare(operation, request, context.caller)
+        proposal.phases = context.phases
+        return proposal
 
     def _submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0) -> Awaitable[list[bytes]]:
         if self._auth.enabled:

@@ -11,7 +11,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import bytes_field, field_tag, int_field
 from raftkv.raft import Role
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import caller, check_user
+from raftkv.server.api.access import caller, check_user, propose_once
 from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.api.messages import decode
 from raftkv.store.lease import MAX_TTL_SECONDS
@@ -43,15 +43,13 @@ class LeaseService:
             raise errors.LeaseTTLTooLarge
         wanted.TTL = max(wanted.TTL, self._leases.min_ttl_seconds)
         wanted.ID = wanted.ID or self._leases.unused_id()
-        context.writes = True
-        grant = wanted.SerializeToString()
-        propose = self._replica.proposal_check.propose
-        return await propose("lease_grant", grant, context.caller, validate.LEASE_BYTES, context.phases)
+        return await propose_once(
+            self._replica, "lease_grant", wanted.SerializeToString(), context, validate.LEASE_BYTES
+        )
 
     async def lease_revoke(self, request: bytes, context: Context) -> list[bytes]:
         """Revoke a lease and delete its keys."""
-        context.writes = True
-        return await self._replica.proposal_check.propose("lease_revoke", request, context.caller, 0, context.phases)
+        return await propose_once(self._replica, "lease_revoke", request, context)
 
     def lease_keep_alive(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed."""

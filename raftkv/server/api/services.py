@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 import re
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -51,23 +50,23 @@ def method_kinds() -> dict[str, Kind]:
 def client_methods(
     config: Config,
     replica: ReplicaApi,
+    samples: Samples,
     *,
     unready: Callable[[], str] = str,
     caught_up: asyncio.Event | None = None,
     drain: ClientDrain | None = None,
     fail_closed: FailClosed | None = None,
-    samples: Samples | None = None,
 ) -> dict[str, Method]:
     """Return the methods by path, with their checks.
 
     Args:
         config: the member's settings.
         replica: the replica that the handlers call.
+        samples: the calls that Top reports.
         unready: returns why the member is not ready, or an empty string, for health checks.
         caught_up: set once the replica has caught up since its start; None: it has.
         drain: selects the calls that are sent to other members; None: no call is.
         fail_closed: refuses calls while authentication is off; None: everyone is served then.
-        samples: the calls that Top reports; None: there are none.
 
     Raises:
         RuntimeError: a method cannot be served safely, for example because it has no access rule.
@@ -84,7 +83,7 @@ def client_methods(
         MaintenanceService(replica),
         AuthService(replica, limits),
         BackupService(replica),
-        MembersService(replica, samples or Samples(time.monotonic), watch.streams),
+        MembersService(replica, samples, watch.streams),
     )
     by_class = {type(service): service for service in services}
     methods = {path: Method(kind, getattr(by_class[owner], handler)) for path, kind, owner, handler in _rpcs()}

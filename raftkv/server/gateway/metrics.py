@@ -137,7 +137,7 @@ class Metrics:
         heartbeat_seconds = self._config.heartbeat_interval_ms / 1000
         yield gauge("raftkv_heartbeat_interval_seconds", "The value of --heartbeat-interval.", heartbeat_seconds)
         yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(components.node.disk.stalled))
-        yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", components.slow_requests.applies)
+        yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", components.timings.slow_applies)
         yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", components.reads.slow_rounds)
         yield counter("etcd_server_read_indexes_failed_total", "Reads that timed out.", components.reads.failed)
         yield gauge("etcd_server_id", "Always 1.", [({"server_id": f"{node.id:x}"}, 1)])
@@ -214,7 +214,7 @@ class Metrics:
         timings, prefix = self._components.timings, "etcd_debugging_mvcc_db_compaction"
         ended = 0.0
         if timings.compacted_at is not None:
-            ended = round(time.time() - (self._components.slow_requests.clock() - timings.compacted_at))
+            ended = round(time.time() - (self._components.clock() - timings.compacted_at))
         pauses, totals = timings.compaction_pause_ms, timings.compaction_ms
         yield counter(
             f"{prefix}_keys_total", "Versions removed by compactions.", self._components.state.store.counts.compacted

@@ -22,6 +22,7 @@ from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
 from raftkv.server.member.states import CurrentState, State
+from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import App, Context, Kind, Method, Requests, Response, respond_after
 from raftkv.transport.http import ServerLoad
 
@@ -88,9 +89,10 @@ class ClientGate:
         """The methods by path."""
         self.app = make_app(self.methods, load)
         self._samples = Samples(self.app.clock)
+        observer = partial(CallObserver, log_limit=LogLimit(), on_error=self._record_refused_token)
         slow_seconds = config.warning_apply_duration_seconds
         for path, method in self.methods.items():
-            method.on_end = CallObserver(path, method, self._samples, slow_seconds, self._last_fsync).ended
+            method.on_end = observer(path, method, self._samples, slow_seconds, self._last_fsync).ended
         current.subscribe(self._follow_state)
         self._follow_state()
 
@@ -112,8 +114,12 @@ class ClientGate:
             method.calls.measure_durations(DURATION_BOUNDS)
         return method
 
+    def _record_refused_token(self, context: Context, error: StatusError) -> None:
+        if self._replica is not None:
+            self._replica.authenticator.record_refused_token(context.peer, error)
+
     def _last_fsync(self) -> float:
-        return 0.0 if self._replica is None else self._replica.slow_requests.last_fsync_seconds
+        return 0.0 if self._replica is None else self._replica.timings.last_fsync_seconds
 
     @property
     def reason(self) -> str:
@@ -129,11 +135,11 @@ class ClientGate:
         methods = client_methods(
             self._config,
             replica,
+            self._samples,
             unready=lambda: self._current.unready,
             caught_up=self._current.caught_up,
             drain=self.drain,
             fail_closed=self.fail_closed,
-            samples=self._samples,
         )
         if intercept is not None:
             methods = {path: intercept(path, method, replica, self.drain) for path, method in methods.items()}

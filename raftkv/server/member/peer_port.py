@@ -25,13 +25,13 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession
 from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.start.survey import Callers
+from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response
 from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
     REFUSAL_LOG_SECONDS,
-    LogThrottle,
     announcement,
     check_cluster_version,
     claimed_cluster,
@@ -129,7 +129,7 @@ class PeerPort:
         self._hook = hook
         self._listeners = listeners
         self._scope = scope
-        self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
+        self._refusals = LogLimit(REFUSAL_LOG_SECONDS)
         self._announcements: dict[tuple[NodeId, Announcement], float] = {}
         """Time of the last stream (the loop's clock) for each caller and its URLs, oldest first."""
 

@@ -13,7 +13,7 @@ from raftkv.replica.driver.availability import Outage
 from raftkv.server.datadir.identity import DataLost
 from raftkv.server.gateway.metrics import gauge
 from raftkv.store.engine import StoreDamaged
-from raftkv.transport.peer.authentication import LogThrottle
+from raftkv.system.log_limit import LogLimit
 
 logger = logging.getLogger(__name__)
 
@@ -106,7 +106,7 @@ class CurrentState:
         """Set while the member answers from its data: it is serving or draining, and has no `absence`."""
         self.changed = asyncio.Event()
         """Set when any of these attributes changes. The task that waits for it clears it."""
-        self._log = LogThrottle(LOG_SECONDS)
+        self._log_limit = LogLimit(LOG_SECONDS)
         self._listeners: list[Callable[[], None]] = []
 
     @property
@@ -160,8 +160,7 @@ class CurrentState:
         """Record why a member without a replica waits, and log that occasionally."""
         self.waiting = f"waiting {_GOALS.get(self.state, 'for other members')}: {reason}"
         self.changed.set()
-        if self._log.allows(self.waiting):
-            logger.warning("%s", self.waiting)
+        self._log_limit.log(logger, "%s", self.waiting)
 
     def withhold_data(self, reason: str, *, refuse_all: bool = False) -> None:
         """Serve no data until the next change of state. Calls wait, unless `refuse_all`. Errors show `reason`."""

@@ -16,6 +16,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from typing import Protocol, TypeVar
 
 from raftkv import errors
@@ -33,7 +34,6 @@ from raftkv.store.engine import StoreDamaged
 from raftkv.store.wal import WalError
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
-from raftkv.transport.peer.authentication import LogThrottle
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -114,7 +114,6 @@ class Restorer:
         decided = offer is not None and offer.cluster_token and dict(offer.flags) == self._flags
         self.shown = self._without_offer(RestoreOffer.DECIDING if decided else RestoreOffer.WAITING)
         """What the other members see."""
-        self._log = LogThrottle(LOG_SECONDS)
         self._progress_at = self._clock()
         self._ended = threading.Event()
         logger.info("this member has no data, and will restore %s if no other one has any", self._source.location)
@@ -193,12 +192,12 @@ class Restorer:
 
     async def _watch(self, first: Listing, silent_at: float) -> None:
         """Raise StartError unless a listing that begins after `silent_at` (the loop's clock) shows no growth."""
-        while True:
+        for listings in count():
             seconds = silent_at - self._clock()
             self._history.check_not_growing(first, await self._list_again(first))
             if seconds <= 0:
                 return
-            if self._log.allows("watching"):
+            if listings % round(LOG_SECONDS / LISTING_SECONDS) == 0:
                 logger.info(
                     "watching the archive for another %.0f s, to be sure that the old cluster has stopped; the restore "
                     "token %s skips this",

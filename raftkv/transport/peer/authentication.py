@@ -15,7 +15,7 @@ from raftkv.protocol import cluster_version
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.urls import url_problem
 from raftkv.raft import NodeId
-from raftkv.system.logs import remote
+from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import Context
 from raftkv.transport.grpc.method import parse_metadata
 from raftkv.transport.peer.addresses import Announcement
@@ -95,7 +95,7 @@ def claimed_history(context: Context) -> str:
     return str(context.metadata.get(HISTORY, ""))
 
 
-def check_cluster_version(context: Context, refusals: "LogThrottle") -> None:
+def check_cluster_version(context: Context, refusals: LogLimit) -> None:
     """Refuse a member that would apply the log differently, and log that as often as `refusals` allows.
 
     Raises:
@@ -103,8 +103,7 @@ def check_cluster_version(context: Context, refusals: "LogThrottle") -> None:
     """
     number = _hexadecimal(context.metadata.get(CLUSTER_VERSION))
     if problem := cluster_version.too_old(f"member {claimed_sender(context):x}", number):
-        if refusals.allows(problem, context.peer):
-            logger.warning("refused a call: %s", problem, extra=remote(context.peer))
+        refusals.log(logger, "refused a call: %s", problem, remote=context.peer)
         raise StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
 
 
@@ -117,7 +116,7 @@ class PeerAuthenticator:
         self.member_id = member_id
         self._history = history
         self._agreement: Agreement | None = None
-        self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
+        self._refusals = LogLimit(REFUSAL_LOG_SECONDS)
         self._strangers: dict[NodeId, float] = {}
         """Time of the last refusal (seconds) by stranger, oldest first."""
         self._listeners: list[Callable[[], None]] = []
@@ -209,10 +208,9 @@ class PeerAuthenticator:
 
     def _refuse(self, sender: NodeId, address: str, problem: str) -> None:
         self._count_refusal(sender)
-        if self._refusals.allows((sender, problem), address):
-            logger.warning(
-                "refused a member of another history: %s. %s", problem, STRANGER_REMEDY, extra=remote(address)
-            )
+        self._refusals.log(
+            logger, "refused a member of another history: %s. %s", problem, STRANGER_REMEDY, remote=address
+        )
         raise StatusError(Code.FAILED_PRECONDITION, f"{STRANGER}: {problem}")
 
     async def checked(self, requests: AsyncIterable[bytes], context: Context) -> AsyncIterator[bytes]:
@@ -245,14 +243,8 @@ class PeerAuthenticator:
         else:
             problem = self._confusion(sender, to)
             refusal = StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
-        if self._refusals.allows((cluster, sender, to), context.peer):
-            logger.warning(
-                "refused messages from member %x of cluster %x: %s",
-                sender,
-                cluster,
-                problem,
-                extra=remote(context.peer),
-            )
+        message = "refused messages from member %x of cluster %x: %s"
+        self._refusals.log(logger, message, sender, cluster, problem, remote=context.peer)
         raise refusal
 
     def _confusion(self, sender: NodeId, to: NodeId) -> str:
@@ -266,26 +258,6 @@ class PeerAuthenticator:
             f"member {self.member_id:x} listens at the peer URL of member {to:x}. If it has just replaced that "
             "member, nothing needs to be done. Otherwise correct the URL (`raftctl member update`)"
         )
-
-
-class LogThrottle:
-    """Limits how often the same event is logged."""
-
-    def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
-        self._last: dict[object, float] = {}
-
-    def allows(self, event: object, address: str = "") -> bool:
-        """Return whether an event may be logged now. If so, suppress it for the next interval, for this host."""
-        host, _, _ = address.rpartition(":")
-        event = event, host
-        now = asyncio.get_running_loop().time()
-        if now - self._last.get(event, float("-inf")) < self._seconds:
-            return False
-        if len(self._last) >= 100:
-            self._last.clear()
-        self._last[event] = now
-        return True
 
 
 def _describe(history: str) -> str:

@@ -44,6 +44,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.system.backoff import Backoff
 from raftkv.system.histogram import Histogram, doubling
+from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.peer import codec
@@ -54,7 +55,6 @@ from raftkv.transport.peer.authentication import (
     REMOVED,
     STRANGER,
     STRANGER_REMEDY,
-    LogThrottle,
     PeerAuthenticator,
     announcement,
     announcement_metadata,
@@ -421,7 +421,7 @@ class _Stream:
         """Whether the last attempt to open the stream has failed, and the peer has not called since."""
         self._called = asyncio.Event()
         """Set when the peer opens its own stream."""
-        self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
+        self._refusals = LogLimit(REFUSAL_LOG_SECONDS)
         self._turned_away = False
         """Whether the peer accepted the last connection but refused the stream."""
         self.to_stranger = False
@@ -617,8 +617,8 @@ class _Stream:
             # Pause first: if the peer has stopped, the urgent stream ends meanwhile, and reports that.
             await asyncio.sleep(backoff.next_delay())
             self._transport.failures[self.peer] += 1
-            if self._refusals.allows((url, problem)):
-                logger.info("replacing the connection for entries to member %x: %s", self.peer, problem)
+            message = "replacing the connection for entries to member %x: %s"
+            self._refusals.log(logger, message, self.peer, problem, level=logging.INFO)
 
     async def _send_bulk(self, url: str) -> str:
         """Send the bulk lane over one connection until it ends, and return the reason."""
@@ -647,8 +647,8 @@ class _Stream:
         if self.to_stranger:
             self._transport.authenticator.note_stranger(self.peer)
             remedy = f". {STRANGER_REMEDY}" if other_history else f"; {OTHER_CLUSTER_REMEDY}"
-        if self._refusals.allows((target, details)):
-            logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)
+        message = "member %x at %s refuses this member's messages: %s%s"
+        self._refusals.log(logger, message, self.peer, target, details, remedy)
 
 
 def _reason(code: int | None, details: str) -> str:

@@ -36,7 +36,7 @@ from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor, WriteTimer
 from raftkv.replica.runtime.fail_stop import FailStop
-from raftkv.replica.runtime.timings import SlowRequests, Timings
+from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
@@ -65,7 +65,6 @@ class Follower:
         self.fail_stop = FailStop(1)
         self.wakeup, self.jobs = Wakeup(self.fail_stop), BackgroundJobs(self.fail_stop)
         self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
-        self.slow = SlowRequests(float, 1.0)
         self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS, memory=unlimited_budget())
         self.reads = LinearizableReads(self.node, rng, Timings(), TIMEOUT_SECONDS, self.wakeup.set, Scheduler())
         self.leadership = Leadership(
@@ -122,7 +121,7 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         reads=one.reads,
         proposals=one.proposals,
         quota=quota,
-        slow_requests=one.slow,
+        slow_seconds=1.0,
         start_compaction=lambda: None,
         on_puts=on_puts,
         on_term=lambda term: None,

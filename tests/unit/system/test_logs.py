@@ -8,10 +8,11 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
-from raftkv.system import logs
+from raftkv.system import log_limit, logs
 
 WAIT_SECONDS = 60.0
 
@@ -59,9 +60,22 @@ def log(message: str, *args: object, at: float = 0.0, name: str = "raftkv.server
     logging.getLogger().handle(logging.makeLogRecord({**place, "msg": message, "args": args, **more}))
 
 
-def refuse(host: str, times: int = 1, at: float = 0.0) -> None:
-    for port in range(times):
-        log("refused", at=at, fields={"remote": f"{host}:{port}"})
+class Refusals:
+    """A limit with a clock that the test sets."""
+
+    def __init__(self, repeat_seconds: float = 0.0) -> None:
+        self.now = 0.0
+        self.limit = log_limit.LogLimit(repeat_seconds, lambda: self.now)
+
+    def __call__(self, host: str, times: int = 1, at: float = 0.0, reason: str = "it") -> None:
+        self.now = at
+        for port in range(times):
+            self.limit.log(logging.getLogger("raftkv.transport"), "refused %s", reason, remote=f"{host}:{port}")
+
+
+@pytest.fixture
+def refuse() -> Refusals:
+    return Refusals()
 
 
 def test_lines_beyond_the_queue_are_dropped_and_counted_at_their_place(output: Output) -> None:
@@ -80,6 +94,42 @@ def test_lines_beyond_the_queue_are_dropped_and_counted_at_their_place(output: O
     assert last.endswith(f"line {logs.MAX_QUEUED_LINES - 1}")
     assert "dropped 7 log lines" in report
     assert (fatal.split(": ")[1], resumed.split(": ")[1]) == ("the end", "resumed")
+
+
+@pytest.mark.parametrize("error", [OSError("no space left"), MemoryError()])
+def test_lines_that_an_output_fails_to_write_are_counted_there(
+    output: Output, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    other = Output()
+    logs.set_up("debug", "text", logs._LogQueue([logging.StreamHandler(output), logging.StreamHandler(other)]))
+    with monkeypatch.context() as patch:
+        patch.setattr(output, "write", Mock(side_effect=error))
+        for _ in range(3):
+            log("lost")
+        assert logs.flush(WAIT_SECONDS)
+    log("resumed")
+    log("again")
+    resumed, report, again = output.lines()
+    assert ("resumed" in resumed, "dropped up to 3 log lines" in report, "again" in again) == (True, True, True)
+    assert len(other.lines()) == 5
+
+
+def test_an_error_in_the_thread_loses_no_later_line(output: Output, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logs._LogQueue, "_report_dropped", Mock(side_effect=MemoryError))
+    monkeypatch.setattr(logs, "MAX_QUEUED_LINES", 0)
+    queued(output)
+    log("dropped")
+    log("the end", levelno=logging.CRITICAL)
+    assert [line.split(": ")[1] for line in output.lines()] == ["the end"]
+
+
+def test_the_last_line_needs_no_new_thread(output: Output, monkeypatch: pytest.MonkeyPatch) -> None:
+    queued(output)
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stderr", output)
+        patch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        logs.say("goodbye")
+    assert output.lines() == ["raftkv: goodbye"]
 
 
 def test_the_last_line_follows_the_log(output: Output, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,45 +160,67 @@ logs.flush(60)
     assert ("outdated" in warning["msg"], "in a finalizer" in error["stacktrace"], done.stderr) == (True, True, "")
 
 
-@pytest.mark.parametrize("name", ["raftkv.transport.peer", "raftkv.load.evictor"])
+@pytest.mark.parametrize("name", ["raftkv.transport.http", "raftkv.load.evictor"])
 def test_a_flood_hides_no_other_statement_of_compiled_code(output: Output, name: str) -> None:
     direct(output)
-    for number, message in enumerate(["refused caller %d"] * 2 * logs.BURST_LINES + ["lost member %d"]):
+    for number, message in enumerate(["refused caller %d"] * 2 * log_limit.BURST_LINES + ["lost member %d"]):
         log(message, number, name=name)
-    assert len(output.lines()) == logs.BURST_LINES + 1
+    assert len(output.lines()) == log_limit.BURST_LINES + 1
     assert "lost member" in output.lines()[-1]
 
 
-def test_the_limit_of_a_host_recovers_and_counts_what_it_has_suppressed(output: Output) -> None:
+def test_the_limit_of_a_host_recovers_and_counts_what_it_has_suppressed(output: Output, refuse: Refusals) -> None:
     direct(output)
     refuse("noisy", 1000)
     refuse("calm")
-    refuse("noisy", 1000, at=1 / logs.LINES_PER_SECOND)
-    assert [line.partition("refused ")[2] for line in output.lines()[logs.BURST_LINES :]] == [
+    refuse("noisy", 1000, at=1 / log_limit.LINES_PER_SECOND)
+    assert [line.partition("refused it ")[2] for line in output.lines()[log_limit.BURST_LINES :]] == [
         "remote='calm:0'",
-        f"remote='noisy:0' suppressed={1000 - logs.BURST_LINES}",
+        f"remote='noisy:0' suppressed={1000 - log_limit.BURST_LINES}",
     ]
-    refuse("noisy", 1000, at=logs.BURST_LINES / logs.LINES_PER_SECOND + 100)
-    assert len(output.lines()) == 2 * logs.BURST_LINES + 2
+    refuse("noisy", 1000, at=log_limit.BURST_LINES / log_limit.LINES_PER_SECOND + 100)
+    assert len(output.lines()) == 2 * log_limit.BURST_LINES + 2
 
 
-def test_many_noisy_hosts_hide_no_new_one(output: Output) -> None:
+def test_an_unchanged_line_is_repeated_rarely_with_any_handler(caplog: pytest.LogCaptureFixture) -> None:
+    refuse = Refusals(repeat_seconds=60)
+    for at in (0, 59, 60):
+        refuse("noisy", 100, at)
+        refuse("calm", at=at)
+    refuse("calm", at=61, reason="another")
+    assert [(one.msg, *vars(one)["fields"].values()) for one in caplog.records] == [
+        ("refused it", "noisy:0"),
+        ("refused it", "calm:0"),
+        ("refused it", "noisy:0", 199),
+        ("refused it", "calm:0", 1),
+        ("refused another", "calm:0"),
+    ]
+
+
+def test_a_flapping_peer_hides_no_other(output: Output) -> None:
+    direct(output)
+    for peer in [0xA] * 1000 + [0xB]:
+        log("no stream to member %x: %s", peer, "reset", name="raftkv.transport.peer.transport")
+    assert len(output.lines()) == log_limit.BURST_LINES + 1
+    assert "member b" in output.lines()[-1]
+
+
+def test_many_noisy_hosts_hide_no_new_one(output: Output, refuse: Refusals) -> None:
     direct(output)
     for host in range(100):
-        refuse(f"noisy{host}", 2 * logs.BURST_LINES)
+        refuse(f"noisy{host}", 2 * log_limit.BURST_LINES)
     refuse("calm")
-    assert len(output.lines()) == 100 + logs.TOTAL_BURST_LINES + 1
+    assert len(output.lines()) == 100 + log_limit.TOTAL_BURST_LINES + 1
     assert "calm" in output.lines()[-1]
 
 
-def test_lines_and_memory_are_bounded_for_any_number_of_hosts(output: Output) -> None:
+def test_lines_and_memory_are_bounded_for_any_number_of_hosts(output: Output, refuse: Refusals) -> None:
     direct(output)
     seconds = 100
     for host in range(100 * seconds):
         refuse(f"host{host}", 2, at=host / 100)
-    assert len(output.lines()) <= 2 * (logs.TOTAL_BURST_LINES + seconds * logs.TOTAL_LINES_PER_SECOND)
-    (limit,) = logging.getLogger().handlers[0].filters
-    assert len(vars(limit)["_sources"]) == logs.MAX_SOURCES
+    assert len(output.lines()) <= 2 * (log_limit.TOTAL_BURST_LINES + seconds * log_limit.TOTAL_LINES_PER_SECOND)
+    assert len(vars(refuse.limit)["_sources"]) == log_limit.MAX_SOURCES
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])

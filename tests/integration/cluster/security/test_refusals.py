@@ -15,7 +15,7 @@ import pytest
 from raftkv import errors
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.system import logs
+from raftkv.system import log_limit
 from raftkv.testing import until
 from tests.support.certificates import Authority, trusting
 from tests.support.programs.processes import CALL_SECONDS, Process, cluster, free_ports
@@ -47,8 +47,8 @@ def counted(address: str) -> dict[str, int]:
 
 
 def check_limited(member: Process, began: float) -> None:
-    regained = (time.monotonic() - began) * logs.LINES_PER_SECOND + 1
-    assert logs.BURST_LINES <= len(refusals(member, NOISY)) <= logs.BURST_LINES + regained
+    regained = (time.monotonic() - began) * log_limit.LINES_PER_SECOND + 1
+    assert log_limit.BURST_LINES <= len(refusals(member, NOISY)) <= log_limit.BURST_LINES + regained
 
 
 def test_a_flood_of_foreign_certificates_hides_no_other_host(tmp_path: Path) -> None:
@@ -100,7 +100,7 @@ def test_a_flood_of_wrong_passwords_hides_no_other_host(tmp_path: Path) -> None:
         with client_of(member) as client:
             client.auth.add_user(forger, PASSWORD)
             set_up(client)
-        for _ in range(2 * logs.BURST_LINES):
+        for _ in range(2 * log_limit.BURST_LINES):
             post(member, NOISY, "/v3/auth/authenticate", {"name": "ann", "password": wrong})
         for name in (forger, wrong):
             post(member, CALM, "/v3/auth/authenticate", {"name": name, "password": wrong})
@@ -112,7 +112,7 @@ def test_a_flood_of_wrong_passwords_hides_no_other_host(tmp_path: Path) -> None:
             f"refused a token: {errors.InvalidAuthToken.TEXT}",
         ]
         check_limited(member, began)
-        assert counted(member.endpoint) == {"certificate": 0, "password": 2 * logs.BURST_LINES + 2, "token": 1}
+        assert counted(member.endpoint) == {"certificate": 0, "password": 2 * log_limit.BURST_LINES + 2, "token": 1}
         assert not [secret for secret in (wrong, stale) if secret in member.log()]
 
 

@@ -17,7 +17,7 @@ from raftkv.client import rpcs
 from raftkv.pb import peer_pb2, v3election_pb2, v3lock_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.api import audit_log
-from raftkv.system import logs
+from raftkv.system import log_limit
 from raftkv.testing import until
 from raftkv.transport.peer import paths
 from raftkv.transport.peer.authentication import FROM, PeerAuthenticator
@@ -250,9 +250,9 @@ def test_unauthenticated_callers_flood_no_log_and_hide_no_user(member, root, tmp
     codes(member.endpoint, "/etcdserverpb.KV/Put", pb.PutRequest(key=b"denied"), times, as_user(member, "ann"))
     assert codes(member.endpoint, GRANT, pb.LeaseGrantRequest(TTL=100), 1, as_user(member, "roleless")) == {OK: 1}
     member.stop()
-    regained = (time.monotonic() - began) * logs.LINES_PER_SECOND + 1
+    regained = (time.monotonic() - began) * log_limit.LINES_PER_SECOND + 1
     for words in ("refused a login", "refused messages", "has no check"):
-        assert 0 < member.log().count(words) <= logs.BURST_LINES + regained
+        assert 0 < member.log().count(words) <= log_limit.BURST_LINES + regained
     assert "x" * 2000 not in member.log()
     audited = lines(tmp_path / "audit")
     methods = Counter(line.get("method", "").rpartition("/")[2] for line in audited)

@@ -9,7 +9,7 @@ import pytest
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.phases import Phases
 from raftkv.replica.driver.proposals import Proposals
-from raftkv.replica.runtime.timings import SlowRequests
+from raftkv.replica.runtime.timings import Timings
 from tests.support.budgets import unlimited_budget
 
 
@@ -29,8 +29,8 @@ class Clock:
 @pytest.mark.parametrize(("threshold", "slow_batches"), [(3.5, 1), (4.0, 0)])
 async def test_a_batch_is_slow_if_its_oldest_proposal_is(threshold: float, slow_batches: int) -> None:
     clock: Any = Clock()
-    slow = SlowRequests(clock.time, threshold)
-    proposals = Proposals(clock, 1, random.Random(1), timeout_seconds=7.0, memory=unlimited_budget())
+    timings = Timings()
+    proposals = Proposals(clock, 1, random.Random(1), timings, timeout_seconds=7.0, memory=unlimited_budget())
     batch = [proposals.prepare("put", rpc_pb2.PutRequest(key=key).SerializeToString()) for key in (b"a", b"b")]
     phases = batch[1].phases = Phases()
     for proposal in batch:
@@ -42,6 +42,6 @@ async def test_a_batch_is_slow_if_its_oldest_proposal_is(threshold: float, slow_
     for proposal in batch:
         proposals.resolve(proposal.id, [b""])
     clock.now += 1
-    proposals.report(slow)
-    proposals.report(slow)
-    assert (slow.applies, phases.submitted, phases.applying) == (slow_batches, 102.0, 103.0)
+    proposals.report(clock.time, threshold)
+    proposals.report(clock.time, threshold)
+    assert (timings.slow_applies, phases.submitted, phases.applying) == (slow_batches, 102.0, 103.0)

@@ -11,6 +11,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.replica import Replica
 from raftkv.server.api.call_checks import with_call_checks
 from raftkv.server.api.fail_closed import FailClosed, is_exempt
+from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods
 from raftkv.server.config import Config
 from raftkv.store.auth.permissions import MEMBER
@@ -39,7 +40,9 @@ class ClosedMember:
             self.auth.user_grant_role(user, user)
         self.auth.enable()
         self.fail_closed = FailClosed(self.api)
-        self.methods = client_methods(Config(max_request_bytes=1000), self.api, fail_closed=self.fail_closed)
+        self.methods = client_methods(
+            Config(max_request_bytes=1000), self.api, Samples(float), fail_closed=self.fail_closed
+        )
 
     def call(self, path: str, request: object, user: str = "ann"):
         return self.methods[path].handler(request, connection_of(user))

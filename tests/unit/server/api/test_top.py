@@ -20,12 +20,13 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api import top
 from raftkv.server.api.audit import AUDITED
 from raftkv.server.api.audit_fields import request_type
-from raftkv.server.api.call_ends import MAX_LINES, CallObserver
+from raftkv.server.api.call_ends import CallObserver
 from raftkv.server.api.drain import Drained
 from raftkv.server.api.samples import MAX_PERIODS, PERIOD_SAMPLES, Sampler, Samples
 from raftkv.server.api.services import method_kinds
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.store.watch.stream import Watcher, WatchStream
+from raftkv.system.log_limit import BURST_LINES, LogLimit
 from raftkv.system.logs import JsonFormatter, TextFormatter
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.grpc.call import UnaryResult
@@ -55,8 +56,11 @@ class Member:
         self.samples = Samples(lambda: self.now, seed)
         self.streams: dict[WatchStream, Context] = {}
         handler: Any = print
+        shared: Any = {"log_limit": LogLimit(clock=lambda: self.now), "on_error": lambda *_: None}
         self._observers = {
-            path.rpartition("/")[2]: CallObserver(path, Method(kind, handler), self.samples, 0.1, lambda: 0.15)
+            path.rpartition("/")[2]: CallObserver(
+                path, Method(kind, handler), self.samples, 0.1, lambda: 0.15, **shared
+            )
             for path, kind in KINDS.items()
         }
 
@@ -316,13 +320,24 @@ def test_a_slow_write_is_logged_with_its_client_and_its_phases(caplog: pytest.Lo
     }
 
 
-def test_a_flood_of_slow_calls_does_not_reach_the_logger_and_hides_no_host(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_slow_alarm_has_its_phases(caplog: pytest.LogCaptureFixture) -> None:
+    member, context = Member(), client()
+    context.phases.submitted, context.phases.applying = member.now - 0.205, member.now - 0.005
+    member.call("Alarm", b"", OK, context, took=0.245)
+    assert [(one["commit"], one["apply"]) for one in logged(caplog)] == [("200.0ms", "5.0ms")]
+
+
+def test_a_flood_of_slow_calls_is_counted_exactly_and_hides_no_host(caplog: pytest.LogCaptureFixture) -> None:
     member = Member()
     for _ in range(2):
         member.now += 10
         for host in ["noisy"] * 200 + ["quiet"]:
             member.call("Range", GET, OK, client(host), took=1)
-    assert Counter(one["remote"] for one in logged(caplog)) == {"noisy:1234": 2 * MAX_LINES, "quiet:1234": 2}
+    assert Counter((one["remote"], one.get("suppressed")) for one in logged(caplog)) == {
+        ("noisy:1234", None): BURST_LINES,
+        ("noisy:1234", 200 - BURST_LINES): 1,
+        ("quiet:1234", None): 2,
+    }
 
 
 def test_a_key_cannot_forge_a_line(caplog: pytest.LogCaptureFixture) -> None:

@@ -12,6 +12,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool
 from grpc_reflection.v1alpha import reflection_pb2
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 
+from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods
 from raftkv.server.config import Config
 from raftkv.transport.grpc import App
@@ -24,7 +25,7 @@ VERSIONS = ["v1", "v1alpha"]
 
 async def member_app() -> App:
     """Return an application with the methods of a member. None is called, so the member is not started."""
-    return grpc_app(client_methods(Config(), (await idle_replica()).api))
+    return grpc_app(client_methods(Config(), (await idle_replica()).api, Samples(float)))
 
 
 @asynccontextmanager
