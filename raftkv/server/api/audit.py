@@ -144,7 +144,7 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
     def bidi(requests: Requests, context: Context) -> AsyncIterator[bytes]:
         renewed: set[int] = set()
 
-        def on_request(request: object, code: Code) -> None:
+        def on_request(context: Context, request: object, code: Code) -> None:
             """Record a request, but not the successful renewals of a lease after the first."""
             assert isinstance(request, Message)
             lease = request.ID if isinstance(request, rpc_pb2.LeaseKeepAliveRequest) and code is Code.OK else None

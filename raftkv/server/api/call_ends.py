@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from raftkv import errors
+from raftkv.pb.rpc_pb2 import WatchRequest
 from raftkv.protocol.status import GO_NAMES, Code, StatusError
 from raftkv.server.api import request_keys
 from raftkv.server.api.drain import Drained
@@ -60,6 +61,19 @@ def client_label(context: Context) -> bytes:
     """Return the beginning of a label: the host and the user of a call, cut to a bounded length."""
     names = (_host(context), "" if context.caller is None else context.caller.user)
     return b"".join([name[:_MAX_NAME_BYTES].encode(errors="replace")[:_MAX_NAME_BYTES] + SEPARATOR for name in names])
+
+
+def count_refusal(samples: Samples, context: Context, request: object, code: Code) -> None:
+    """Count a refused watch or renewal as a failure. The end of its stream never counts, because clients resume it.
+
+    Args:
+        samples: receives the failure.
+        context, request, code: as for the observer of `Context.report_request`.
+    """
+    # OUT_OF_RANGE is a compacted revision.
+    if code not in (Code.OK, Code.OUT_OF_RANGE) and samples.failures.is_due(now := samples.clock(), 1):
+        key = request.create_request.key if isinstance(request, WatchRequest) else b""
+        samples.failures.add(now, 1, client_label(context) + key[: request_keys.MAX_KEY_BYTES])
 
 
 class CallObserver:

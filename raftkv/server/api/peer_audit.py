@@ -81,7 +81,7 @@ def _audited_stream(path: str, method: Method, log: AuditLog) -> Method:
     return Method(method.kind, stream, method.calls, method.max_receive_bytes, method.limited)
 
 
-def _record_forwarded(log: AuditLog, call: Fields, message: object, code: Code) -> None:
+def _record_forwarded(log: AuditLog, call: Fields, _: Context, message: object, code: Code) -> None:
     assert isinstance(message, Propose)
     for data in message.data:
         for proposal in log_pb2.Batch.FromString(data).proposals:

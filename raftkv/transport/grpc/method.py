@@ -72,7 +72,7 @@ class Context:
         """Whether the call changes data; set by its handler. No limit on bytes in flight refuses its response."""
         self.waits = False
         """Whether an interceptor holds the call back from its handler; set by that interceptor."""
-        self._on_request: Callable[[object, Code], None] | None = None
+        self._observers: tuple[Callable[[Context, object, Code], None], ...] = ()
         self._responses = responses
         self.cancel_scope = cancel_scope
         """Ends a streaming call from outside; None for unary calls."""
@@ -97,14 +97,14 @@ class Context:
         if self.account.on_credentials is not None:
             self.account.on_credentials()
 
-    def observe_requests(self, observer: Callable[[object, Code], None]) -> None:
-        """Register the function that `report_request` calls. It may raise an error to refuse the request."""
-        self._on_request = observer
+    def observe_requests(self, observer: "Callable[[Context, object, Code], None]") -> None:
+        """Add a function that `report_request` calls. It may raise an error to refuse the request."""
+        self._observers = (*self._observers, observer)
 
     def report_request(self, request: object, code: Code) -> None:
-        """Pass one request of a stream and its status to the observer, if any. The observer's errors propagate."""
-        if self._on_request is not None:
-            self._on_request(request, code)
+        """Pass one request of a stream and its status to each observer. Their errors propagate."""
+        for observer in self._observers:
+            observer(self, request, code)
 
     @property
     def peer(self) -> str:

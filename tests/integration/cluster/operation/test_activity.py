@@ -48,7 +48,7 @@ def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quor
             set_up(client)
         root, ann = (token_of(member.endpoint, user) for user in ("root", "ann"))
         key = encoded("/ann/pod")
-        put = {"request_put": {"key": key, "value": encoded("x" * 10_000)}}
+        put = {"request_put": {"key": key, "value": encoded("x" * 1_000_000)}}
         create = {"compare": [{"key": key, "target": "MOD", "mod_revision": 0}], "success": [put]}
         for _ in range(3):
             assert post(member, "127.0.0.2", "kv/txn", create, ann) == 200
@@ -71,8 +71,8 @@ def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quor
             ("127.0.0.2", "ann", b"/ann/pod"): 1,
             ("127.0.0.5", "ann", b"/ann/put"): 1,
         }
-        assert 10_000 < listed(top, Activity.WRITTEN_BYTES)["127.0.0.2", "ann", b"/ann/pod"] < 10_100
-        assert 10_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/"] < 10_200
+        assert 1_000_000 < listed(top, Activity.WRITTEN_BYTES)["127.0.0.2", "ann", b"/ann/pod"] < 1_000_100
+        assert 1_000_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/"] < 1_000_200
         assert listed(top, Activity.WATCHERS) == {("127.0.0.1", "ann", b"/ann/watched"): 5}
         assert listed(top, Activity.GRANTS) == {("127.0.0.3", "ann", b""): 3}
         failures = {one: count for one, count in listed(top, Activity.FAILURES).items() if one[0] != "127.0.0.1"}
@@ -84,6 +84,38 @@ def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quor
         until(lambda: not listed(unary(member, TOP, b"", root), Activity.WATCHERS), "the watchers have ended")
         other.kill()
         assert listed(unary(member, TOP, b"", root), Activity.GRANTS) == listed(top, Activity.GRANTS)
+
+
+@pytest.mark.parametrize("audited", [False, True])
+def test_refused_watches_and_renewals_are_failures_unlike_compacted_or_closed_ones(
+    tmp_path: Path, audited: bool
+) -> None:
+    with cluster(tmp_path, 1, *CHEAP, *[f"--audit-log={tmp_path / 'audit'}"] * audited) as running:
+        (member,) = running.members
+        with client_of(running) as client:
+            set_up(client)
+        root, ann = (token_of(member.endpoint, user) for user in ("root", "ann"))
+        for lease, key in ((7, "/secret"), (8, "/ann/own")):
+            assert post(member, "127.0.0.1", "lease/grant", {"TTL": 600, "ID": lease}, root) == 200
+            assert post(member, "127.0.0.1", "kv/put", {"key": encoded(key), "lease": lease}, root) == 200
+        assert post(member, "127.0.0.1", "kv/compaction", {"revision": 3}, root) == 200
+        starts = [(b"/secret", 0), (b"/secret", 0), (b"/ann/ok", 0), (b"/ann/old", 1), (b"/ann/old", -1)]
+        creates = [pb.WatchCreateRequest(key=key, start_revision=start) for key, start in starts]
+        with grpc.insecure_channel(member.endpoint) as channel:
+
+            def stream(path: str, *requests: Any) -> Any:
+                method = channel.stream_stream(f"/etcdserverpb.{path}", None, None)
+                return method((one.SerializeToString() for one in requests), timeout=60, metadata=(("token", ann),))
+
+            watching = stream("Watch/Watch", *(pb.WatchRequest(create_request=one) for one in creates))
+            assert sum(pb.WatchResponse.FromString(next(watching)).canceled for _ in range(6)) == 4
+            watching.cancel()
+            renewing = stream("Lease/LeaseKeepAlive", *(pb.LeaseKeepAliveRequest(ID=one) for one in (8, 9, 7)))
+            with pytest.raises(grpc.RpcError, match="permission denied"):
+                list(renewing)
+        until(lambda: not listed(unary(member, TOP, b"", root), Activity.WATCHERS), "the watchers have ended")
+        failures = listed(unary(member, TOP, b"", root), Activity.FAILURES)
+    assert failures == {("127.0.0.1", "ann", b"/secret"): 2, ("127.0.0.1", "ann", b""): 1}
 
 
 def test_a_slow_call_and_one_that_times_out_are_logged_once(tmp_path: Path) -> None:

@@ -42,7 +42,7 @@ class KeepAliveCall:
         self.client = Client(port(app), settings=[(frames.INITIAL_WINDOW_SIZE, 0)])
 
     def _serve(self, requests: Requests, context: Context) -> AsyncIterator[bytes]:
-        context.observe_requests(lambda _, code: self.audited.append(code))
+        context.observe_requests(lambda _, __, code: self.audited.append(code))
         return LeaseService(self.api).lease_keep_alive(requests, context)
 
     def _renew(self, lease_id: int, period_seconds: float, on_deferred: object) -> asyncio.Future[int]:
