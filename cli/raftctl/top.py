@@ -53,10 +53,11 @@ def top(*, since: float, limit: int) -> None:
       read       bytes of the responses to reads
       watchers   watchers that exist now
       grants     granted leases
-      failures   calls that failed with an unexpected error
+      failures   calls, watches and renewals that failed with an unexpected error
 
-    Watchers are counted. The rates are estimated from samples, so small ones are rough. Each member remembers the last
-    hour, but nothing from before its start. Members that cannot be reached are named below the table.
+    Watchers are counted. The rates are estimated from samples, so small ones are rough, and a client that has read
+    less than 64 KiB may be missing. Each member remembers the last hour, but nothing from before its start. Members
+    that cannot be reached are named below the table.
 
     In a terminal, the table is refreshed until Ctrl-C. It is printed once into a pipe, or with -w. The command needs
     raftkv and, with authentication, the role root.

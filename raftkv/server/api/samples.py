@@ -19,6 +19,8 @@ PERIOD_SECONDS: Final = 10.0
 MAX_PERIODS: Final = 12
 PERIOD_SAMPLES: Final = 128
 """Maximum samples per period. One takes up to 470 bytes, so five full samplers take 3.5 MiB."""
+READ_STEP_BYTES: Final = 64 << 10
+"""Fewest bytes read per sample, on average. With cold CPU caches, a sample costs a sixth of a get."""
 
 
 class _Period(NamedTuple):
@@ -26,40 +28,42 @@ class _Period(NamedTuple):
     heap: list[tuple[float, float, int, bytes]]
     """The negated rank, the time, the amount and the label of each sample."""
 
-    def rank_limit(self) -> float:
-        """Return the rank below which every call of this period is in the heap."""
-        return -self.heap[0][0] if len(self.heap) == PERIOD_SAMPLES else math.inf
-
 
 class Sampler:
     """Estimates one measure, such as the bytes read, by label. Times are seconds."""
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, max_rank: float = math.inf) -> None:
         self._rng = rng
+        self._max_rank = max_rank
         self._periods: list[_Period] = []
         self._countdown = 0.0
         self._period_ends = -math.inf
 
+    def _rank_limit(self, period: _Period) -> float:
+        """Return the rank below which every call of a period is in its heap."""
+        return -period.heap[0][0] if len(period.heap) == PERIOD_SAMPLES else self._max_rank
+
     def is_due(self, now: float, amount: int) -> bool:
         """Count a call, and return whether it must be passed to `add`."""
+        if now >= self._period_ends:
+            self._begin_period(now)
         self._countdown -= amount
-        return amount > 0 and (self._countdown <= 0 or now >= self._period_ends)
+        return amount > 0 and self._countdown <= 0
 
     def add(self, now: float, amount: int, label: bytes) -> None:
         """Keep a call that is due, in place of the one with the highest rank. An empty label is never reported."""
-        if now >= self._period_ends:
-            self._begin_period(now)
         period = self._periods[-1]
-        rank = -math.log1p(self._rng.random() * math.expm1(-amount * period.rank_limit())) / amount
+        rank = -math.log1p(self._rng.random() * math.expm1(-amount * self._rank_limit(period))) / amount
         heapq.heappush(period.heap, (-rank, now, amount, label))
         if len(period.heap) > PERIOD_SAMPLES:
             heapq.heappop(period.heap)
-        self._countdown = self._rng.expovariate(period.rank_limit())
+        self._countdown = self._rng.expovariate(self._rank_limit(period))
 
     def _begin_period(self, now: float) -> None:
         periods = self._periods
         periods.append(_Period(now, []))
         self._period_ends = now + PERIOD_SECONDS
+        self._countdown = self._rng.expovariate(self._max_rank)
         while len(periods) > 1 and periods[1].began < now - HISTORY_SECONDS:
             del periods[0]
         if len(periods) > MAX_PERIODS:
@@ -72,7 +76,7 @@ class Sampler:
     def estimates(self, since: float) -> Iterator[list[tuple[bytes, float]]]:
         """Yield the labels and estimated amounts of the calls from a time on, one period at a time."""
         for period in self._periods.copy():
-            limit = period.rank_limit()
+            limit = self._rank_limit(period)
             kept = [(label, amount) for rank, at, amount, label in period.heap if at >= since and -rank < limit]
             yield [(label, amount / -math.expm1(-amount * limit)) for label, amount in kept if label]
 
@@ -86,6 +90,6 @@ class Samples:
         self.rng = Random(seed)
         self.writes = Sampler(self.rng)
         self.written_bytes = Sampler(self.rng)
-        self.read_bytes = Sampler(self.rng)
+        self.read_bytes = Sampler(self.rng, 1 / READ_STEP_BYTES)
         self.grants = Sampler(self.rng)
         self.failures = Sampler(self.rng)

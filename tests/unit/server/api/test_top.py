@@ -40,6 +40,8 @@ KINDS = {path: kind for path, kind in method_kinds().items() if path.startswith(
 OK = [b"header", SUCCEEDED]
 COMPARE_FAILED = [b"header", b""]
 GET = pb.RangeRequest(key=b"k")
+LARGE = 1 << 22
+"""Bytes of a response that is certain to be sampled."""
 
 
 def client(host: str = "10.0.0.1", user: str = "") -> Context:
@@ -140,11 +142,23 @@ def test_a_call_after_a_burst_is_kept_and_only_the_requested_period_is_reported(
     for _ in range(5000):
         member.call("Range", GET, OK, context, size=1 << 20)
     member.now += 100
-    member.call("Range", pb.RangeRequest(key=b"later"), size=7)
-    assert totals(member.top(60), Activity.READ_BYTES, "key") == {b"later": 7}
+    member.call("Range", pb.RangeRequest(key=b"later"), size=7 * LARGE)
+    assert totals(member.top(60), Activity.READ_BYTES, "key") == {b"later": 7 * LARGE}
     assert [member.top(seconds).seconds for seconds in (60, 0, 1e9)] == [60, 100, 100]
     member.now += 3601
     assert member.top(1e9) == TopResponse(seconds=3600)
+
+
+def test_few_small_gets_are_sampled_even_at_a_low_rate_but_their_estimate_is_unbiased() -> None:
+    member, context, get, count, total = Member(), client(), GET.SerializeToString(), 0, 0.0
+    for _ in range(100):
+        for _ in range(1000):
+            member.now += 0.1
+            member.call("Range", get, OK, context, size=500)
+        amounts = [amount for period in member.samples.read_bytes.estimates(member.now - 99.95) for _, amount in period]
+        count, total = count + len(amounts), total + sum(amounts)
+    assert count < 1000
+    assert total == pytest.approx(100_000 * 500, rel=0.1)
 
 
 def test_each_of_five_culprits_is_first_among_100_calm_hosts() -> None:
@@ -183,7 +197,7 @@ def test_samples_take_less_than_4_mib_however_many_and_long_the_names_are() -> N
             name = f"{number}" + "😀" * 500
             context, request = client(name, name), pb.PutRequest(key=name.encode())
             member.call("Put", request, OK, context)
-            member.call("Range", request, denied, context, size=1000 + number)
+            member.call("Range", request, denied, context, size=LARGE + number)
             member.call("LeaseGrant", b"", OK, context)
         traces = tracemalloc.take_snapshot().traces
     finally:
@@ -205,18 +219,18 @@ def test_a_transaction_counts_under_the_keys_of_the_branch_that_has_run() -> Non
     for txn in (update, create, nested):
         for result in (OK, COMPARE_FAILED):
             member.call("Txn", txn, result, size=10, writes=True)
-    member.call("Txn", pb.TxnRequest(success=[get]), size=100)
+    member.call("Txn", pb.TxnRequest(success=[get]), size=LARGE)
     member.call("Txn", update, errors.NoSpace(), writes=True)
     assert member.totals(Activity.WRITES) == {b"updated": 1, b"created": 1, b"nested": 1}
-    assert member.totals(Activity.READ_BYTES)[b"read"] == 110
+    assert member.totals(Activity.READ_BYTES)[b"read"] == LARGE
     assert member.totals(Activity.FAILURES) == {b"compared": 1}
 
 
 def test_the_reads_of_a_write_and_the_writes_after_many_compares_count() -> None:
     member, get = Member(), pb.RequestOp(request_range=pb.RangeRequest(key=b"read"))
-    member.call("Txn", pb.TxnRequest(success=[get], failure=[put(b"created")]), size=5000, writes=True)
+    member.call("Txn", pb.TxnRequest(success=[get], failure=[put(b"created")]), size=LARGE, writes=True)
     member.call("Txn", pb.TxnRequest(compare=[pb.Compare(key=b"first")] * 500, success=[put(b"last")]), writes=True)
-    assert (member.totals(Activity.READ_BYTES), member.totals(Activity.WRITES)) == ({b"read": 5000}, {b"first": 1})
+    assert (member.totals(Activity.READ_BYTES), member.totals(Activity.WRITES)) == ({b"read": LARGE}, {b"first": 1})
 
 
 def test_the_keys_of_a_transaction_share_its_count_evenly_and_its_bytes_by_size() -> None:
