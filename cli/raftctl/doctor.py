@@ -15,10 +15,8 @@ from raftctl.golang import raw
 from raftctl.printers.columns import columns
 from raftctl.progress import waiting
 from raftctl.session import session
-from raftkv.tools.doctor.facts import Facts
 from raftkv.tools.doctor.gather import OBSERVE_SECONDS, Observer
 from raftkv.tools.doctor.report import Finding, Report
-from raftkv.tools.doctor.rules import judge
 from raftkv.tools.doctor.wording import duration, size
 
 _STATUSES = {"healthy": 0, "warning": FOUND_WARNING, "critical": FOUND_CRITICAL}
@@ -71,12 +69,12 @@ def doctor(*, observe: float, hash_all: bool, objects: str | None) -> None:
 def _examine_members(observe: float, *, hash_all: bool) -> Report:
     client = session().async_client()
 
-    async def gather() -> Facts:
+    async def diagnose() -> Report:
         async with client:
-            return await Observer(client, session().tls()).gather(observe, hash_all=hash_all)
+            return await Observer(client, session().tls()).diagnose(observe, hash_all=hash_all)
 
     with waiting("observing the members"):
-        return judge(asyncio.run(gather()))
+        return asyncio.run(diagnose())
 
 
 def _text(report: Report) -> str:

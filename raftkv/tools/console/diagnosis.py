@@ -10,7 +10,6 @@ from raftkv.client import AsyncClient, ClientTls
 from raftkv.tools.console.site import Json, SiteError
 from raftkv.tools.console.values import key_bytes, key_text
 from raftkv.tools.doctor.gather import Observer
-from raftkv.tools.doctor.rules import judge
 from raftkv.tools.doctor.top import gather
 from raftkv.tools.doctor.usage import Tally, Usage, scan
 
@@ -27,7 +26,7 @@ class Diagnosis:
 
     async def doctor(self) -> Json:
         """Observe the cluster for a few seconds, and return the report of `raftctl doctor`."""
-        return dataclasses.asdict(judge(await self._observer.gather()))
+        return dataclasses.asdict(await self._observer.diagnose())
 
     async def top(self, seconds: int) -> Json:
         """Return the table of `raftctl top` for the last `seconds`."""

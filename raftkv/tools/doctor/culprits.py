@@ -1,14 +1,19 @@
 """Names the client behind a finding, if a single one causes most of the load that the finding is about."""
 
+import asyncio
 from dataclasses import replace
 
-from raftkv.tools.doctor.facts import Facts
-from raftkv.tools.doctor.report import Finding
-from raftkv.tools.doctor.top import MAX_SECONDS, amount_text, period
+from raftkv.client import AsyncClient, ClientError, Refused
+from raftkv.client._core.endpoints import with_scheme
+from raftkv.pb.members_pb2 import TopResponse
+from raftkv.protocol.status import Code
+from raftkv.tools.doctor.facts import Facts, MemberFacts
+from raftkv.tools.doctor.report import Finding, Report
+from raftkv.tools.doctor.top import MAX_SECONDS, Top, amount_text, ask, merge, period
 
 RECENT_SECONDS = 60
 CAUSES = {
-    "full": (MAX_SECONDS, ["written"]),
+    "full": (MAX_SECONDS, ["written", "writes", "grants"]),
     "quota": (MAX_SECONDS, ["written"]),
     "compaction": (MAX_SECONDS, ["writes"]),
     "full-link": (RECENT_SECONDS, ["written"]),
@@ -17,14 +22,34 @@ CAUSES = {
     "lagging": (RECENT_SECONDS, ["written", "writes", "read"]),
 }
 """The period and the measures that can explain a finding, by its code."""
-_LOADS = {"writes": ("writes", 10), "written": ("bytes written", 10 << 10), "read": ("bytes read", 1 << 20)}
+_LOADS = {
+    "writes": ("writes", 10),
+    "written": ("bytes written", 10 << 10),
+    "read": ("bytes read", 1 << 20),
+    "grants": ("grants of leases", 1),
+}
 """The noun of each measure, and the lowest rate that is blamed. The only client of a calm cluster is no culprit."""
 
 
-def with_culprits(facts: Facts, finding: Finding) -> Finding:
+async def name_culprits(client: AsyncClient, facts: Facts, report: Report) -> Report:
+    """Return the report `with_culprits`. The members are asked only if a finding is about load."""
+
+    async def answer(one: MemberFacts, seconds: int) -> TopResponse | ClientError:
+        if one.seen.is_raftkv and one.seen.status:
+            return await ask(client, one.member, [with_scheme(one.seen.endpoint)], seconds)
+        return Refused(Code.UNAVAILABLE, "it did not report its status")
+
+    tops, started = {}, [one for one in facts.members if one.member.name]
+    for seconds in {CAUSES[one.code][0] for one in report.findings if one.code in CAUSES}:
+        answers = await asyncio.gather(*(answer(one, seconds) for one in started))
+        tops[seconds] = merge(zip((one.member for one in started), answers, strict=True))
+    return replace(report, findings=[with_culprits(tops, one) for one in report.findings])
+
+
+def with_culprits(tops: dict[int, Top], finding: Finding) -> Finding:
     """Return the finding with a line of evidence for each load of which one client causes more than half."""
     seconds, measures = CAUSES.get(finding.code, (0, []))
-    if (top := facts.clients.get(seconds)) is None:
+    if (top := tops.get(seconds)) is None:
         return finding
     evidence = []
     for measure in measures:

@@ -10,7 +10,6 @@ from raftkv.protocol.tls_report import CertificateInfo
 from raftkv.tools.doctor.folders import OwnFiles
 from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.tls_reports import Answer
-from raftkv.tools.doctor.top import Top
 
 MIN_READS = 5
 """Minimum number of successful reads needed to estimate the latency of a link from the fastest one."""
@@ -244,8 +243,6 @@ class Facts:
     """Whether no member serves the client, because of certificates or because authentication is off."""
     unhashed: str = ""
     """Why the hashes of the members were not requested, or not all were returned."""
-    clients: dict[int, Top] = field(default_factory=dict)
-    """The heaviest clients by the seconds of the period. They are requested only for findings about load."""
 
     @property
     def leader(self) -> MemberFacts | None:

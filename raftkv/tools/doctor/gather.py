@@ -11,7 +11,7 @@ from raftkv.client._core.causes import NO_RESPONSE
 from raftkv.client._core.endpoints import HTTPS, with_scheme
 from raftkv.errors import NotSupportedForLearner
 from raftkv.protocol.status import Code
-from raftkv.tools.doctor import certificates, culprits, histories, pages, tls_reports, top, wording
+from raftkv.tools.doctor import certificates, culprits, histories, pages, tls_reports, wording
 from raftkv.tools.doctor.facts import (
     MIN_READS,
     NEEDS_ROOT,
@@ -24,6 +24,7 @@ from raftkv.tools.doctor.facts import (
 )
 from raftkv.tools.doctor.folders import read_own_files
 from raftkv.tools.doctor.relays import advertised_endpoint, cause, list_members, relayed_endpoints
+from raftkv.tools.doctor.report import Report
 from raftkv.tools.doctor.rules import judge
 
 OBSERVE_SECONDS = 3.0
@@ -46,8 +47,8 @@ class Observer:
         self._client = client
         self._tls = tls
 
-    async def gather(self, seconds: float = OBSERVE_SECONDS, *, hash_all: bool = False) -> Facts:
-        """Observe the members for `seconds`. With `hash_all`, compare stores of any size, without a time limit.
+    async def diagnose(self, seconds: float = OBSERVE_SECONDS, *, hash_all: bool = False) -> Report:
+        """Observe the members for `seconds`, and judge them. `hash_all` compares stores without a size or time limit.
 
         Raises:
             ClientError: no endpoint responds to anything, or the cluster refuses the credentials, and no finding
@@ -90,16 +91,7 @@ class Observer:
         histories.separate_strangers(facts, list(observed.values()))
         serving = [] if facts.unlisted else [one.seen for one in facts.members if one.seen.serves]
         facts.unhashed = await self._hash(serving, hash_all=hash_all)
-        await self._ask_about_clients(facts)
-        return facts
-
-    async def _ask_about_clients(self, facts: Facts) -> None:
-        """Fill `facts.clients` for the periods that the findings need. Members that refuse are left out."""
-        asked = [one for one in facts.members if one.seen.is_raftkv and one.seen.status]
-        for seconds in {culprits.CAUSES[one.code][0] for one in judge(facts).findings if one.code in culprits.CAUSES}:
-            calls = (top.ask(self._client, one.member, [with_scheme(one.seen.endpoint)], seconds) for one in asked)
-            answers = await asyncio.gather(*calls)
-            facts.clients[seconds] = top.merge(zip((one.member for one in asked), answers, strict=True))
+        return await culprits.name_culprits(self._client, facts, judge(facts))
 
     async def _members(self) -> tuple[list[Member], ClientError | None]:
         """Return the members, or an empty list and the error if the cluster is in no state to list them.

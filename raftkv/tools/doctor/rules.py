@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 
 from raftkv.tools.doctor import availability, backups, certificates, data, histories, network, repairs, speed
-from raftkv.tools.doctor.culprits import with_culprits
 from raftkv.tools.doctor.facts import Facts, MemberFacts
 from raftkv.tools.doctor.remedies import Remedy, advise
 from raftkv.tools.doctor.report import SEVERITIES, Finding, MemberReport, Report
@@ -73,7 +72,6 @@ def judge(facts: Facts) -> Report:
     """Apply all rules or, if the cluster refuses the client, those that can explain that."""
     findings = [found for rule in (certificates.RULES if facts.refused else RULES) for found in rule(facts)]
     findings = sorted(certificates.without_effects(facts, findings), key=lambda one: SEVERITIES.index(one.severity))
-    findings = [with_culprits(facts, one) for one in findings]
     problems = [one for one in findings if one.severity != "note"]
     voters = availability.voters(facts)
     working = sum(availability.works(facts, one) for one in voters)

@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from raftkv.client import rpcs
+from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from tests.support.incident import FIVE, LEAKED_WATCHERS, Host, Incident
 from tests.support.paths import ROOT
@@ -95,6 +97,29 @@ def test_the_doctor_names_the_client_that_fills_the_quota_only_to_root(tmp_path:
     assert (len(plain["evidence"]), len(named["evidence"])) == (1, 3)
     assert named["evidence"][1].startswith("The client 127.0.0.1 caused 100% of the bytes written in the last ")
     assert named["evidence"][1].endswith("/s, mostly at /ann/hot.")
+
+
+def test_the_doctor_names_a_client_that_leaks_leases_and_the_member_that_it_could_not_ask(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as members:
+        leader = members.leader()
+        _, lost = members.serving_members(leader)
+        with leader.client() as client:
+            for _ in range(300):
+                client.call(rpcs.LEASE_GRANT, pb.LeaseGrantRequest(TTL=3600))
+            alarm = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=leader.member_id, alarm=pb.NOSPACE)
+            client.call(rpcs.ALARM, alarm)
+        lost.kill()
+        evidence: list[str] = []
+
+        def names_a_client() -> bool:
+            # A long timeout would be spent on the killed member.
+            done = raftctl("doctor", "--endpoints", leader.endpoint, "--observe=1s", "--command-timeout=2s", "-wjson")
+            findings = json.loads(done.stdout or "{}").get("findings", [])
+            evidence[:] = (line for one in findings if one["code"] == "full" for line in one["evidence"])
+            return "The client 127.0.0.1 caused 100% of the grants of leases in the last " in str(evidence)
+
+        until(names_a_client, "the doctor names the client", START_SECONDS)
+    assert f"Could not reach {lost.name}, so its clients are missing: " in str(evidence)
 
 
 def test_a_member_whose_url_does_not_work_is_reached_through_another(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from raftkv.client._core.cluster import KeyHash
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.tls_report import CertificateInfo
+from raftkv.tools.doctor.culprits import with_culprits
 from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, ReadProbe, Sample
 from raftkv.tools.doctor.folders import OwnFiles
 from raftkv.tools.doctor.histories import separate_strangers
@@ -858,8 +859,7 @@ def test_only_a_client_with_most_of_a_real_load_is_named(
     world.syncs(2, [], [0.3] * 8)
     (plain,) = world.findings()
     loads = {"written": [Load("10.0.0.7", "ann", "/a/", rate, share)], "writes": []}
-    world.others["clients"] = {60: Top(60, {}, {}, loads)}
-    (found,) = world.findings()
+    found = with_culprits({60: Top(60, {}, {}, loads)}, plain)
     added = [
         "The client 10.0.0.7 (user ann) caused 90% of the bytes written in the last 60 s: ~1.0 MiB/s, mostly at /a/.",
         "`raftctl top --since 1m` lists the other clients.",
