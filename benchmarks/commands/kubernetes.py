@@ -1,99 +1,212 @@
-"""Measure how fast a Kubernetes API server creates objects, on etcd and on raftkv.
+"""Measure what a real Kubernetes control plane costs three members, on etcd and on raftkv.
 
-All connections use TLS. The compiled form is included if it has been built.
+A server is etcd, compiled, plain, a directory that contains raftkv, or a commit, which is compiled once.
+Each run has a new cluster, and goes through these phases:
+  rest     15 s in which the controllers only renew their Lease objects
+  rollout  20 Deployments of 15 Pods are created
+  status   each Pod's status is patched twice, at 40 patches a second
+  watch    100 puts at the leader, whose events a follower sends
 """
 
 import argparse
 import contextlib
-import http.client
+import itertools
 import json
+import shutil
 import statistics
+import sys
+import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
-from benchmarks.comparison import Report, add_json_flag, run
-from benchmarks.servers import engines
-from benchmarks.servers.contenders import ETCD, FORMS
-from tests.support.certificates import Authority
-from tests.support.load.tls import certificates
-from tests.support.programs.kubernetes import ADMINISTRATOR, ApiServer
-from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
+import pytest
 
-EXAMPLES = ("--members 3",)
-CLIENTS, OBJECTS, ROUNDS = 8, 3000, 3
+from benchmarks.argument_types import count, some_of
+from benchmarks.control_plane import members, recording, traffic, workload
+from benchmarks.control_plane.members import Figures
+from benchmarks.machine import perf
+from benchmarks.reports import page
+from benchmarks.servers import trees
+from benchmarks.servers.contenders import ETCD, FORMS, Contender, missing, sources, versions
+from raftkv.testing import MemberExited
+from tests.support.load import go_client
+from tests.support.load.errors import CheckFailed
+from tests.support.load.machine import describe
+from tests.support.paths import ROOT
+from tests.support.programs.control_plane import programs
 
-
-def create(server: ApiServer, namespace: str) -> float:
-    """Create objects of 1 KB from several clients, and return how many per second."""
-
-    def work(client: int) -> None:
-        connection = http.client.HTTPSConnection(*server.address, context=server.context, timeout=CALL_SECONDS)
-        for number in range(OBJECTS // CLIENTS):
-            made = widget(f"widget-{client}-{number}")
-            made["spec"]["text"] = "x" * 1024
-            headers = {**ADMINISTRATOR, "Content-Type": "application/json"}
-            connection.request("POST", WIDGETS.format(namespace), json.dumps(made), headers)
-            response = connection.getresponse()
-            assert (response.status, response.read()[:1]) == (201, b"{")
-        connection.close()
-
-    started = time.perf_counter()
-    with ThreadPoolExecutor(CLIENTS) as clients:
-        list(clients.map(work, range(CLIENTS)))
-    return OBJECTS / (time.perf_counter() - started)
-
-
-def measure(members: int, directory: Path) -> dict[str, list[tuple[float, float]]]:
-    """Return each engine's rounds: the objects per second, and the members' CPU time per object in µs."""
-    directory.mkdir()
-    authority = Authority(directory / "pki")
-    contenders = [ETCD, *(form for form in FORMS.values() if form.directory.exists())]
-    with contextlib.ExitStack() as stack:
-        servers = {}
-        for one in contenders:
-            engine = stack.enter_context(engines.running(one, members, directory / one.name, tls=True))
-            endpoints = ",".join(member.endpoint for member in engine.members)
-            trust = f"--etcd-cafile={certificates() / 'ca.crt'}"
-            server = servers[engine] = ApiServer(directory / f"server-{one.name}", authority, endpoints, trust)
-            stack.enter_context(server.running())
-            assert server.call("POST", DEFINITIONS, DEFINITION)[0] == 201
-            server.wait_for(WIDGETS.format("default"))
-            create(server, "warm-up")
-        figures: dict[str, list[tuple[float, float]]] = {one.name: [] for one in contenders}
-        for number in range(ROUNDS):
-            for engine, server in servers.items():
-                engines.settle(*servers)
-                before = engine.cpu_seconds()
-                rate = create(server, f"round-{number}")
-                figures[engine.kind].append((rate, (engine.cpu_seconds() - before) / OBJECTS * 1e6))
-    return figures
+EXAMPLES = (
+    "--write",
+    "--servers etcd,07e49e41,compiled --endpoints follower --rounds 3",
+    "--replay --servers compiled --phases status --endpoints all --rounds 1 --profile build/profiles",
+)
+SERVERS = {ETCD.name: ETCD, **FORMS}
+ENDPOINTS = ("all", "follower")
+PHASES = (*workload.PHASES, "watch")
+WATCHED_PUTS = 100
+MEASURES = {
+    "cpu_ms": ("CPU time", "ms"),
+    "latency_ms": ("mean latency of a write", "ms"),
+    "delay_ms": ("median delay of an event at a follower", "ms"),
+    "wakeups": ("wakeups", ""),
+    "peer_kib": ("bytes between members", "KiB"),
+    "writes": ("writes", ""),
+}
+"""The title and the unit of each figure in the tables."""
 
 
-def compare(options: argparse.Namespace, base: Path) -> Report:
-    """Measure all engines in clusters of each size."""
-    figures = {
-        f"{name}, cluster of {size}": rounds
-        for size in options.members
-        for name, rounds in measure(size, base / str(size)).items()
-    }
-    lines = []
-    for name, rounds in figures.items():
-        rates, cpu = zip(*rounds, strict=True)
-        lines.append(
-            f"{name}: {statistics.median(rates):.0f} objects/s ({min(rates):.0f} to {max(rates):.0f}), "
-            f"{statistics.median(cpu):.0f} µs of the members' CPU time each"
-        )
-    return {"rounds": figures}, lines
+class Run(NamedTuple):
+    """The figures of one cluster, by phase."""
+
+    server: str
+    endpoints: str
+    phases: dict[str, Figures]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of this command."""
-    parser.add_argument("--members", type=int, nargs="+", default=[1, 3], help="sizes of the clusters (1 3)")
-    add_json_flag(parser)
+    add, build = parser.add_argument, ROOT / "build"
+    add("--servers", default="etcd,compiled", help="the servers; each is divided by those before it (etcd,compiled)")
+    add(
+        "--endpoints",
+        type=some_of(ENDPOINTS),
+        default=ENDPOINTS,
+        help="the members that the API server uses (all,follower)",
+    )
+    add("--phases", type=some_of(PHASES), default=PHASES, help=f"the phases to measure ({','.join(PHASES)})")
+    add("--rounds", type=count, default=5, help="runs of each server with each set of endpoints (5)")
+    add("--scale", type=float, default=1.0, help="factor for the length of each phase; a recording keeps its own (1)")
+    add(
+        "--replay",
+        type=Path,
+        nargs="?",
+        const=build / "kubernetes.recording",
+        metavar="FILE",
+        help="replay FILE without Kubernetes; if it is missing, record it first (build/kubernetes.recording)",
+    )
+    add("--profile", type=Path, metavar="DIRECTORY", help="keep a `perf record` of the members for each phase")
+    add(
+        "--pause",
+        type=float,
+        default=0.0,
+        help="seconds between the members' PIDs and a phase, to attach a profiler (0)",
+    )
+    add("--json", type=Path, default=build / "kubernetes.json", help="file for all results (build/kubernetes.json)")
+    page.add_write_flag(parser)
 
 
 def main(options: argparse.Namespace) -> int:
     """Run the command and return its exit status."""
-    return run(options, compare)
+    with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as directory:
+        base = Path(directory)
+        try:
+            contenders = [_contender(name, base) for name in dict.fromkeys(options.servers.split(","))]
+            absent = _missing(contenders, options)
+        except (trees.TreeError, pytest.skip.Exception) as error:
+            absent = str(error)
+        if absent:
+            print(absent, file=sys.stderr)
+            return 2
+        machine = describe(base, versions(contenders))
+        runs = []
+        options.json.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            if options.replay and not options.replay.exists():
+                print(f"recording {options.replay} on {contenders[0].name} …", file=sys.stderr)
+                with members.running(contenders[0], "all", base / "recorded") as cluster:
+                    recording.record(options.replay, cluster, base / "kubernetes", options.scale)
+            for number, endpoints in itertools.product(range(1, options.rounds + 1), options.endpoints):
+                for contender in contenders if number % 2 else reversed(contenders):
+                    print(f"round {number} of {options.rounds}, {endpoints}: {contender.name}", file=sys.stderr)
+                    runs.append(_measure(contender, endpoints, base, options))
+                    results = {
+                        "command": options.command_line,
+                        "machine": machine,
+                        "runs": [run._asdict() for run in runs],
+                    }
+                    options.json.write_text(json.dumps(results, indent=1) + "\n")
+        except (CheckFailed, MemberExited, TimeoutError) as error:
+            print(error, file=sys.stderr)
+            return 1
+    page.publish("kubernetes", _table(runs), machine, options)
+    return 0
+
+
+def _contender(name: str, base: Path) -> Contender:
+    if name in SERVERS:
+        return SERVERS[name]
+    compiled = not Path(name).is_dir() or trees.is_compiled(Path(name))
+    return sources(name, trees.prepare(name, Path(tempfile.mkdtemp(dir=base), "tree"), compiled=compiled))
+
+
+def _missing(contenders: list[Contender], options: argparse.Namespace) -> str:
+    """Return why the benchmark cannot run, or an empty string. Kubernetes is installed if it is needed."""
+    if options.replay and options.write:
+        return "a replay is no substitute for the result: omit --write or --replay"
+    if not shutil.which("ss"):
+        return "not installed: ss (Debian: iproute2)"
+    if options.profile and not shutil.which("perf"):
+        return "not installed: perf (Debian: linux-perf)"
+    if not (options.replay and options.replay.exists()):
+        programs()
+    return missing(contenders) or go_client.missing(traffic.SOURCES)
+
+
+def _measure(contender: Contender, endpoints: str, base: Path, options: argparse.Namespace) -> Run:
+    run = Run(contender.name, endpoints, {})
+    with (
+        tempfile.TemporaryDirectory(dir=base) as directory,
+        members.running(contender, endpoints, Path(directory)) as cluster,
+    ):
+
+        @contextlib.contextmanager
+        def measuring(phase: str) -> Iterator[Figures]:
+            cluster.print_processes()
+            time.sleep(options.pause)
+            name = f"kubernetes-{contender.name.strip('/').replace('/', '-')}-{endpoints}-{phase}"
+            with perf.recording(cluster.group, options.profile, name), cluster.measuring() as figures:
+                yield figures
+            run.phases[phase] = figures
+            print(
+                f"  {phase}:",
+                ", ".join(f"{key} {page.number(value)}" for key, value in figures.items()),
+                file=sys.stderr,
+            )
+
+        if options.replay:
+            recording.replay(options.replay, cluster, options.phases, measuring)
+        else:
+            with workload.running(cluster, cluster.endpoints, Path(directory, "plane"), options.scale) as kubernetes:
+                kubernetes.run(options.phases, measuring)
+        if "watch" in options.phases:
+            puts = max(1, round(WATCHED_PUTS * options.scale))
+            with traffic.running(cluster.endpoints) as probe:
+                delay = probe("delay", cluster.leader.client_url, cluster.follower.client_url, puts)
+            run.phases["watch"] = {"delay_ms": delay}
+    return run
+
+
+def _table(runs: list[Run]) -> list[str]:
+    """Return the lines of a table with each server's medians, and their ratios within a round."""
+    servers = list(dict.fromkeys(run.server for run in runs))
+    pairs = list(itertools.combinations(servers, 2))
+    rows = []
+    for (key, (title, unit)), phase in itertools.product(MEASURES.items(), runs[0].phases):
+        if key not in runs[0].phases[phase]:
+            continue
+        for endpoints in dict.fromkeys(run.endpoints for run in runs):
+            own = [run for run in runs if run.endpoints == endpoints]
+            values = {server: [run.phases[phase][key] for run in own if run.server == server] for server in servers}
+            medians = (page.median(values[server], unit) for server in servers)
+            rows.append([title, phase, endpoints, *medians, *(_ratio(values[b], values[a]) for a, b in pairs)])
+    return page.table(["measurement", "phase", "endpoints", *servers, *(f"{b} ÷ {a}" for a, b in pairs)], rows)
+
+
+def _ratio(values: list[float], baseline: list[float]) -> str:
+    """Return the median of the rounds' ratios, and their range."""
+    if not all(baseline):
+        return ""
+    ratios = [value / base for value, base in zip(values, baseline, strict=True)]
+    return f"{statistics.median(ratios):.2f}" + f" ({min(ratios):.2f} to {max(ratios):.2f})" * (len(ratios) > 1)

@@ -1,15 +1,15 @@
 """Runs the fleet workload on one server after the other, and defines its standard runs."""
 
-import contextlib
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from benchmarks.machine import perf
 from benchmarks.servers.contenders import Contender
-from raftkv.testing import MemberExited, MemberGroup
+from raftkv.testing import MemberExited
 from tests.support.load.errors import CheckFailed
 from tests.support.load.fleet import Result, Workload, running
 
@@ -67,25 +67,12 @@ def measure(plan: Plan, contender: Contender, base: Path, flags: Sequence[str], 
             running(plan.workload, Path(directory), contender.server, flags) as fleet,
         ):
             for step in plan.steps:
-                with _profile(fleet.group, profiles / f"{name}-{step}.perf") if profiles else contextlib.nullcontext():
+                with perf.recording(fleet.group, profiles, f"{name}-{step}"):
                     run.results.append(fleet.run(step))
                 print(f"{name} {_describe(run.results[-1])}", file=sys.stderr)
     except (CheckFailed, MemberExited, TimeoutError, subprocess.TimeoutExpired) as error:
         run.failure = str(error)
     return run
-
-
-@contextlib.contextmanager
-def _profile(group: MemberGroup, output: Path) -> Iterator[None]:
-    output.parent.mkdir(parents=True, exist_ok=True)
-    processes = ",".join(str(member.pid) for member in group.members)
-    flags = ["--quiet", "--event=cpu-clock", "--freq=999", f"--pid={processes}", f"--output={output}"]
-    # perf records while the shell runs, which prints a line and ends with its input.
-    command = ["perf", "record", *flags, "--", "sh", "-c", "echo; cat"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as perf:
-        assert perf.stdout is not None
-        perf.stdout.readline()
-        yield
 
 
 def _describe(result: Result) -> str:

@@ -40,7 +40,7 @@ def prepare(name: str, scratch: Path, *, compiled: bool) -> Path:
     # Without the package, Python would import the installed raftkv, and compare it with itself.
     if not _has_package(tree):
         raise TreeError(f"{name} does not contain raftkv: use a later commit")
-    if _is_compiled(tree) != compiled:
+    if is_compiled(tree) != compiled:
         raise TreeError(
             f"{name} is not compiled: omit --compiled" if compiled else f"{name} is compiled: add --compiled"
         )
@@ -58,7 +58,8 @@ def _has_package(tree: Path) -> bool:
     return (tree / "raftkv" / "__init__.py").exists()
 
 
-def _is_compiled(tree: Path) -> bool:
+def is_compiled(tree: Path) -> bool:
+    """Return whether the raftkv in a directory has compiled modules."""
     return any((tree / "raftkv").rglob("*.so"))
 
 
@@ -79,7 +80,7 @@ def _compile(sources: Path, target: Path) -> Path:
         (wheel,) = Path(scratch).glob("*.whl")
         unpacked = Path(scratch, "unpacked")
         shutil.unpack_archive(wheel, unpacked, "zip")
-        if not _is_compiled(unpacked):
+        if not is_compiled(unpacked):
             raise TreeError("cannot compile: install a C compiler and Python's header files")
         return unpacked.rename(target)
 

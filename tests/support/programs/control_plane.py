@@ -19,7 +19,7 @@ from tests.support.programs.processes import START_SECONDS, free_ports
 
 VERSION = "1.34.3"
 SERVICES = "10.96.0.0/16"
-_TOKEN = "administrator"
+TOKEN = "administrator"
 _ENCRYPTION = {
     "apiVersion": "apiserver.config.k8s.io/v1",
     "kind": "EncryptionConfiguration",
@@ -116,12 +116,12 @@ class ControlPlane(Kubectl):
         tokens = directory / "tokens.csv"
         self.encryption = directory / "encryption"
         """The file with the encryption configuration, which the API server reads when it starts."""
-        tokens.write_text(f"{_TOKEN},admin,admin,system:masters\n")
+        tokens.write_text(f"{TOKEN},admin,admin,system:masters\n")
         self.encryption.write_text(json.dumps(_ENCRYPTION))
         server = {"server": f"https://{address}:{port}", "certificate-authority": str(authority.file)}
         config = {
             "clusters": [{"name": "test", "cluster": server}],
-            "users": [{"name": "test", "user": {"token": _TOKEN}}],
+            "users": [{"name": "test", "user": {"token": TOKEN}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
             "current-context": "test",
         }
@@ -147,13 +147,13 @@ class ControlPlane(Kubectl):
             until(is_ready, "the API server is ready", START_SECONDS, pause=1)
             yield
 
-    def controller_manager(self) -> contextlib.AbstractContextManager[object]:
+    def controller_manager(self, *flags: str) -> contextlib.AbstractContextManager[object]:
         """Run the controller manager until the block ends."""
-        return self._controller("kube-controller-manager", *self._controller_flags)
+        return self._controller("kube-controller-manager", *self._controller_flags, *flags)
 
-    def scheduler(self) -> contextlib.AbstractContextManager[object]:
+    def scheduler(self, *flags: str) -> contextlib.AbstractContextManager[object]:
         """Run the scheduler until the block ends."""
-        return self._controller("kube-scheduler")
+        return self._controller("kube-scheduler", *flags)
 
     def _controller(self, name: str, *flags: str) -> contextlib.AbstractContextManager[object]:
         return self._running(name, f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0", *flags)
