@@ -122,7 +122,7 @@ sim: $(RUNS) ## search for bugs in simulated clusters (ARGS='--seeds 1000')
 partition: $(READY) ## isolate, pause and kill real members, and check what clients see (COMPOSE=1: in Docker)
 	@$(BIN)/python -m pytest tests/integration/partition/$(if $(COMPOSE),test_compose,test_partition).py -q -m 'soak or not soak' $(ARGS)
 
-bench: $(READY) build/compiled ## compare raftkv with etcd (ARGS=--quick; ARGS=--help lists the other benchmarks)
+bench: $(READY) build/compiled ## compare raftkv with etcd (ARGS=--quick or kubernetes; ARGS=--help lists all)
 	@exec $(BIN)/python -m benchmarks $(ARGS)
 
 bench-compare: $(READY) ## compare the speed of two commits (A=main B=.)

@@ -53,6 +53,7 @@ MEASURES = {
     "wakeups": ("wakeups", ""),
     "peer_kib": ("bytes between members", "KiB"),
     "writes": ("writes", ""),
+    "seconds": ("duration", "s"),
 }
 """The title and the unit of each figure in the tables."""
 
@@ -163,21 +164,16 @@ def _measure(contender: Contender, endpoints: str, base: Path, options: argparse
 
         @contextlib.contextmanager
         def measuring(phase: str) -> Iterator[Figures]:
-            cluster.print_processes()
+            print(f"  {phase} … {cluster.describe()}", file=sys.stderr)
             time.sleep(options.pause)
             name = f"kubernetes-{contender.name.strip('/').replace('/', '-')}-{endpoints}-{phase}"
             with perf.recording(cluster.group, options.profile, name), cluster.measuring() as figures:
                 yield figures
             run.phases[phase] = figures
-            print(
-                f"  {phase}:",
-                ", ".join(f"{key} {page.number(value)}" for key, value in figures.items()),
-                file=sys.stderr,
-            )
 
         if options.replay:
             recording.replay(options.replay, cluster, options.phases, measuring)
-        else:
+        elif set(options.phases) & set(workload.PHASES):
             with workload.running(cluster, cluster.endpoints, Path(directory, "plane"), options.scale) as kubernetes:
                 kubernetes.run(options.phases, measuring)
         if "watch" in options.phases:
@@ -185,6 +181,8 @@ def _measure(contender: Contender, endpoints: str, base: Path, options: argparse
             with traffic.running(cluster.endpoints) as probe:
                 delay = probe("delay", cluster.leader.client_url, cluster.follower.client_url, puts)
             run.phases["watch"] = {"delay_ms": delay}
+    for phase, figures in run.phases.items():
+        print(f"  {phase}:", ", ".join(f"{key} {page.number(one)}" for key, one in figures.items()), file=sys.stderr)
     return run
 
 

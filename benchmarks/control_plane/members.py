@@ -3,7 +3,6 @@
 import contextlib
 import re
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -43,9 +42,9 @@ class Members:
             raise CheckFailed("there was an election: run the benchmark on an idle machine")
         return status.revision
 
-    def print_processes(self) -> None:
-        """Print the process IDs to stderr, for a profiler."""
-        print(f"  PIDs: leader {self.leader.pid}, followers {self.follower.pid} {self._other.pid}", file=sys.stderr)
+    def describe(self) -> str:
+        """Return the process IDs for a profiler. The first follower is `follower`."""
+        return f"PIDs: leader {self.leader.pid}, followers {self.follower.pid} {self._other.pid}"
 
     @contextlib.contextmanager
     def measuring(self) -> Iterator[Figures]:

@@ -84,7 +84,6 @@ class Workload:
 
         with ThreadPoolExecutor(PATCHING_THREADS) as threads:
             list(threads.map(patch, range(PATCHING_THREADS)))
-        self._settle()
 
     def _settle(self) -> None:
         """Wait until the controllers have only renewed their Lease objects for a second."""

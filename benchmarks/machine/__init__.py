@@ -1,1 +1,1 @@
-"""Keeps the machine from distorting the results: its CPUs stay awake, and runs wait for other processes."""
+"""The machine during a run: its CPUs stay awake, runs wait for other processes, and perf takes profiles."""
