@@ -20,7 +20,9 @@ from tests.support.programs.control_plane import TOKEN, ControlPlane
 PHASES = ("rest", "rollout", "status")
 REST_SECONDS = 15.0
 DEPLOYMENTS, REPLICAS = 20, 15
-PATCHES_PER_SECOND, PATCHING_THREADS = 40, 4
+PATCHES_PER_SECOND = 40
+PATCHING_THREADS = 20
+"""Number of clients that patch, as kubelets would. With a few, slow responses would reduce the rate."""
 QUIET_WRITES = 3
 """Most writes in a second that only renews Lease objects: those of the API server and of the two controllers."""
 PATIENCE_SECONDS = 300.0
