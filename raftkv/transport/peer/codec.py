@@ -66,7 +66,8 @@ def _fill(wire: peer_pb2.Message, message: Message) -> None:
         body.metadata.CopyFrom(log_pb2.SnapshotMetadata(**asdict(message.metadata)))
     else:
         for name in names:
-            setattr(body, name, getattr(message, name))
+            if value := getattr(message, name):
+                setattr(body, name, value)
 
 
 def decode(wire: peer_pb2.Message) -> Message:

@@ -129,8 +129,8 @@ class PeerTransport:
         """
         self.authenticator = authenticator
         self._member_id = authenticator.member_id
-        self._founding = not is_agreed(authenticator.history)
-        """Whether the streams have yet to be checked against the history that this member will learn."""
+        self.history = authenticator.history if is_agreed(authenticator.history) else None
+        """This member's history ID, which no longer changes; None until the streams have been checked against it."""
         self._on_messages = on_messages
         self.on_unreachable = on_unreachable
         self.on_connected = on_connected
@@ -258,9 +258,9 @@ class PeerTransport:
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages; those without a known address are dropped."""
-        if self._founding and is_agreed(self.authenticator.history):
+        if self.history is None and is_agreed(self.authenticator.history):
             self._end_founding()
-        streams: dict[_Stream, None] = {}
+        streams: list[_Stream] = []
         for message in messages:
             stream = self._streams.get(message.to)
             if message.to in self._responses and isinstance(message, RESPONSES):
@@ -270,13 +270,14 @@ class PeerTransport:
                 self._on_snapshot(message)
             elif stream is not None and not stream.delay(message):
                 stream.put(message)
-                streams[stream] = None
+                if stream not in streams:
+                    streams.append(stream)
         for stream in streams:
             stream.flush()
 
     def _end_founding(self) -> None:
         """Send the history that this member has learned on all streams, and end those that come from strangers."""
-        self._founding = False
+        self.history = self.authenticator.history
         for stream in self._streams.values():
             stream.flush()
         for reader, caller in self._incoming.items():
@@ -374,12 +375,13 @@ class PeerTransport:
                 reader.cancel()
 
     def _take_batch(self, batch: bytes, caller: _Caller, context: Context) -> None:
-        sender, address = caller.member, context.peer
+        sender = caller.member
         self.received_bytes[sender] += len(batch)
         try:
-            if not is_agreed(caller.history):
-                caller.history = peer_pb2.MessageBatch.FromString(batch).history or caller.history
-            self.authenticator.check_history(caller.history, sender, address)
+            if caller.history != self.history:
+                if not is_agreed(caller.history):
+                    caller.history = peer_pb2.MessageBatch.FromString(batch).history or caller.history
+                self.authenticator.check_history(caller.history, sender, context.peer)
             messages = [
                 message
                 for message in codec.decode_batch(batch)
@@ -387,7 +389,7 @@ class PeerTransport:
             ]
         except DecodeError as error:
             self.malformed[sender] += 1
-            logger.error("malformed messages from member %x at %s: %s", sender, address, error)
+            logger.error("malformed messages from member %x at %s: %s", sender, context.peer, error)
             raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed message batch") from error
         for message in messages:
             if type(message) is Propose:
@@ -495,7 +497,7 @@ class _Stream:
 
     def flush(self) -> None:
         """Pass queued messages to the connections until they are congested."""
-        history = self._transport.authenticator.claim
+        history = self._transport.history or self._transport.authenticator.claim
         if sent := self._urgent.flush(history) + self._bulk.flush(history):
             self._transport.sent_bytes[self.peer] += sent
         if self._reported and self._urgent.writable and self._bulk.writable:
