@@ -23,6 +23,7 @@ from raftkv.transport.http import frames
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.http2 import Http2Connection, SendQueue, unpadded
+from raftkv.transport.http.limits import MEMBER_PING_SECONDS
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
 from raftkv.transport.http.revocations import CertificateRefused, Revocations
 from raftkv.transport.http.tls import DialTls
@@ -31,7 +32,7 @@ from raftkv.transport.peer.resolver import Resolver
 
 CONNECT_SECONDS = 5.0
 """Time to connect to one address, and then to receive the settings of the server. It excludes the name lookup."""
-PING_SECONDS = 5.0
+PING_SECONDS = MEMBER_PING_SECONDS
 PONG_SECONDS = 3.0
 """How long to wait for the response to a ping. A member that vanishes is noticed after `PING_SECONDS` plus this
 time."""
