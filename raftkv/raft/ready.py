@@ -8,7 +8,7 @@ from .configuration import NodeId
 from .messages import Entry, HardState, Message, SnapshotMetadata
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ReadState:
     """The read with this context is linearizable once `index` has been applied."""
 

@@ -155,4 +155,4 @@ class Ticker:
         self._proposals.expire(now, self._timeout_error)
         for component in self._others:
             component.tick()
-        self._wakeup.set()
+        self._wakeup.run()
