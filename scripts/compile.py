@@ -30,49 +30,46 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
-    "load/accounts load/allocations load/memory load/policy load/scheduler",
+    "load/accounts load/allocations load/memory load/policy load/scheduler load/tasks",
     "protocol/checksum protocol/chunked protocol/phases protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "raft/ready",
-    "replica/driver/applier replica/driver/consensus replica/driver/fan_out replica/driver/headers",
-    "replica/driver/inbox replica/driver/log_writer replica/driver/proposals replica/driver/reads",
-    "replica/driver/ready_loop replica/driver/responder replica/driver/status replica/driver/watches",
-    "replica/persistence/disk_space replica/persistence/quota",
+    "replica/driver/applier replica/driver/availability replica/driver/commit_lag replica/driver/consensus",
+    "replica/driver/fan_out replica/driver/founding replica/driver/headers replica/driver/inbox",
+    "replica/driver/leadership replica/driver/log_retention replica/driver/log_writer replica/driver/proposals",
+    "replica/driver/reads replica/driver/ready_loop replica/driver/responder replica/driver/status",
+    "replica/driver/ticker replica/driver/watches",
+    "replica/persistence/catch_up replica/persistence/disk_space replica/persistence/flush replica/persistence/quota",
     "replica/reads/key_reader replica/reads/shared_ranges",
-    "replica/runtime/background replica/runtime/fail_stop replica/runtime/timings replica/runtime/wakeup",
-    "replica/state/entries replica/state/results replica/state/state_machine",
+    "replica/runtime/background replica/runtime/conditions replica/runtime/disk_monitor replica/runtime/fail_stop",
+    "replica/runtime/timings replica/runtime/wakeup",
+    "replica/state/alarms replica/state/entries replica/state/results replica/state/state_machine",
     "server/api/call_checks server/api/call_ends server/api/kv server/api/request_keys server/api/samples",
-    "server/api/watch_sender",
-    "store/engine/chains store/engine/history store/engine/segment",
+    "server/api/watch_sender server/member/peer_network",
+    "store/engine/backend store/engine/chains store/engine/history store/engine/segment store/engine/view",
+    "store/lease/lessor",
     "store/mvcc/duplicates store/mvcc/encoding store/mvcc/events store/mvcc/index store/mvcc/interval",
     "store/mvcc/keyspace store/mvcc/ranges store/mvcc/responses store/mvcc/store store/mvcc/txn store/mvcc/validate",
     "store/mvcc/view store/mvcc/writer",
-    "store/wal/format store/wal/reader",
+    "store/wal/extent store/wal/format store/wal/log store/wal/reader",
     "store/watch/backlog store/watch/event store/watch/history store/watch/hub store/watch/index store/watch/lag",
-    "store/watch/queue store/watch/stream",
-    "system/histogram",
+    "store/watch/progress store/watch/queue store/watch/stream",
+    "system/disk system/histogram",
     "transport/grpc/app transport/grpc/cancellation transport/grpc/counters transport/grpc/framing",
     "transport/grpc/http2_call transport/grpc/method transport/grpc/multiplexer transport/grpc/request_reader",
     "transport/grpc/requests transport/grpc/stream_responses transport/grpc/unary_call transport/grpc/waiter",
     "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2",
     "transport/http/limits transport/http/requests transport/http/stream",
     "transport/http/tls_transport",
-    "transport/peer/codec transport/peer/connection transport/peer/lanes",
+    "transport/peer/codec transport/peer/connection transport/peer/lanes transport/peer/transport",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute
 named `_thread`, which is not a valid name in C. `unsafe` finds other problems."""
 
 SIMULATOR = (
     "raft/succession",
-    "replica/driver/conf_changes replica/driver/leadership replica/driver/ticker",
-    "replica/persistence/flush",
-    "replica/runtime/conditions replica/runtime/disk_monitor",
-    "replica/state/alarms replica/state/membership",
-    "store/auth/store",
-    "store/lease/lessor store/lease/store",
-    "store/mvcc/attachments store/mvcc/hashing",
-    "store/wal/log",
-    "system/disk",
+    "replica/driver/conf_changes replica/state/membership",
+    "store/auth/store store/lease/store store/mvcc/attachments store/mvcc/hashing",
     "testing/checkers/history testing/checkers/linearizability testing/checkers/model testing/checkers/responses",
     "tools/simulation/calls tools/simulation/clients tools/simulation/cluster tools/simulation/disk",
     "tools/simulation/hardware tools/simulation/host",
@@ -188,6 +185,27 @@ def unsafe(source: str) -> list[int]:
     return lines
 
 
+def with_constructors(source: str) -> str:
+    """Return the source with an `__init__` in each plain dataclass. It takes the blank line that follows the class.
+
+    mypyc leaves the constructor that `dataclasses` generates to the interpreter, and each write calls about thirty.
+    Classes that are frozen, inherit, use `field` or have an initializer of their own stay as they are.
+    """
+    lines = source.split("\n")
+    for node in ast.parse(source).body:
+        if not isinstance(node, ast.ClassDef) or node.bases or node.end_lineno is None:
+            continue
+        decorators = " ".join(map(ast.unparse, node.decorator_list))
+        if not decorators.startswith("dataclass") or re.search(r"frozen=|field\(|ClassVar|init__", ast.unparse(node)):
+            continue
+        fields = [part for part in node.body if isinstance(part, ast.AnnAssign)]
+        parameters = ", ".join(["self, *" if "kw_only=True" in decorators else "self", *map(ast.unparse, fields)])
+        stores = "; ".join("self.{0} = {0}".format(ast.unparse(field.target)) for field in fields)
+        assert not lines[node.end_lineno], f"no blank line follows {node.name}"
+        lines[node.end_lineno] = f"    def __init__({parameters}) -> None: {stores or 'pass'}"
+    return "\n".join(lines)
+
+
 def compile_modules(modules: Sequence[str], target: Path) -> None:
     """Add extension modules to `target`, with intermediate files in the current directory. Exit on errors."""
     from mypyc.build import mypycify
@@ -197,8 +215,10 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
     Path("mypy.ini").write_text(MYPY_SETTINGS)
     files = [f"raftkv/{module}.py" for line in modules for module in line.split()]
     for file in files:
-        if lines := unsafe(Path(file).read_text(encoding="utf-8")):
+        source = Path(file).read_text(encoding="utf-8")
+        if lines := unsafe(source):
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
+        Path(file).write_text(with_constructors(source), encoding="utf-8")
     # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
     gc.disable()
     library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")

@@ -455,8 +455,10 @@ class Backend(Tables):
     @property
     def damage(self) -> StoreDamaged | None:
         """The error of the first file in use that has failed a read and not passed a scrub since; None if none has."""
-        files = (segment.file for segment in self.history.segments)
-        return next((StoreDamaged(file.path, file.problem) for file in files if file and file.problem), None)
+        for segment in self.history.segments:
+            if segment.file and segment.file.problem:
+                return StoreDamaged(segment.file.path, segment.file.problem)
+        return None
 
     def begin_scrub(self, first: int) -> Scrub | None:
         """Prepare to verify the first segment with a file, from record `first` on, if there is one."""
