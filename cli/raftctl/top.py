@@ -55,9 +55,9 @@ def top(*, since: float, limit: int) -> None:
       grants     granted leases
       failures   calls, watches and renewals that failed with an unexpected error
 
-    Watchers are counted. The rates are estimated from samples, so small ones are rough, and a client that has read
-    less than 64 KiB may be missing. Each member remembers the last hour, but nothing from before its start. Members
-    that cannot be reached are named below the table.
+    Watchers are counted. The rates are estimated from samples, so small ones are rough. Reads are sampled at most about
+    once per 64 KiB, so light readers may be missing. Each member remembers the last hour, but nothing from before its
+    start. Members that cannot be reached are named below the table.
 
     In a terminal, the table is refreshed until Ctrl-C. It is printed once into a pipe, or with -w. The command needs
     raftkv and, with authentication, the role root.

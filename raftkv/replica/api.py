@@ -105,6 +105,6 @@ class ReplicaApi(NamedTuple):
     peers: PeerClient
     """Calls other members."""
     timings: Timings
-    """Has the duration of the last write of the log."""
+    """Durations of disk writes and requests."""
     until: Until
     """Waits until a condition holds."""

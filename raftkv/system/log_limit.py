@@ -1,4 +1,4 @@
-"""The rate limit for all log lines that repeat, or that callers can cause."""
+"""The rate limit for log lines that callers or retries can repeat."""
 
 import logging
 import time
@@ -48,7 +48,7 @@ class LogLimit(logging.Filter):
     """
 
     def __init__(self, repeat_seconds: float = 0.0, clock: Callable[[], float] = _now) -> None:
-        """`log` repeats an unchanged line only after `repeat_seconds`. The default clock is the event loop's."""
+        """`log` ignores an unchanged line for `repeat_seconds`. The default clock is the event loop's."""
         super().__init__()
         self._repeat_seconds = repeat_seconds
         self._clock = clock
@@ -80,8 +80,7 @@ class LogLimit(logging.Filter):
         """
         now, host = self._clock(), host or remote.rpartition(":")[0]
         text = (message % args)[:MAX_MESSAGE_CHARACTERS] if args else message
-        counted = self._admit(message, host, now, is_repeat=now < self._held_until.get((text, host), now))
-        if counted is None:
+        if now < self._held_until.get((text, host), now) or (counted := self._admit(message, host, now)) is None:
             return
         if self._repeat_seconds:
             self._held_until = {line: until for line, until in self._held_until.items() if until > now}
@@ -105,7 +104,7 @@ class LogLimit(logging.Filter):
         record.fields = {**getattr(record, "fields", {}), **counted}
         return True
 
-    def _admit(self, statement: object, host: str, now: float, *, is_repeat: bool = False) -> dict[str, int] | None:
+    def _admit(self, statement: object, host: str, now: float) -> dict[str, int] | None:
         """Return the field that counts the suppressed lines, if any; None if this line is suppressed too."""
         # Threads may log at the same time, so no step relies on the key still being there.
         known = self._sources.pop((statement, host), None)
@@ -113,7 +112,7 @@ class LogLimit(logging.Filter):
         if len(self._sources) > MAX_SOURCES:
             self._sources.popitem(last=False)
         is_new = now - source.logged_at > NEW_HOST_SECONDS
-        if is_repeat or not (source.allowance.take(now) and self._totals[statement, is_new].take(now)):
+        if not (source.allowance.take(now) and self._totals[statement, is_new].take(now)):
             source.suppressed += 1
             return None
         suppressed, source.suppressed, source.logged_at = source.suppressed, 0, now

@@ -111,7 +111,7 @@ def _raise_again(record: logging.LogRecord) -> None:
 
 
 class _LogQueue(logging.handlers.QueueHandler):
-    """Formats lines and queues them for a thread. Once full, it drops all but fatal lines until that has caught up."""
+    """Formats lines and queues them for a thread. Once full, it takes only fatal lines until the thread catches up."""
 
     def __init__(self, outputs: Sequence[logging.Handler]) -> None:
         # A bounded `queue.Queue` would deadlock if a finalizer logged while its thread holds the queue's lock.

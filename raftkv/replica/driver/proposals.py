@@ -76,7 +76,7 @@ class Proposals:
             loop: provides futures and the time.
             member_id: this member's ID, whose low 16 bits begin each proposal ID.
             rng: chooses the first proposal ID.
-            timings: the histograms to update.
+            timings: the histograms and counters to update.
             timeout_seconds: the timeout of a request.
             max_pending_bytes: the maximum total size of the waiting proposals.
             memory: counts them, and bounds those that are submitted at a time.

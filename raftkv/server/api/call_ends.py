@@ -46,7 +46,7 @@ _BARE_RESPONSE_BYTES: Final = 128
 
 
 def is_failure(method: str, error: StatusError) -> bool:
-    """Return whether an error is unexpected, unlike a compacted revision, a drained attempt or a wait for a lock."""
+    """Return whether an error is unexpected. Compacted revisions, drained attempts and lock timeouts are expected."""
     if error.code is Code.DEADLINE_EXCEEDED:
         return method not in _WAITING
     return error.code not in _EXPECTED and error.message != errors.Compacted.TEXT and not isinstance(error, Drained)
@@ -64,14 +64,15 @@ def client_label(context: Context) -> bytes:
 
 
 def count_refusal(samples: Samples, context: Context, request: object, code: Code) -> None:
-    """Count a refused watch or renewal as a failure. The end of its stream never counts, because clients resume it.
+    """Count a refused watch or renewal as a failure. The status of its stream is not counted again.
 
     Args:
         samples: receives the failure.
         context, request, code: as for the observer of `Context.report_request`.
     """
     # OUT_OF_RANGE is a compacted revision.
-    if code not in (Code.OK, Code.OUT_OF_RANGE) and samples.failures.is_due(now := samples.clock(), 1):
+    is_expected = code in (Code.OK, Code.OUT_OF_RANGE) or code in _EXPECTED
+    if not is_expected and samples.failures.is_due(now := samples.clock(), 1):
         key = request.create_request.key if isinstance(request, WatchRequest) else b""
         samples.failures.add(now, 1, client_label(context) + key[: request_keys.MAX_KEY_BYTES])
 

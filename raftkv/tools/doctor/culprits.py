@@ -32,12 +32,14 @@ _LOADS = {
 
 
 async def name_culprits(client: AsyncClient, facts: Facts, report: Report) -> Report:
-    """Return the report `with_culprits`. The members are asked only if a finding is about load."""
+    """Return the report with the client behind each finding. The members are asked only if a finding is about load."""
 
     async def answer(one: MemberFacts, seconds: int) -> TopResponse | ClientError:
         if one.seen.is_raftkv and one.seen.status:
             return await ask(client, one.member, [with_scheme(one.seen.endpoint)], seconds)
-        return Refused(Code.UNAVAILABLE, "it did not report its status")
+        return Refused(
+            Code.UNAVAILABLE, "it does not run raftkv" if one.seen.status else "it did not report its status"
+        )
 
     tops, started = {}, [one for one in facts.members if one.member.name]
     for seconds in {CAUSES[one.code][0] for one in report.findings if one.code in CAUSES}:

@@ -115,12 +115,14 @@ def test_lines_that_an_output_fails_to_write_are_counted_there(
 
 
 def test_an_error_in_the_thread_loses_no_later_line(output: Output, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logs._LogQueue, "_report_dropped", Mock(side_effect=MemoryError))
-    monkeypatch.setattr(logs, "MAX_QUEUED_LINES", 0)
+    monkeypatch.setattr(logs._LogQueue, "_report", Mock(side_effect=MemoryError))
     queued(output)
-    log("dropped")
-    log("the end", levelno=logging.CRITICAL)
-    assert [line.split(": ")[1] for line in output.lines()] == ["the end"]
+    with monkeypatch.context() as patch:
+        patch.setattr(logs, "MAX_QUEUED_LINES", 0)
+        log("dropped")
+        assert logs.flush(WAIT_SECONDS)
+    log("later")
+    assert [line.split(": ")[1] for line in output.lines()] == ["later"]
 
 
 def test_the_last_line_needs_no_new_thread(output: Output, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -191,8 +193,8 @@ def test_an_unchanged_line_is_repeated_rarely_with_any_handler(caplog: pytest.Lo
     assert [(one.msg, *vars(one)["fields"].values()) for one in caplog.records] == [
         ("refused it", "noisy:0"),
         ("refused it", "calm:0"),
-        ("refused it", "noisy:0", 199),
-        ("refused it", "calm:0", 1),
+        ("refused it", "noisy:0"),
+        ("refused it", "calm:0"),
         ("refused another", "calm:0"),
     ]
 
