@@ -92,6 +92,9 @@ ignore_errors = True
 """The generated code depends on the types that mypy finds. It sees no library other than the pinned stubs of protobuf,
 so that users get the code that was tested, whatever else they have installed."""
 
+_NOT_PLAIN = re.compile(r"frozen=|init=|= field\(|ClassVar|InitVar|KW_ONLY|init__")
+"""Finds what makes the constructor of a dataclass more than an assignment of each field."""
+
 UNITS = 8
 """Number of translation units for all modules. Each parses 1 MB of declarations, but larger ones need more memory."""
 PRELUDE = """
@@ -186,7 +189,7 @@ def unsafe(source: str) -> list[int]:
 
 
 def with_constructors(source: str) -> str:
-    """Return the source with an `__init__` in each plain dataclass. It takes the blank line that follows the class.
+    """Return the source with an `__init__` in each plain dataclass, in place of the blank line after the class.
 
     mypyc leaves the constructor that `dataclasses` generates to the interpreter, and each write calls about thirty.
     Classes that are frozen, inherit, use `field` or have an initializer of their own stay as they are.
@@ -196,7 +199,7 @@ def with_constructors(source: str) -> str:
         if not isinstance(node, ast.ClassDef) or node.bases or node.end_lineno is None:
             continue
         decorators = " ".join(map(ast.unparse, node.decorator_list))
-        if not decorators.startswith("dataclass") or re.search(r"frozen=|field\(|ClassVar|init__", ast.unparse(node)):
+        if not decorators.startswith("dataclass") or _NOT_PLAIN.search(ast.unparse(node)):
             continue
         fields = [part for part in node.body if isinstance(part, ast.AnnAssign)]
         parameters = ", ".join(["self, *" if "kw_only=True" in decorators else "self", *map(ast.unparse, fields)])

@@ -85,8 +85,10 @@ class Founding:
         return any(attributes.member_id == member for _, attributes in self._unapplied(last))
 
     def _first_candidate(self, last: int) -> str:
-        found = (histories.agreed_id(one.history, term) for term, one in self._unapplied(last) if one.history)
-        return next(found, "")
+        for term, one in self._unapplied(last):
+            if one.history:
+                return histories.agreed_id(one.history, term)
+        return ""
 
     def _unapplied(self, last: int) -> Iterator[tuple[int, log_pb2.MemberAttributes]]:
         """Yield what members have published in the unapplied entries up to `last`, with the term of each entry."""

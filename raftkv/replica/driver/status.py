@@ -46,7 +46,7 @@ class MemberStatus:
         """Return whether an entry after `index` asks to enable authentication. It need not be committed."""
         log = self._node.log
         entries = log.slice(max(index, log.snapshot_index) + 1, log.last_index + 1)
-        batches = (log_pb2.Batch.FromString(entry.data) for entry in entries if entry.kind is EntryKind.NORMAL)
+        batches = map(log_pb2.Batch.FromString, [entry.data for entry in entries if entry.kind is EntryKind.NORMAL])
         return any(proposal.HasField("auth_enable") for batch in batches for proposal in batch.proposals)
 
     @property

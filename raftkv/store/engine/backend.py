@@ -10,6 +10,7 @@ A rewrite also writes a segment in a thread. The next flush commits it, and remo
 
 import os
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import count
 from typing import NamedTuple
 
@@ -233,7 +234,8 @@ class Backend(Tables):
         self._in_memory = directory is None
         self._received = manifest == RECEIVED
         try:
-            segments = (load_segment(self.files, entry) for entry in entries)
+            # One at a time, so that the index is compressed as it grows. mypyc would turn a generator into a list.
+            segments = map(partial(load_segment, self.files), entries)
             self.history = RecordHistory(segments, end=found.end, swept=found.swept, max_index_bytes=max_index_bytes)
         except BaseException:
             self.files.close()

@@ -33,7 +33,8 @@ class Tables:
     def scan(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a whole table, by key."""
         items = self._tables[table]
-        return ((key, items[key]) for key in sorted(items))
+        keys = sorted(items)
+        return zip(keys, map(items.__getitem__, keys), strict=True)
 
 
 class View(Tables):

@@ -1,5 +1,6 @@
 """The list of compiled modules, the version of the compiler, and the compiled simulator."""
 
+import ast
 import inspect
 import json
 import os
@@ -64,6 +65,15 @@ def test_all_compiled_modules_exist_and_are_safe() -> None:
         source = (ROOT / "raftkv" / f"{module}.py").read_text()
         assert script.unsafe(source) == [], module
         assert "__weakref__" not in source, "mypyc ignores __weakref__, so weak references raise TypeError"
+
+
+def test_no_compiled_module_stores_a_generator_expression() -> None:
+    """mypyc makes a list of it, so a store would load the indexes of all its segments at once."""
+    for module in " ".join(script.MODULES).split():
+        for node in ast.walk(ast.parse((ROOT / "raftkv" / f"{module}.py").read_text())):
+            unpacks = isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Tuple)
+            if isinstance(node, ast.Assign | ast.AnnAssign | ast.Return) and not unpacks:
+                assert not isinstance(node.value, ast.GeneratorExp), f"{module}.py:{node.lineno}: use map or a loop"
 
 
 @needs_compiler

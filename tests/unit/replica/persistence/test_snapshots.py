@@ -162,6 +162,7 @@ def retention_of(log: Log, snapshot_count: int) -> LogRetention:
     return LogRetention(log, snapshot_count=snapshot_count, catch_up_entries=5, memory=unlimited_holding())  # type: ignore[arg-type]
 
 
+@pytest.mark.plain_python("replaces the Raft node")
 def test_the_log_is_kept_for_slow_followers_and_during_a_snapshot_transfer() -> None:
     retention = retention_of(Log(100), 10)
     assert point(retention, 114) is None
@@ -178,6 +179,7 @@ def test_the_log_is_kept_for_slow_followers_and_during_a_snapshot_transfer() -> 
     assert point(retention, 99) is None
 
 
+@pytest.mark.plain_python("replaces the Raft node")
 def test_a_point_never_precedes_one_that_is_still_being_written() -> None:
     retention = retention_of(Log(100), 10)
     assert point(retention, 120) == 115
@@ -185,6 +187,7 @@ def test_a_point_never_precedes_one_that_is_still_being_written() -> None:
     assert point(retention, 121) == 116
 
 
+@pytest.mark.plain_python("replaces the Raft node")
 def test_a_nearly_full_disk_keeps_only_the_entries_that_followers_need() -> None:
     retention = retention_of(Log(100), 1000)
     assert point(retention, 120) is None
