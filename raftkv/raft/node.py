@@ -410,6 +410,7 @@ class RaftNode:
         This fast path serves most messages: heartbeats and their responses, on which linearizable reads wait. If the
         list is empty, there may still be a Ready. See docs/decisions/0019 for the measured gain.
         """
+        # Taking a list cannot damage the node's state, and `_guarded` would run for every input.
         if self._poison is not None:
             raise self._poison
         if not self._out.messages or self._has_more_than_messages():

@@ -70,7 +70,7 @@ class Applier:
             after_flush: calls a function when that flush has ended or found the disk full.
             start_compaction: starts to remove compacted history, if there is any.
             on_puts: called with the number of puts that were just applied.
-            on_term: called with the term of the last applied entry, when that, the current term or the leader changes.
+            on_term: called with the applied term whenever it, the current term or the leader changes.
             fail_stop: stops the member after an unexpected error.
             wakeup: wakes the Ready loop.
             clock: returns monotonic time in seconds.

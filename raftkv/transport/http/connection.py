@@ -430,7 +430,7 @@ class Connection(StreamOwner):
         if not flags & frames.ACK:
             if self._pings.too_many(self._loop.time(), (self._last_started, self._sent_bytes())):
                 raise ProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
-            self._progress_due = self._loop.time() + limits.MEMBER_PING_SECONDS + PROGRESS_SECONDS
+            self._progress_due = self._loop.time() + limits.MEMBER_PING_SECONDS
             if payload == GRPC_GO_BDP_PING and self._bdp_timer is None:
                 self._delay_bdp_ping()
             else:

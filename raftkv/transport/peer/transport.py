@@ -129,7 +129,7 @@ class PeerTransport:
         """
         self.authenticator = authenticator
         self._member_id = authenticator.member_id
-        self.history = authenticator.history if is_agreed(authenticator.history) else None
+        self.agreed_history = authenticator.history if is_agreed(authenticator.history) else None
         """This member's history ID, which no longer changes; None until the streams have been checked against it."""
         self._on_messages = on_messages
         self.on_unreachable = on_unreachable
@@ -258,7 +258,7 @@ class PeerTransport:
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages; those without a known address are dropped."""
-        if self.history is None and is_agreed(self.authenticator.history):
+        if self.agreed_history is None and is_agreed(self.authenticator.history):
             self._end_founding()
         streams: list[_Stream] = []
         for message in messages:
@@ -277,7 +277,7 @@ class PeerTransport:
 
     def _end_founding(self) -> None:
         """Send the history that this member has learned on all streams, and end those that come from strangers."""
-        self.history = self.authenticator.history
+        self.agreed_history = self.authenticator.history
         for stream in self._streams.values():
             stream.flush()
         for reader, caller in self._incoming.items():
@@ -378,7 +378,7 @@ class PeerTransport:
         sender = caller.member
         self.received_bytes[sender] += len(batch)
         try:
-            if caller.history != self.history:
+            if caller.history != self.agreed_history:
                 if not is_agreed(caller.history):
                     caller.history = peer_pb2.MessageBatch.FromString(batch).history or caller.history
                 self.authenticator.check_history(caller.history, sender, context.peer)
@@ -497,7 +497,7 @@ class _Stream:
 
     def flush(self) -> None:
         """Pass queued messages to the connections until they are congested."""
-        history = self._transport.history or self._transport.authenticator.claim
+        history = self._transport.agreed_history or self._transport.authenticator.claim
         if sent := self._urgent.flush(history) + self._bulk.flush(history):
             self._transport.sent_bytes[self.peer] += sent
         if self._reported and self._urgent.writable and self._bulk.writable:
