@@ -1,4 +1,4 @@
-"""Measure what a real Kubernetes control plane costs three members, on etcd and on raftkv.
+"""Measure the cost of a real Kubernetes control plane on three members of etcd and of raftkv.
 
 A server is etcd, compiled, plain, a directory that contains raftkv, or a commit, which is compiled once.
 Each run has a new cluster, and goes through these phases:

@@ -1,4 +1,4 @@
-"""The Kubernetes workload: what a real control plane costs three members.
+"""The Kubernetes workload: the cost of a real control plane on three members.
 
 members    the cluster, and its figures during a phase
 traffic    the Go program that records and replays requests
