@@ -98,8 +98,8 @@ def test_no_put_fails_because_a_member_cannot_write_its_audit_log(tmp_path: Path
             time.sleep(DRAIN_SECONDS)
             folder.mkdir()
             until(lambda: victim.responds("/readyz"), "the member is ready again")
+            until(lambda: '"event":"gap"' in (folder / "log").read_text(), "the member's next call records the gap")
         assert puts.failures == []
-        assert '"event":"gap"' in (folder / "log").read_text()
 
 
 def test_no_put_fails_because_a_member_is_repaired() -> None:
