@@ -20,6 +20,8 @@ from tests.support.paths import ROOT
 from tests.support.programs.etcd_build import build_program
 
 SOAK_ROUNDS = 8
+PLANTED_RUNS = 6
+"""Runs in which a planted bug must show. The traffic is random and short, so one run may not meet the bug."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -61,9 +63,17 @@ def test_raftkv_passes_under_the_load_of_etcd(tmp_path: Path, traffic: str, roun
 )
 def test_a_planted_bug_is_found(tmp_path: Path, bug: str, verdict: str) -> None:
     program = Program([sys.executable, "-m", "tests.interop.robustness.planted", bug], {"PYTHONPATH": str(ROOT)})
-    runs.record(tmp_path, "EtcdPut", ["isolate"], LIGHT, program)
-    with pytest.raises(Violation, match=verdict):
-        runs.check(tmp_path, LIGHT.check_seconds)
+    for attempt in range(PLANTED_RUNS):
+        directory = tmp_path / str(attempt)
+        directory.mkdir()
+        runs.record(directory, "EtcdPut", ["isolate"], LIGHT, program)
+        try:
+            runs.check(directory, LIGHT.check_seconds)
+        except Violation as violation:
+            if verdict not in str(violation):
+                raise
+            return
+    pytest.fail(f"none of {PLANTED_RUNS} runs has shown the bug")
 
 
 @pytest.fixture(scope="module")
