@@ -45,8 +45,8 @@ STREAM_WINDOW_BYTES: Final = 4 << 20
 CONNECTION_WINDOW_BYTES: Final = 16 * STREAM_WINDOW_BYTES
 """Flow-control window of a connection. If it were as small as a stream's, one unread request would block all others."""
 PROGRESS_SECONDS = 1.0
-"""Interval at which a member gets a WINDOW_UPDATE while its data arrives and its ping is overdue. On a slow link that
-ping waits behind the data, so the member could not otherwise tell a slow connection from a dead one."""
+"""Interval at which a member gets a WINDOW_UPDATE while its data arrives. On a slow link its pings wait behind that
+data, so it could not otherwise tell a slow connection from a dead one."""
 MAX_STREAMS: Final = (1 << 32) - 1
 GRPC_GO_BDP_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
@@ -430,7 +430,6 @@ class Connection(StreamOwner):
         if not flags & frames.ACK:
             if self._pings.too_many(self._loop.time(), (self._last_started, self._sent_bytes())):
                 raise ProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
-            self._progress_due = self._loop.time() + limits.MEMBER_PING_SECONDS
             if payload == GRPC_GO_BDP_PING and self._bdp_timer is None:
                 self._delay_bdp_ping()
             else:

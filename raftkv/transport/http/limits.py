@@ -11,8 +11,6 @@ from raftkv.load.scheduler import Group, Scheduler
 from raftkv.system import sockets
 from raftkv.transport.http.prefaces import Prefaces
 
-MEMBER_PING_SECONDS = 5.0
-"""Time from the response to a member's ping until its next one."""
 FRAME_SECONDS = 30.0
 """Maximum time from the first to the last byte of a frame, or of the headers of a request."""
 PING_STRIKES: Final = 2

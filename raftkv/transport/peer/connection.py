@@ -19,7 +19,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.system import sockets
 from raftkv.transport.grpc import framing
 from raftkv.transport.grpc.timeouts import within
-from raftkv.transport.http import frames, limits
+from raftkv.transport.http import frames
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.http2 import Http2Connection, SendQueue, unpadded
@@ -31,9 +31,10 @@ from raftkv.transport.peer.resolver import Resolver
 
 CONNECT_SECONDS = 5.0
 """Time to connect to one address, and then to receive the settings of the server. It excludes the name lookup."""
+PING_SECONDS = 5.0
 PONG_SECONDS = 3.0
-"""How long to wait for the response to a ping. A member that vanishes is noticed after `MEMBER_PING_SECONDS`
-plus this time. It must exceed the server's `PROGRESS_SECONDS`."""
+"""How long to wait for the response to a ping. A member that vanishes is noticed after `PING_SECONDS` plus this
+time."""
 
 MAX_MESSAGE_BYTES = (1 << 32) - 1
 MAX_ANSWER_BYTES = 512 << 20
@@ -109,7 +110,7 @@ class PeerConnection(Http2Connection[PeerStream]):
             return
         wanted = frames.settings(((frames.ENABLE_PUSH, 0), (frames.INITIAL_WINDOW_SIZE, _WINDOW_BYTES)))
         self.write_frames(frames.PREFACE + wanted + frames.number_frame(frames.WINDOW_UPDATE, 0, _WINDOW_BYTES))
-        self._timer = self._loop.call_later(limits.MEMBER_PING_SECONDS, self._ping)
+        self._timer = self._loop.call_later(PING_SECONDS, self._ping)
 
     def data_received(self, data: bytes) -> None:
         if self.closed:
@@ -175,7 +176,7 @@ class PeerConnection(Http2Connection[PeerStream]):
             self._on_round_trip(time.monotonic() - self._pinged_at)
             self._pinged_at = None
             self._timer.cancel()
-            self._timer = self._loop.call_later(limits.MEMBER_PING_SECONDS, self._ping)
+            self._timer = self._loop.call_later(PING_SECONDS, self._ping)
 
     def _ping(self) -> None:
         self._pinged_at = time.monotonic()

@@ -2,7 +2,6 @@
 
 import pytest
 
-from raftkv.transport.http import limits
 from raftkv.transport.peer import connection
 
 
@@ -10,4 +9,4 @@ from raftkv.transport.peer import connection
 def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a pause of the machine from ending a connection. Tests of these timeouts set their own."""
     monkeypatch.setattr(connection, "CONNECT_SECONDS", 3600.0)
-    monkeypatch.setattr(limits, "MEMBER_PING_SECONDS", 3600.0)
+    monkeypatch.setattr(connection, "PING_SECONDS", 3600.0)

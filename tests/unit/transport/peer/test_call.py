@@ -11,7 +11,6 @@ import h2.events
 import h2.settings
 import pytest
 
-from raftkv.transport.http import limits
 from raftkv.transport.peer import connection
 from raftkv.transport.peer.connection import ClientStream
 from tests.support.waiting import until
@@ -189,7 +188,7 @@ async def test_a_failed_call_has_a_reason() -> None:
 
 
 async def test_a_call_ends_when_a_ping_is_not_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MEMBER_PING_SECONDS", 0.01)
+    monkeypatch.setattr(connection, "PING_SECONDS", 0.01)
     round_trips: list[float] = []
     async with connected(on_round_trip=round_trips.append) as (call, server, _):
         for _ in range(3):

@@ -16,7 +16,7 @@ import pytest
 from raftkv.protocol.status import StatusError
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import Context, Method
-from raftkv.transport.http import Tls, frames, limits
+from raftkv.transport.http import Tls, frames
 from raftkv.transport.http.tls import DialTls
 from raftkv.transport.peer import connection
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO, PeerAuthenticator
@@ -227,7 +227,7 @@ async def test_calls_fail_with_their_connection_and_the_next_call_opens_a_new_on
 
 
 async def test_an_unresponsive_member_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MEMBER_PING_SECONDS", 0.01)
+    monkeypatch.setattr(connection, "PING_SECONDS", 0.01)
     async with served() as (pool, peer):
         task = start_call(pool, peer, b"x")
         for _ in range(3):
