@@ -48,7 +48,7 @@ class Entry:
     data: bytes
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HardState:
     """State that must survive a crash, besides the entries (section 3.8). `commit` is a hint and may be lost."""
 

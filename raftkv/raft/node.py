@@ -404,15 +404,13 @@ class RaftNode:
             recovering=self.recovering,
         )
 
+    @_guarded
     def take_messages(self) -> list[Message]:
         """Take the pending messages without building a Ready, if there is no other output. No `advance` is needed.
 
         This fast path serves most messages: heartbeats and their responses, on which linearizable reads wait. If the
         list is empty, there may still be a Ready. See docs/decisions/0019 for the measured gain.
         """
-        # Taking a list cannot damage the node's state, and `_guarded` would run for every input.
-        if self._poison is not None:
-            raise self._poison
         if not self._out.messages or self._has_more_than_messages():
             return []
         return self._take_messages()
@@ -436,11 +434,12 @@ class RaftNode:
         out, log = self._out, self.log
         entries = log.take_to_persist()
         hard_state = None
-        # Persist the commit index whenever entries are persisted. A member that holds an entry proposed under a new
-        # configuration must not forget, over a restart, that this configuration is in force.
-        writes = bool(entries) or self._snapshot is not None
-        if self._has_new_state() or (writes and log.decided != self._handed_state.commit):
-            hard_state = self._handed_state = self._hard_state()
+        if entries or self._snapshot is not None or self._has_new_state():
+            # Persist the commit index whenever entries are persisted. A member that holds an entry proposed under a new
+            # configuration must not forget, over a restart, that this configuration is in force.
+            state = self._hard_state()
+            if state != self._handed_state:
+                hard_state = self._handed_state = state
         ready = Ready(
             hard_state=hard_state,
             entries=entries,

@@ -70,7 +70,7 @@ class Applier:
             after_flush: calls a function when that flush has ended or found the disk full.
             start_compaction: starts to remove compacted history, if there is any.
             on_puts: called with the number of puts that were just applied.
-            on_term: called with the applied term whenever it, the current term or the leader changes.
+            on_term: called with the term of the last applied entry.
             fail_stop: stops the member after an unexpected error.
             wakeup: wakes the Ready loop.
             clock: returns monotonic time in seconds.
@@ -90,8 +90,6 @@ class Applier:
         self._start_compaction = start_compaction
         self._on_puts = on_puts
         self._on_term = on_term
-        self._reported = (0, 0, 0)
-        """The applied term, the current term and the leader at the last call of `on_term`."""
         self._fail_stop = fail_stop
         self._wakeup = wakeup
         self._clock = clock
@@ -112,13 +110,7 @@ class Applier:
             self._committed.extend(committed)
             if not self._continuing:
                 self._apply()
-        self._report_term()
-
-    def _report_term(self) -> None:
-        now = self._state.term, self._node.term, self._node.leader
-        if now != self._reported:
-            self._reported = now
-            self._on_term(self._state.term)
+        self._on_term(self._state.term)
 
     def discard(self) -> None:
         """Drop the entries that wait, and the one in progress, because a snapshot contains them."""
@@ -173,7 +165,7 @@ class Applier:
 
     def _continue(self) -> None:
         self._apply()
-        self._report_term()
+        self._on_term(self._state.term)
         self._wakeup.run()
 
     def _apply_now(self) -> Job | None:

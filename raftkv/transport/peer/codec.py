@@ -66,8 +66,7 @@ def _fill(wire: peer_pb2.Message, message: Message) -> None:
         body.metadata.CopyFrom(log_pb2.SnapshotMetadata(**asdict(message.metadata)))
     else:
         for name in names:
-            if value := getattr(message, name):
-                setattr(body, name, value)
+            setattr(body, name, getattr(message, name))
 
 
 def decode(wire: peer_pb2.Message) -> Message:
