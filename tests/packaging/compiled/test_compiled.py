@@ -4,6 +4,7 @@ import ast
 import inspect
 import json
 import os
+import re
 import subprocess
 import sys
 from dataclasses import astuple, dataclass
@@ -16,6 +17,8 @@ from tests.packaging.compiled.compiler import needs_compiler
 from tests.support.paths import ROOT
 
 COMPILE = ROOT / "scripts" / "compile.py"
+CONSUMERS = re.compile("all|any|bytes|deque|extend|from_iterable|(frozen)?set|join|list|max|min|next|sorted|sum|tuple")
+"""The functions that use up a generator at once."""
 
 
 @pytest.mark.parametrize(
@@ -67,13 +70,17 @@ def test_all_compiled_modules_exist_and_are_safe() -> None:
         assert "__weakref__" not in source, "mypyc ignores __weakref__, so weak references raise TypeError"
 
 
-def test_no_compiled_module_stores_a_generator_expression() -> None:
+def test_no_compiled_module_hands_on_a_generator_expression() -> None:
     """mypyc makes a list of it, so a store would load the indexes of all its segments at once."""
     for module in " ".join(script.MODULES).split():
         for node in ast.walk(ast.parse((ROOT / "raftkv" / f"{module}.py").read_text())):
             unpacks = isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Tuple)
-            if isinstance(node, ast.Assign | ast.AnnAssign | ast.Return) and not unpacks:
-                assert not isinstance(node.value, ast.GeneratorExp), f"{module}.py:{node.lineno}: use map or a loop"
+            consumes = isinstance(node, ast.Call) and CONSUMERS.fullmatch(ast.unparse(node.func).split(".")[-1])
+            if isinstance(node, ast.Assign | ast.AnnAssign | ast.Return | ast.Call | ast.keyword) and not (
+                unpacks or consumes
+            ):
+                found = any(isinstance(child, ast.GeneratorExp) for child in ast.iter_child_nodes(node))
+                assert not found, f"{module}.py:{node.lineno}: use map or a loop"
 
 
 @needs_compiler
