@@ -5,7 +5,7 @@ Each run has a new cluster, and goes through these phases:
   rest     15 s in which the controllers only renew their Lease objects
   rollout  20 Deployments of 15 Pods are created
   status   each Pod's status is patched twice, at 40 patches a second
-  watch    100 puts at the leader, whose events a follower sends
+  watch    100 puts at the leader, watched at a follower
 """
 
 import argparse
@@ -69,7 +69,7 @@ class Run(NamedTuple):
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of this command."""
     add, build = parser.add_argument, ROOT / "build"
-    add("--servers", default="etcd,compiled", help="the servers; each is divided by those before it (etcd,compiled)")
+    add("--servers", default="etcd,compiled", help="servers to compare with the earlier ones (etcd,compiled)")
     add(
         "--endpoints",
         type=some_of(ENDPOINTS),
@@ -100,6 +100,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def main(options: argparse.Namespace) -> int:
     """Run the command and return its exit status."""
+    if options.replay and options.write:
+        print("a replay is no substitute for the result: omit --write or --replay", file=sys.stderr)
+        return 2
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as directory:
         base = Path(directory)
         try:
@@ -129,7 +132,7 @@ def main(options: argparse.Namespace) -> int:
                     }
                     options.json.write_text(json.dumps(results, indent=1) + "\n")
         except (CheckFailed, MemberExited, TimeoutError) as error:
-            print(error, file=sys.stderr)
+            print(f"{error}\nThe runs so far are in {options.json}.", file=sys.stderr)
             return 1
     page.publish("kubernetes", _table(runs), machine, options)
     return 0
@@ -144,8 +147,6 @@ def _contender(name: str, base: Path) -> Contender:
 
 def _missing(contenders: list[Contender], options: argparse.Namespace) -> str:
     """Return why the benchmark cannot run, or an empty string. Kubernetes is installed if it is needed."""
-    if options.replay and options.write:
-        return "a replay is no substitute for the result: omit --write or --replay"
     if not shutil.which("ss"):
         return "not installed: ss (Debian: iproute2)"
     if options.profile and not shutil.which("perf"):
@@ -180,6 +181,7 @@ def _measure(contender: Contender, endpoints: str, base: Path, options: argparse
             puts = max(1, round(WATCHED_PUTS * options.scale))
             with traffic.running(cluster.endpoints) as probe:
                 delay = probe("delay", cluster.leader.client_url, cluster.follower.client_url, puts)
+            cluster.revision()  # Raises an error after an election.
             run.phases["watch"] = {"delay_ms": delay}
     for phase, figures in run.phases.items():
         print(f"  {phase}:", ", ".join(f"{key} {page.number(one)}" for key, one in figures.items()), file=sys.stderr)

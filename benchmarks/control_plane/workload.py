@@ -24,7 +24,7 @@ PATCHES_PER_SECOND = 40
 PATCHING_THREADS = 20
 """Number of clients that patch, as kubelets would. With a few, slow responses would reduce the rate."""
 QUIET_WRITES = 3
-"""Most writes in a second that only renews Lease objects: those of the API server and of the two controllers."""
+"""Maximum writes per second of an idle control plane, in which the API server and two controllers renew a Lease."""
 PATIENCE_SECONDS = 300.0
 PODS = "/api/v1/namespaces/default/pods"
 
@@ -54,6 +54,8 @@ class Workload:
                 with measuring(name) as figures:
                     phase()
                 later_seconds, later_count = self._write_times()
+                if not later_count:
+                    raise CheckFailed("the API server's metrics have no etcd_request_duration_seconds for writes")
                 figures["latency_ms"] = 1000 * (later_seconds - seconds) / max(later_count - count, 1)
             elif name == "rollout" and "status" in phases:
                 phase()

@@ -20,7 +20,7 @@ MAX_PERIODS: Final = 12
 PERIOD_SAMPLES: Final = 128
 """Maximum samples per period. One takes up to 470 bytes, so five full samplers take 3.5 MiB."""
 READ_STEP_BYTES: Final = 64 << 10
-"""Minimum average of the bytes read between two samples. With cold CPU caches, a sample costs a sixth of a get."""
+"""Minimum mean number of bytes read between two samples. With cold CPU caches, a sample costs a sixth of a get."""
 
 
 class _Period(NamedTuple):
