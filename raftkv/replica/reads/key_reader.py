@@ -11,7 +11,7 @@ from raftkv.load.accounts import Account
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.policy import UNRESERVED_BYTES
 from raftkv.load.tasks import Task, reserve
-from raftkv.pb import rpc_pb2
+from raftkv.pb.rpc_pb2 import RangeRequest, TxnRequest
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import StatusError
@@ -28,7 +28,7 @@ from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
 
-Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
+Read = RangeRequest | TxnRequest
 """A range, or a transaction without writes."""
 Encoded = list[bytes] | ChunkedMessage | SharedMessage
 
@@ -86,10 +86,10 @@ class KeyReader:
         """
         requested = self._clock()
         ready = self._consensus.current if serializable else self._consensus.linearizable()
-        if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
+        if isinstance(request, RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
             return Deferred(ready, partial(self._at_once, request, caller, requested, allocation))
-        if isinstance(request, rpc_pb2.RangeRequest) and request.range_end:
+        if isinstance(request, RangeRequest) and request.range_end:
             return Deferred(ready, partial(self._list, request, caller, requested, allocation))
         begin = partial(self._read_task, request, caller, requested)
         return Deferred(ready, partial(self._scheduler.run, begin, allocation))
@@ -105,7 +105,7 @@ class KeyReader:
         whole = store.history.live_bytes + store.position * (KEY_ONLY_BYTES + VERSION_BYTES)
         return bounded_bytes + intervals * whole > self._scheduler.memory.max_response_bytes
 
-    async def check_response(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> None:
+    async def check_response(self, request: TxnRequest, caller: Caller | None) -> None:
         """Wait until this member has the memory for the response to a write, before the write is proposed.
 
         It raises RESOURCE_EXHAUSTED if the response is too large, `Overloaded` if the wait is too long, and the
@@ -115,14 +115,14 @@ class KeyReader:
         # Use a separate account, so that the connection's other calls cannot delay this check.
         await self._scheduler.run(partial(self._check_task, request, caller), Account(self._scheduler.memory))
 
-    def _check_task(self, request: rpc_pb2.TxnRequest, caller: Caller | None) -> Task[None]:
+    def _check_task(self, request: TxnRequest, caller: Caller | None) -> Task[None]:
         size = yield from estimate.response_bytes(self._store, request, partial(self._authorize, caller=caller))
         if size > UNRESERVED_BYTES:
             yield reserve(size)
 
     def _list(
         self,
-        request: rpc_pb2.RangeRequest,
+        request: RangeRequest,
         caller: Caller | None,
         requested: float,
         allocation: ResponseAllocation,
@@ -140,13 +140,13 @@ class KeyReader:
     def _record_shared(self, request: Read, requested: float, took: float, response: SharedMessage | None) -> None:
         self._record(request, requested, self._clock() - took, response)
 
-    def _authorize(self, request: rpc_pb2.RangeRequest, caller: Caller | None) -> None:
+    def _authorize(self, request: RangeRequest, caller: Caller | None) -> None:
         if self._auth.enabled:
             self._authorizer.check_range(caller or NOBODY, request)
 
     def _at_once(
         self,
-        request: rpc_pb2.RangeRequest,
+        request: RangeRequest,
         caller: Caller | None,
         requested: float,
         allocation: ResponseAllocation,
@@ -162,7 +162,7 @@ class KeyReader:
     def _after_miss(
         self,
         future: asyncio.Future[Response],
-        request: rpc_pb2.RangeRequest,
+        request: RangeRequest,
         caller: Caller | None,
         requested: float,
         allocation: ResponseAllocation,
@@ -183,7 +183,7 @@ class KeyReader:
         else:
             future.set_result(response)
 
-    def _cached(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> list[bytes] | None:
+    def _cached(self, request: RangeRequest, caller: Caller | None, requested: float) -> list[bytes] | None:
         """Return the response to a plain get; None if that needs the disk."""
         started = self._clock()
         try:
@@ -202,7 +202,7 @@ class KeyReader:
         response = ChunkedMessage(self._status.header())
         started, ok = self._clock(), False
         try:
-            if isinstance(request, rpc_pb2.RangeRequest):
+            if isinstance(request, RangeRequest):
                 self._authorize(request, caller)
                 yield from self._store.read_range(request, response)
             else:
@@ -223,7 +223,7 @@ class KeyReader:
         """Record the time of a read. `response` is None if it has failed."""
         ended, ok = self._clock(), response is not None
         took = ended - started
-        if isinstance(request, rpc_pb2.RangeRequest):
+        if isinstance(request, RangeRequest):
             self._timings.ranges[ok].observe(took)
             self._timings.requests["range", ok].observe(ended - requested)
         else:

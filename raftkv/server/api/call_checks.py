@@ -68,7 +68,6 @@ def with_call_checks(
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
     """
-    handler, streaming = method.call_unary, method.call_streaming
     status, auth, leadership = replica.status, replica.state.auth, replica.leadership
     rule = RULES[path]
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.
@@ -88,8 +87,8 @@ def with_call_checks(
         if fail_closed is not None and fail_closed.must_wait(context):
             return call_after(fail_closed.confirm, partial(unary, request, context))
         if auth.enabled and restricted:
-            return call_authorized(replica, rule, handler, request, context)
-        return handler(request, context)
+            return call_authorized(replica, rule, method.call_unary, request, context)
+        return method.call_unary(request, context)
 
     def stream(request: bytes | AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
         if drain is not None and (refusal := drain.refusal(path, request, context)):
@@ -105,8 +104,9 @@ def with_call_checks(
         if fail_closed is not None and fail_closed.must_wait(context):
             return respond_after(fail_closed.confirm, partial(stream, request, context))
         if auth.enabled and restricted:
-            return respond_after(partial(authorize, replica, rule, context), partial(streaming, request, context))
-        return streaming(request, context)
+            call = partial(method.call_streaming, request, context)
+            return respond_after(partial(authorize, replica, rule, context), call)
+        return method.call_streaming(request, context)
 
     if restricted if method.kind is Kind.BIDI else rule is Rule.EACH_REQUEST:
         raise RuntimeError(f"cannot enforce the rule {rule.name} for {path}, a {method.kind.value} method")

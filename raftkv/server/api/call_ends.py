@@ -119,14 +119,15 @@ class CallObserver:
         took = now - context.phases.arrived
         if self._durations is not None:
             self._durations.observe(took)
-        if isinstance(result, StatusError):
-            self._on_error(context, result)
+        error = result if isinstance(result, StatusError) else None
+        if error is not None:
+            self._on_error(context, error)
         if not self._is_observed:
             return
         if self._is_range:
             self._count(samples.read_bytes, now, size, context)
-        if result is None or isinstance(result, StatusError):
-            self._failed(context, result or _cancellation(context, now), now, size)
+        if result is None or error is not None:
+            self._failed(context, error or _cancellation(context, now), now, size)
             return
         if self._name == "Txn":
             self._count_txn(context, result, now, size)

@@ -42,7 +42,8 @@ def response_bytes(message: Response, max_bytes: int) -> int:
     Raises:
         StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
     """
-    size = sum(map(len, message)) if isinstance(message, list) else len(message)
+    # Compiled, this generator is a plain loop, unlike `map`.
+    size = sum(len(part) for part in message) if isinstance(message, list) else len(message)
     if size > max_bytes:
         raise _too_large("trying to send message larger", size, max_bytes)
     return size
@@ -56,7 +57,7 @@ def check_request_bytes(size: int, max_bytes: int) -> None:
 
 def frame_response(message: Response, size: int) -> bytes | ChunkedMessage:
     """Add the prefix to a response of `size` bytes. Above `CHUNK_BYTES`, return chunks, to avoid a large copy."""
-    prefix = _PREFIX.pack(0, size)
+    prefix = size.to_bytes(PREFIX_BYTES, "big")  # Compiled, this is faster than `_PREFIX.pack`.
     if PREFIX_BYTES + size <= CHUNK_BYTES:
         return prefix + message if isinstance(message, bytes) else b"".join([prefix, *message])
     if not isinstance(message, ChunkedMessage):

@@ -63,6 +63,17 @@ class ProtocolError(Exception):
         self.code = code
 
 
+def frame_header(size: int, kind: int, flags: int, stream: int) -> bytes:
+    """Encode the header of a frame.
+
+    Args:
+        size: the size of the payload (bytes).
+        kind, flags, stream: as for `frame`.
+    """
+    # Compiled, this is faster than `FRAME_HEADER.pack`.
+    return (size << 16 | kind << 8 | flags).to_bytes(5, "big") + stream.to_bytes(4, "big")
+
+
 def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
     """Encode a frame (RFC 9113, section 4.1).
 
@@ -72,8 +83,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"")
         stream: the stream ID; 0 for the connection.
         payload: the contents, at most `FRAME_BYTES`.
     """
-    size = len(payload)
-    return b"".join((FRAME_HEADER.pack(size >> 16, size & 0xFFFF, kind, flags, stream), payload))
+    return b"".join((frame_header(len(payload), kind, flags, stream), payload))
 
 
 def settings(values: Iterable[tuple[int, int]]) -> bytes:
@@ -83,7 +93,7 @@ def settings(values: Iterable[tuple[int, int]]) -> bytes:
 
 def number_frame(kind: int, stream: int, value: int) -> bytes:
     """Encode a frame whose payload is one number: RST_STREAM or WINDOW_UPDATE."""
-    return FRAME_HEADER.pack(0, 4, kind, 0, stream) + value.to_bytes(4, "big")
+    return frame_header(4, kind, 0, stream) + value.to_bytes(4, "big")
 
 
 def goaway(last_stream: int, code: ErrorCode, text: str = "") -> bytes:
@@ -94,7 +104,7 @@ def goaway(last_stream: int, code: ErrorCode, text: str = "") -> bytes:
 def header_frames(block: bytes, stream: int, flags: int) -> bytes:
     """Encode a HEADERS frame, followed by CONTINUATION frames if the block is too large for one."""
     if len(block) <= FRAME_BYTES:
-        return FRAME_HEADER.pack(0, len(block), HEADERS, flags | END_HEADERS, stream) + block
+        return frame_header(len(block), HEADERS, flags | END_HEADERS, stream) + block
     chunks = [block[start : start + FRAME_BYTES] for start in range(0, len(block), FRAME_BYTES)]
     frames = [frame(HEADERS, flags, stream, chunks[0])]
     frames += [frame(CONTINUATION, 0, stream, chunk) for chunk in chunks[1:-1]]

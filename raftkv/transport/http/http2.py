@@ -311,7 +311,7 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         """Send data of a stream; queue what the windows or the socket do not allow yet."""
         size = len(data)
         if self.reserve_window(stream, size):
-            self._output.append(frames.FRAME_HEADER.pack(0, size, frames.DATA, stream.last_flags, stream.id))
+            self._output.append(frames.frame_header(size, frames.DATA, stream.last_flags, stream.id))
             self.write_frames(data)
             return
         stream.unsent.append(memoryview(data))
@@ -353,11 +353,11 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         if stream.counts_unsent:
             self.account.count_output(-size)
         flags = 0 if stream.unsent else stream.last_flags
-        start, full = 0, frames.FRAME_HEADER.pack(0, frames.FRAME_BYTES, frames.DATA, 0, stream.id)
+        start, full = 0, frames.frame_header(frames.FRAME_BYTES, frames.DATA, 0, stream.id)
         for end in range(frames.FRAME_BYTES, size, frames.FRAME_BYTES):
             self._output += full, data[start:end]
             start = end
-        self._output += frames.FRAME_HEADER.pack(0, size - start, frames.DATA, flags, stream.id), data[start:size]
+        self._output += frames.frame_header(size - start, frames.DATA, flags, stream.id), data[start:size]
         self._output_bytes += size
         if self._output_bytes >= _WRITE_BYTES:
             self._write_output()

@@ -13,10 +13,10 @@ from raftkv.transport.http.frames import (
     DATA,
     END_HEADERS,
     END_STREAM,
-    FRAME_HEADER,
     HEADERS,
     ErrorCode,
     Headers,
+    frame_header,
     header_block,
     header_frames,
 )
@@ -211,7 +211,7 @@ class Stream(SendQueue):
 
     def end(self, body: bytes = b"") -> None:
         self.write(body)
-        self._end(FRAME_HEADER.pack(0, 0, DATA, END_STREAM, self.id))
+        self._end(frame_header(0, DATA, END_STREAM, self.id))
 
     def end_with_headers(self, headers: Headers) -> None:
         """Complete the response with trailers. If it has not started, they are all of it, and begin with `:status`."""
@@ -273,15 +273,14 @@ class Stream(SendQueue):
         if not self._connection.reserve_window(self, size):
             return False
         head = self._connection.header_prefix() + headers
-        pack, stream = FRAME_HEADER.pack, self.id
         self._connection.write_frames(
             b"".join(
                 (
-                    pack(0, len(head), HEADERS, END_HEADERS, stream),
+                    frame_header(len(head), HEADERS, END_HEADERS, self.id),
                     head,
-                    pack(0, size, DATA, 0, stream),
+                    frame_header(size, DATA, 0, self.id),
                     body,
-                    pack(0, len(trailers), HEADERS, END_HEADERS | END_STREAM, stream),
+                    frame_header(len(trailers), HEADERS, END_HEADERS | END_STREAM, self.id),
                     trailers,
                 )
             )
