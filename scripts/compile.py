@@ -34,7 +34,8 @@ MODULES = (
     "protocol/checksum protocol/chunked protocol/phases protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "raft/ready",
-    "replica/driver/applier replica/driver/availability replica/driver/commit_lag replica/driver/consensus",
+    "replica/driver/applier replica/driver/availability replica/driver/commit_lag replica/driver/conf_changes",
+    "replica/driver/consensus",
     "replica/driver/fan_out replica/driver/founding replica/driver/headers replica/driver/inbox",
     "replica/driver/leadership replica/driver/log_retention replica/driver/log_writer replica/driver/proposals",
     "replica/driver/reads replica/driver/ready_loop replica/driver/responder replica/driver/status",
@@ -68,7 +69,7 @@ named `_thread`, which is not a valid name in C. `unsafe` finds other problems."
 
 SIMULATOR = (
     "raft/succession",
-    "replica/driver/conf_changes replica/state/membership",
+    "replica/state/membership",
     "store/auth/store store/lease/store store/mvcc/attachments store/mvcc/hashing",
     "testing/checkers/history testing/checkers/linearizability testing/checkers/model testing/checkers/responses",
     "tools/simulation/calls tools/simulation/clients tools/simulation/cluster tools/simulation/disk",

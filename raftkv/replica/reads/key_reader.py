@@ -88,7 +88,8 @@ class KeyReader:
         ready = self._consensus.current if serializable else self._consensus.linearizable()
         if isinstance(request, RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
-            return Deferred(ready, partial(self._at_once, request, caller, requested, allocation))
+            # Compiled, a lambda is cheaper than `partial`.
+            return Deferred(ready, lambda: self._at_once(request, caller, requested, allocation))
         if isinstance(request, RangeRequest) and request.range_end:
             return Deferred(ready, partial(self._list, request, caller, requested, allocation))
         begin = partial(self._read_task, request, caller, requested)
@@ -194,9 +195,9 @@ class KeyReader:
             raise
         if body is None:
             return None
-        response = [self._status.header(), *body]
-        self._record(request, requested, started, response)
-        return response
+        body.insert(0, self._status.header())
+        self._record(request, requested, started, body)
+        return body
 
     def _read_task(self, request: Read, caller: Caller | None, requested: float) -> Task[Response]:
         response = ChunkedMessage(self._status.header())

@@ -260,8 +260,9 @@ class Metrics:
 
     def _calls(self) -> Iterator[str]:
         versions = (
-            ({"type": "unary" if unary else "stream", "client_api_version": value.decode("latin-1")}, count)
-            for (unary, value), count in self._client_versions.counts.items()
+            ({"type": kind, "client_api_version": value.decode("latin-1")}, count)
+            for kind, counts in (("unary", self._client_versions.unary), ("stream", self._client_versions.streams))
+            for value, count in counts.items()
         )
         yield counter("etcd_server_client_requests_total", "Calls by version of the client.", versions)
         found = [(_labels(path), method.calls) for path, method in self._methods.items()]

@@ -30,7 +30,7 @@ class MethodCounters:
 class ClientVersionCounter:
     """Counts calls by the value of a header. Clients choose the values, so only the first few are distinguished."""
 
-    __slots__ = ("_header", "counts")
+    __slots__ = ("_header", "streams", "unary")
 
     UNKNOWN: Final = b"unknown"
     MAX_VALUES: Final = 64
@@ -39,15 +39,14 @@ class ClientVersionCounter:
     def __init__(self, header: bytes) -> None:
         """Count by `header`, whose name must be in lower case."""
         self._header = header
-        self.counts: dict[tuple[bool, bytes], int] = {}
-        """Calls by (is unary, value). `UNKNOWN` stands for a missing value, and for all after `MAX_VALUES`."""
+        self.unary: dict[bytes, int] = {}
+        self.streams: dict[bytes, int] = {}
+        """Calls of each kind by value. `UNKNOWN` stands for a missing value, and for all after `MAX_VALUES`."""
 
     def count(self, headers: dict[bytes, bytes], unary: bool) -> None:
         """Count one call with these request headers."""
-        value = headers.get(self._header, self.UNKNOWN)
-        key = unary, value
-        calls = self.counts.get(key, 0)
-        if not calls and (len(self.counts) >= self.MAX_VALUES or len(value) > self.MAX_BYTES):
-            key = unary, self.UNKNOWN
-            calls = self.counts.get(key, 0)
-        self.counts[key] = calls + 1
+        counts, value = self.unary if unary else self.streams, headers.get(self._header, self.UNKNOWN)
+        calls = counts.get(value, 0)
+        if not calls and (len(self.unary) + len(self.streams) >= self.MAX_VALUES or len(value) > self.MAX_BYTES):
+            value, calls = self.UNKNOWN, counts.get(self.UNKNOWN, 0)
+        counts[value] = calls + 1
