@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain
+from operator import itemgetter
 from typing import Final
 
 CHUNK_BYTES = 128 << 10
@@ -55,7 +56,7 @@ class ChunkedMessage:
         if len(self.parts) == 1:
             only, _size = self.parts[0]
             return iter(only)
-        return chain.from_iterable(chunks for chunks, _ in self.parts)
+        return chain.from_iterable(map(itemgetter(0), self.parts))
 
     def chunks(self) -> Iterator[bytes]:
         """Yield everything, once, in chunks of about `CHUNK_BYTES`."""

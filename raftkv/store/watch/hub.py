@@ -32,6 +32,7 @@ import random
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, filterfalse, islice
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from raftkv.load.memory import MemoryBudget
@@ -619,7 +620,7 @@ class WatchHub(StreamHub):
 
     def _waiting(self) -> Iterator[Watcher]:
         """Iterate over the first unsynced watchers whose queues have room."""
-        return islice(chain.from_iterable(stream.unsynced for stream in self._resumable), 8 * BATCH_WATCHERS)
+        return islice(chain.from_iterable(map(attrgetter("unsynced"), self._resumable)), 8 * BATCH_WATCHERS)
 
     def _watchers_within(self, history: HistoryBatch, first: Watcher) -> list[Watcher]:
         """Return the watcher that the batch was read for, and others that continue within it or need no history."""

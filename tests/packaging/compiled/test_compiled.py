@@ -17,8 +17,8 @@ from tests.packaging.compiled.compiler import needs_compiler
 from tests.support.paths import ROOT
 
 COMPILE = ROOT / "scripts" / "compile.py"
-CONSUMERS = re.compile("all|any|bytes|deque|extend|from_iterable|(frozen)?set|join|list|max|min|next|sorted|sum|tuple")
-"""The functions that use up a generator at once."""
+CONSUMERS = re.compile("all|any|bytes|deque|extend|(frozen)?set|join|list|max|min|next|sorted|sum|tuple")
+"""The functions that do not keep a generator."""
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def test_all_compiled_modules_exist_and_are_safe() -> None:
         assert "__weakref__" not in source, "mypyc ignores __weakref__, so weak references raise TypeError"
 
 
-def test_no_compiled_module_hands_on_a_generator_expression() -> None:
+def test_no_compiled_module_passes_on_a_generator_expression() -> None:
     """mypyc makes a list of it, so a store would load the indexes of all its segments at once."""
     for module in " ".join(script.MODULES).split():
         for node in ast.walk(ast.parse((ROOT / "raftkv" / f"{module}.py").read_text())):
