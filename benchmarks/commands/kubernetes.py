@@ -69,7 +69,11 @@ class Run(NamedTuple):
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of this command."""
     add, build = parser.add_argument, ROOT / "build"
-    add("--servers", default="etcd,compiled", help="servers to compare with the earlier ones (etcd,compiled)")
+    add(
+        "--servers",
+        default="etcd,compiled",
+        help="servers to measure; each is compared with those before it (etcd,compiled)",
+    )
     add(
         "--endpoints",
         type=some_of(ENDPOINTS),
@@ -132,7 +136,7 @@ def main(options: argparse.Namespace) -> int:
                     }
                     options.json.write_text(json.dumps(results, indent=1) + "\n")
         except (CheckFailed, MemberExited, TimeoutError) as error:
-            print(f"{error}\nThe runs so far are in {options.json}.", file=sys.stderr)
+            print(f"{error}\nThe runs so far are in {options.json}." if runs else error, file=sys.stderr)
             return 1
     page.publish("kubernetes", _table(runs), machine, options)
     return 0

@@ -41,11 +41,12 @@ class ClientVersionCounter:
         self._header = header
         self.unary: dict[bytes, int] = {}
         self.streams: dict[bytes, int] = {}
-        """Calls of each kind by value. `UNKNOWN` stands for a missing value, and for all after `MAX_VALUES`."""
+        """Calls by value, like `unary`. `UNKNOWN` stands for a missing value, and for all after `MAX_VALUES`."""
 
     def count(self, headers: dict[bytes, bytes], unary: bool) -> None:
         """Count one call with these request headers."""
-        counts, value = self.unary if unary else self.streams, headers.get(self._header, self.UNKNOWN)
+        counts = self.unary if unary else self.streams
+        value = headers.get(self._header, self.UNKNOWN)
         calls = counts.get(value, 0)
         if not calls and (len(self.unary) + len(self.streams) >= self.MAX_VALUES or len(value) > self.MAX_BYTES):
             value, calls = self.UNKNOWN, counts.get(self.UNKNOWN, 0)

@@ -57,7 +57,7 @@ def check_request_bytes(size: int, max_bytes: int) -> None:
 
 def frame_response(message: Response, size: int) -> bytes | ChunkedMessage:
     """Add the prefix to a response of `size` bytes. Above `CHUNK_BYTES`, return chunks, to avoid a large copy."""
-    prefix = size.to_bytes(PREFIX_BYTES, "big")  # Compiled, this is faster than `_PREFIX.pack`.
+    prefix = size.to_bytes(PREFIX_BYTES, "big")  # The flag's byte is 0. Compiled, `_PREFIX.pack` is slower.
     if PREFIX_BYTES + size <= CHUNK_BYTES:
         return prefix + message if isinstance(message, bytes) else b"".join([prefix, *message])
     if not isinstance(message, ChunkedMessage):

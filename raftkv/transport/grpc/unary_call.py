@@ -20,8 +20,7 @@ from raftkv.transport.http.limits import ServerLoad
 
 Create = Callable[[], Response | asyncio.Future[Response]]
 
-_OK: Final = Code.OK
-"""In Python 3.11, the lookup of an enum's member is slow."""
+_OK: Final = Code.OK  # In Python 3.11, the lookup of an enum's member is slow.
 
 
 class Deferred:
