@@ -193,7 +193,8 @@ def with_constructors(source: str) -> str:
     """Return the source with an `__init__` in each plain dataclass, in place of the blank line after the class.
 
     mypyc leaves the constructor that `dataclasses` generates to the interpreter, and each write calls about thirty.
-    Classes that are frozen, inherit, use `field` or have an initializer of their own stay as they are.
+    Classes that are frozen, inherit, use `field` or have an initializer of their own stay as they are. A compiled class
+    with a constructor cannot be pickled or passed to `copy`, and no dataclass can inherit from it.
     """
     lines = source.split("\n")
     for node in ast.parse(source).body:
@@ -222,7 +223,9 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
         source = Path(file).read_text(encoding="utf-8")
         if lines := unsafe(source):
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
-        Path(file).write_text(with_constructors(source), encoding="utf-8")
+        # The simulation pickles its results, and has a dataclass with a subclass.
+        if file.removeprefix("raftkv/").removesuffix(".py") in " ".join(MODULES).split():
+            Path(file).write_text(with_constructors(source), encoding="utf-8")
     # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
     gc.disable()
     library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
