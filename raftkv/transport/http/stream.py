@@ -41,6 +41,14 @@ class Stream(SendQueue):
     2. After `close`, nothing is written, and no received data is kept.
     """
 
+    # Without slots, CPython creates a dict for each instance that has more than 30 attributes.
+    __slots__ = (
+        "_bodiless", "_body", "_body_callback", "_body_delivered", "_connection", "_headers", "_last_frame",
+        "_overhead_bytes", "_progress_timer", "_receive_waiter", "_response_allocation", "_send_waiter",
+        "_sent_without_waiting", "account", "closed", "header_allocation", "receive_window", "remaining_body",
+        "request", "request_ended", "started", "task", "unacknowledged", "unread_bytes", "untouched",
+    )  # fmt: skip
+
     def __init__(self, connection: "StreamOwner", stream_id: int, receive_window: int, block: DecodedBlock) -> None:
         """Open a stream whose request headers have arrived.
 
