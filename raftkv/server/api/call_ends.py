@@ -158,28 +158,32 @@ class CallObserver:
         return request_keys.key_at(memoryview(context.message), _KEY_FIELDS.get(self._name, ()))
 
     def _count_txn(self, context: Context, response: object, now: float, size: int) -> None:
-        """Count a transaction under a random key of the branch that has run, which gives each key its share."""
-        samples, txn, branch, writes = self._samples, memoryview(context.message), request_keys.SUCCESS, context.writes
+        samples, branch, writes = self._samples, request_keys.SUCCESS, context.writes
         # The response to a write is a list, in which `succeeded` directly follows the header.
-        if writes and isinstance(response, list) and not any(one.startswith(SUCCEEDED) for one in response[1:2]):
+        if writes and isinstance(response, list) and not (len(response) > 1 and response[1].startswith(SUCCEEDED)):
             branch = request_keys.FAILURE
-            writes = bool(request_keys.operations(txn, branch, only_writes=True))
-        amounts = [(samples.writes, 1), (samples.written_bytes, len(txn))] if writes else []
+            writes = bool(request_keys.operations(memoryview(context.message), branch, only_writes=True))
+        if writes:
+            self._count_branch(samples.writes, now, 1, context, branch)
+            self._count_branch(samples.written_bytes, now, len(context.message), context, branch)
         if not writes or size > _BARE_RESPONSE_BYTES:
-            amounts.append((samples.read_bytes, size))
-        for sampler, amount in amounts:
-            if not sampler.is_due(now, amount):
-                continue
-            only_writes = sampler is not samples.read_bytes
-            if found := request_keys.operations(txn, branch, only_writes=only_writes):
-                sizes = [len(request) + 1 for _, request in found] if sampler is samples.written_bytes else None
-                kind, request = samples.rng.choices(found, sizes)[0]
-                sampler.add(now, amount, client_label(context) + request_keys.operation_key(kind, request))
-            elif only_writes and not request_keys.is_too_long(txn):
-                # Without any write in its branch, it was no write after all.
-                sampler.add(now, amount, b"")
-            else:
-                sampler.add(now, amount, client_label(context) + request_keys.first_key(txn))
+            self._count_branch(samples.read_bytes, now, size, context, branch)
+
+    def _count_branch(self, sampler: Sampler, now: float, amount: int, context: Context, branch: int) -> None:
+        """Count a transaction under a random key of the branch that has run, which gives each key its share."""
+        if not sampler.is_due(now, amount):
+            return
+        samples, txn = self._samples, memoryview(context.message)
+        only_writes = sampler is not samples.read_bytes
+        if found := request_keys.operations(txn, branch, only_writes=only_writes):
+            sizes = [len(request) + 1 for _, request in found] if sampler is samples.written_bytes else None
+            kind, request = samples.rng.choices(found, sizes)[0]
+            sampler.add(now, amount, client_label(context) + request_keys.operation_key(kind, request))
+        elif only_writes and not request_keys.is_too_long(txn):
+            # Without any write in its branch, it was no write after all.
+            sampler.add(now, amount, b"")
+        else:
+            sampler.add(now, amount, client_label(context) + request_keys.first_key(txn))
 
     def _log(self, text: str, context: Context, code: Code, now: float, size: int) -> None:
         # Under overload every call is slow, so a suppressed line must cost little.
