@@ -3,7 +3,6 @@
 import base64
 import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from enum import Enum
 from typing import cast
 
@@ -146,33 +145,34 @@ Streaming = Callable[[bytes | AsyncIterator[bytes], Context], AsyncIterator[byte
 Handler = Unary | ServerStream | ClientStream | Bidi
 
 
-@dataclass(eq=False, repr=False, slots=True)
 class Method:
     """An RPC method. Its handler fails a call by raising `StatusError`; other exceptions are bugs: logged, INTERNAL."""
 
-    kind: Kind
-    handler: Handler
-    """Call it through the `call_` method for `kind`."""
-    calls: MethodCounters = field(default_factory=MethodCounters, compare=False)
-    max_receive_bytes: int = 0
-    """Maximum size of a request message of a stream; 0: the limit of the application."""
-    limited: bool = True
-    """Whether calls ask for their memory. False for streams between members,
-    whose handlers immediately refuse any caller that is not a member."""
-    on_end: Callable[[Context, UnaryResult, int], None] | None = None
-    """Receives each call as it ends, its result (empty for a successful stream), and the bytes of its responses."""
+    def __init__(
+        self,
+        kind: Kind,
+        handler: Handler,
+        calls: MethodCounters | None = None,
+        max_receive_bytes: int = 0,
+        limited: bool = True,
+    ) -> None:
+        """Describe a method.
 
-    def call_unary(self, request: bytes, context: Context) -> Awaitable[Response]:
-        """Call the handler of a unary method."""
-        return cast(Unary, self.handler)(request, context)
-
-    def call_client_stream(self, requests: Requests, context: Context) -> Awaitable[Response]:
-        """Call the handler of a method with a stream of requests and one response."""
-        return cast(ClientStream, self.handler)(requests, context)
-
-    def call_streaming(self, request: bytes | AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
-        """Call the handler of a method with a stream of responses."""
-        return cast(Streaming, self.handler)(request, context)
+        Args:
+            kind, handler: the handler, and which sides of its calls stream.
+            calls: the counters, if they are shared with another method.
+            max_receive_bytes: the maximum size of a request message of a stream; 0: the limit of the application.
+            limited: whether calls ask for their memory. Streams between members do not: they refuse all other callers.
+        """
+        self.kind, self.handler = kind, handler
+        self.call_unary = cast(Unary, handler)
+        self.call_client_stream = cast(ClientStream, handler)
+        self.call_streaming = cast(Streaming, handler)
+        """The handler with each of its possible types. Call the one for `kind`."""
+        self.calls = calls or MethodCounters()
+        self.max_receive_bytes, self.limited = max_receive_bytes, limited
+        self.on_end: Callable[[Context, UnaryResult, int], None] | None = None
+        """Receives each call as it ends, its result (empty for a successful stream), and the bytes of its responses."""
 
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.
