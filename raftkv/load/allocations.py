@@ -26,7 +26,7 @@ _SMALL_CALL_BYTES: Final = STREAM_BYTES + SMALL_BYTES
 class Allocation:
     """The memory of a call and its requests, in the account of its connection."""
 
-    def __init__(self, account: Account, priority: Priority = Priority.BULK, *, lasts: bool = False) -> None:
+    def __init__(self, account: Account, priority: Priority = Priority.BULK, lasts: bool = False) -> None:
         """Create an empty allocation. It loses its `priority` if it becomes large. `set_lasting` explains `lasts`."""
         self.account = account
         self.bytes = 0
@@ -104,10 +104,12 @@ class Allocation:
 
     def _admit(self, size: int) -> bool:
         account, more = self.account, size - self.bytes
-        if account.trust is Trust.UNAUTHENTICATED:
-            is_bulk = self._priority_at(size) is Priority.BULK
-            return account.is_within_caps(more) and (not is_bulk or account.memory.has_room(more))
-        return account.trust is Trust.MEMBER or (self._is_within_cap(size) and self._find_room(size, in_turn=True))
+        if account.trust is Trust.CLIENT:
+            return self._is_within_cap(size) and self._find_room(size, in_turn=True)
+        if account.trust is Trust.MEMBER:
+            return True
+        is_bulk = self._priority_at(size) is Priority.BULK
+        return account.is_within_caps(more) and (not is_bulk or account.memory.has_room(more))
 
     def _is_within_cap(self, size: int) -> bool:
         limits, total = self.account.memory.limits, self.account.total_bytes + size - self.bytes
@@ -182,7 +184,8 @@ class ResponseAllocation(Allocation):
         """Remove a user."""
         self._users -= 1
         if not self._users:
-            self.resize(0)
+            if self.bytes:
+                self.resize(0)
             if (shared := self._shared) is not None:
                 self._shared = None
                 self.account.response_bytes -= shared.bytes

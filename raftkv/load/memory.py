@@ -194,7 +194,8 @@ class MemoryBudget:
             self.on_overflow(None)
 
     def _process_has_room(self, size: int) -> bool:
-        self._lowest_bytes = min(self._lowest_bytes, self.used_bytes)
+        if self.used_bytes < self._lowest_bytes:
+            self._lowest_bytes = self.used_bytes
         if self._fits is None or self.used_bytes + size < self._lowest_bytes + MEASURED_BYTES:
             return True
         if not self._fits(size):

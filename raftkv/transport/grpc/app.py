@@ -87,7 +87,7 @@ class App:
 
     def allocation(self, request: Request, priority: Priority, lasts: bool) -> Allocation:
         """Return an empty allocation for a request. It has `priority`, unless its path has another one."""
-        return Allocation(request.connection.account, self._priorities.get(request.path, priority), lasts=lasts)
+        return Allocation(request.connection.account, self._priorities.get(request.path, priority), lasts)
 
     def start(self, call: Call) -> Work | None:
         """Start a unary call, which ends by itself. For any other call, return the coroutine that serves it."""

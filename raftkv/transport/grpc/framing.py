@@ -42,8 +42,12 @@ def response_bytes(message: Response, max_bytes: int) -> int:
     Raises:
         StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
     """
-    # Compiled, this generator is a plain loop, unlike `map`.
-    size = sum(len(part) for part in message) if isinstance(message, list) else len(message)
+    if isinstance(message, list):
+        size = 0
+        for part in message:
+            size += len(part)
+    else:
+        size = len(message)
     if size > max_bytes:
         raise _too_large("trying to send message larger", size, max_bytes)
     return size
@@ -89,8 +93,7 @@ def single_message(body: bytes, max_bytes: int) -> bytes | None:
     This is the fast path for nearly all unary requests.
     """
     size = len(body) - PREFIX_BYTES
-    # Compiled, indexing creates no objects, unlike `_PREFIX.unpack_from`.
-    if 0 <= size <= max_bytes and not body[0] and (body[1] << 24 | body[2] << 16 | body[3] << 8 | body[4]) == size:
+    if 0 <= size <= max_bytes and body.startswith(size.to_bytes(PREFIX_BYTES, "big")):
         return body[PREFIX_BYTES:]
     return None
 

@@ -6,7 +6,7 @@ directly as soon as the request has arrived. If it has to wait, a callback conti
 
 import asyncio
 from collections.abc import Callable, Generator
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from raftkv.load.allocations import Allocation
 from raftkv.load.policy import TASK_COST
@@ -19,8 +19,6 @@ from raftkv.transport.http.exchange import Disconnected
 from raftkv.transport.http.limits import ServerLoad
 
 Create = Callable[[], Response | asyncio.Future[Response]]
-
-_OK: Final = Code.OK  # In Python 3.11, the lookup of an enum's member is slow.
 
 
 class Deferred:
@@ -172,7 +170,7 @@ class UnaryCall(CancelScope):
             return
         self._method.calls.sent += 1
         self._method.calls.sent_bytes += size
-        self._end(_OK, result, size)
+        self._end(Code.OK, result, size)
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, Disconnected):
