@@ -19,6 +19,10 @@ _WRITE_BYTES: Final = 192 << 10
 class SendQueue:
     """The data of one stream that flow control or the socket do not allow yet."""
 
+    __slots__ = (
+        "counts_unsent", "id", "last_flags", "queued", "stalled_since", "unsent", "unsent_bytes", "window_offset",
+    )  # fmt: skip
+
     def __init__(self, stream_id: int) -> None:
         self.id = stream_id
         self.window_offset = 0

@@ -41,7 +41,7 @@ class Stream(SendQueue):
     2. After `close`, nothing is written, and no received data is kept.
     """
 
-    # Without slots, CPython creates a dict for each instance that has more than 30 attributes.
+    # Without slots, CPython creates a dict for each instance that has 30 or more attributes.
     __slots__ = (
         "_bodiless", "_body", "_body_callback", "_body_delivered", "_connection", "_headers", "_last_frame",
         "_overhead_bytes", "_progress_timer", "_receive_waiter", "_response_allocation", "_send_waiter",
