@@ -184,6 +184,7 @@ class ResponseAllocation(Allocation):
         """Remove a user."""
         self._users -= 1
         if not self._users:
+            # Most are empty, and `resize` leaves an empty one neither a loan nor the overdraft.
             if self.bytes:
                 self.resize(0)
             if (shared := self._shared) is not None:

@@ -230,7 +230,7 @@ class Keyspace:
             segment, row = self.history.find(abs(head))
             head = segment.hop(row, position)
             cost += HOP_COST
-        return head if head > 0 else 0, cost
+        return max(head, 0), cost
 
     def batch_at(self, span: Interval, position: int, max_keys: int, reverse: bool) -> VersionBatch:
         """Return one batch of the versions that the keys of an interval had at a point in the history.

@@ -16,6 +16,7 @@ M = TypeVar("M", bound=Message)
 
 _PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = 5
+"""The compressed flag and the size. If the flag is 0, the prefix is the size in five bytes."""
 COPIED_BYTES: Final = 4 << 10
 """Size up to which a shared body is copied for each call, because that is cheaper than sharing it."""
 _GZIP: Final = 31
@@ -61,7 +62,7 @@ def check_request_bytes(size: int, max_bytes: int) -> None:
 
 def frame_response(message: Response, size: int) -> bytes | ChunkedMessage:
     """Add the prefix to a response of `size` bytes. Above `CHUNK_BYTES`, return chunks, to avoid a large copy."""
-    prefix = size.to_bytes(PREFIX_BYTES, "big")  # The flag's byte is 0. Compiled, `_PREFIX.pack` is slower.
+    prefix = size.to_bytes(PREFIX_BYTES, "big")  # Compiled, `_PREFIX.pack` is slower.
     if PREFIX_BYTES + size <= CHUNK_BYTES:
         return prefix + message if isinstance(message, bytes) else b"".join([prefix, *message])
     if not isinstance(message, ChunkedMessage):

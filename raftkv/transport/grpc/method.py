@@ -159,16 +159,16 @@ class Method:
         """Describe a method.
 
         Args:
-            kind, handler: the handler, and which sides of its calls stream.
+            kind, handler: which sides of a call stream, and the function that serves it.
             calls: the counters, if they are shared with another method.
             max_receive_bytes: the maximum size of a request message of a stream; 0: the limit of the application.
-            limited: whether calls ask for their memory. Streams between members do not: they refuse all other callers.
+            limited: whether calls ask for their memory. Streams between members do not: they refuse others at once.
         """
         self.kind, self.handler = kind, handler
+        # The handler with each of its possible types. Call the one for `kind`.
         self.call_unary = cast(Unary, handler)
         self.call_client_stream = cast(ClientStream, handler)
         self.call_streaming = cast(Streaming, handler)
-        """The handler with each of its possible types. Call the one for `kind`."""
         self.calls = calls or MethodCounters()
         self.max_receive_bytes, self.limited = max_receive_bytes, limited
         self.on_end: Callable[[Context, UnaryResult, int], None] | None = None
