@@ -218,13 +218,14 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
     shutil.copytree(target / "raftkv", "raftkv")
     shutil.copytree(str(importlib.metadata.distribution("types-protobuf").locate_file("google-stubs")), "stubs/google")
     Path("mypy.ini").write_text(MYPY_SETTINGS)
-    files = [f"raftkv/{module}.py" for line in modules for module in line.split()]
-    for file in files:
+    names = " ".join(modules).split()
+    files = [f"raftkv/{name}.py" for name in names]
+    for name, file in zip(names, files, strict=True):
         source = Path(file).read_text(encoding="utf-8")
         if lines := unsafe(source):
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
-        # The simulation pickles its results, and has a dataclass with a subclass.
-        if file.removeprefix("raftkv/").removesuffix(".py") in " ".join(MODULES).split():
+        # Skip the simulation's modules: it pickles its results, and has a dataclass with a subclass.
+        if name in " ".join(MODULES).split():
             Path(file).write_text(with_constructors(source), encoding="utf-8")
     # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
     gc.disable()

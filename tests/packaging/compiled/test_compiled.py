@@ -18,7 +18,7 @@ from tests.support.paths import ROOT
 
 COMPILE = ROOT / "scripts" / "compile.py"
 CONSUMERS = re.compile("all|any|bytes|deque|extend|(frozen)?set|join|list|max|min|next|sorted|sum|tuple")
-"""The functions that do not keep a generator."""
+"""Functions that have finished with a generator when they return."""
 
 
 @pytest.mark.parametrize(
