@@ -1,11 +1,14 @@
 """--from FILE: a snapshot answers like the cluster from which it was saved."""
 
+import contextlib
 import gzip
 import hashlib
+import io
 import json
 import random
 import sys
 import zipfile
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -90,12 +93,23 @@ def test_packed_files_and_copies_without_a_hash(saved: Saved, tmp_path: Path, na
     assert (hashlib.sha256(Path(file).read_bytes()).digest(), Path(file).stat().st_mtime_ns) == before
 
 
+def unpack(data: bytes, suffix: str) -> bytes | None:
+    with contextlib.suppress(OSError, EOFError, zlib.error, zipfile.BadZipFile):
+        if suffix == ".zip":
+            return zipfile.ZipFile(io.BytesIO(data)).read("backup/snapshot")
+        return gzip.decompress(data) if suffix == ".gz" else data
+    return None
+
+
 @pytest.mark.parametrize("name", ["db", "db.gz", "db.zip"])
 def test_a_damaged_file_gets_one_line_that_names_it(saved: Saved, tmp_path: Path, name: str) -> None:
     file = Path(pack(saved.file.read_bytes(), tmp_path / name))
     data = file.read_bytes()
     middle = len(data) // 2
-    for damaged in (data[:middle], data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :], data[:2], b""):
+    flips = (data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(middle, len(data)))
+    # In compressed data, a flip may only change from where equal bytes are copied, which damages nothing.
+    flipped = next(one for one in flips if unpack(one, file.suffix) != saved.file.read_bytes())
+    for damaged in (data[:middle], flipped, data[:2], b""):
         file.write_bytes(damaged)
         done = raftctl("ls", "--from", str(file))
         assert (done.status, done.stdout, done.stderr.count("\n"), str(file) in done.stderr) == (1, b"", 1, True)
