@@ -4,6 +4,7 @@ import json
 import os
 import resource
 import socket
+import sys
 import tempfile
 import urllib.request
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.supervision.program import RAFTKV, Program
+from raftkv.system.sockets import allow_restart
 from tests.support.builders.restoring import raftctl
 from tests.support.programs.processes import CALL_SECONDS, Cluster, free_ports
 
@@ -30,6 +32,24 @@ def loopback_hosts() -> list[str]:
     return ["127.0.0.1", "[::1]"]
 
 
+def reserve_port_on_every_address() -> socket.socket:
+    holder = socket.socket(socket.AF_INET6 if socket.has_dualstack_ipv6() else socket.AF_INET)
+    if holder.family == socket.AF_INET6:
+        holder.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    allow_restart(holder)
+    holder.bind(("", 0))
+    return holder
+
+
+@pytest.fixture
+def wildcard_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A port that is free on 127.0.0.1 may be in use on another address, which keeps a wildcard listener out."""
+    if sys.platform == "linux":
+        for module in ("raftkv.system.sockets", "tests.support.programs.processes"):
+            monkeypatch.setattr(f"{module}.reserve_port", reserve_port_on_every_address)
+
+
+@pytest.mark.usefixtures("wildcard_ports")
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]", ""])
 def test_a_wildcard_address_serves_ipv4_and_ipv6_on_every_port(new_one: Cluster, tmp_path: Path, wildcard: str) -> None:
     member, audit = new_one.members[0], tmp_path / "audit"
