@@ -50,5 +50,5 @@ def missing(contenders: Collection[Contender] = ()) -> str:
     if not shutil.which("h2load"):
         return "not installed: h2load (Debian: nghttp2-client)"
     if COMPILED in contenders and not any(COMPILED.directory.rglob("*.so")):
-        return f"{COMPILED.directory} has no compiled modules: `make bench` builds them, or measure `plain` instead"
+        return f"{COMPILED.directory} has no compiled modules: build them with `make bench`, or measure `plain`"
     return etcd_build.missing() if ETCD in contenders else ""

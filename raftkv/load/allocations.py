@@ -188,7 +188,7 @@ class ResponseAllocation(Allocation):
         """Remove a user."""
         self._users -= 1
         if not self._users:
-            # Most are empty, and `resize` leaves an empty one neither a loan nor the overdraft.
+            # Most allocations are empty, and an empty one holds neither a loan nor the overdraft (see `resize`).
             if self.bytes:
                 self.resize(0)
             if (shared := self._shared) is not None:

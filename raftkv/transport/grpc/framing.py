@@ -16,7 +16,7 @@ M = TypeVar("M", bound=Message)
 
 _PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = 5
-"""The compressed flag and the size. If the flag is 0, the prefix is the size in five bytes."""
+"""Length of the prefix: the compressed flag and a four-byte size. With flag 0, all five bytes read as the size."""
 COPIED_BYTES: Final = 4 << 10
 """Size up to which a shared body is copied for each call, because that is cheaper than sharing it."""
 _GZIP: Final = 31

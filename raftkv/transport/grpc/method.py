@@ -162,7 +162,7 @@ class Method:
             kind, handler: which sides of a call stream, and the function that serves it.
             calls: the counters, if they are shared with another method.
             max_receive_bytes: the maximum size of a request message of a stream; 0: the limit of the application.
-            limited: whether calls ask for their memory. Streams between members do not: they refuse others at once.
+            limited: whether calls ask for their memory. Streams between members do not, and refuse non-members.
         """
         self.kind, self.handler = kind, handler
         # The handler with each of its possible types. Call the one for `kind`.

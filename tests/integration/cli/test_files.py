@@ -107,7 +107,7 @@ def test_a_damaged_file_gets_one_line_that_names_it(saved: Saved, tmp_path: Path
     data = file.read_bytes()
     middle = len(data) // 2
     flips = (data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(middle, len(data)))
-    # In compressed data, a flip may only change from where equal bytes are copied, which damages nothing.
+    # In compressed data, a flip might just point a back-reference at identical bytes, which damages nothing.
     flipped = next(one for one in flips if unpack(one, file.suffix) != saved.file.read_bytes())
     for damaged in (data[:middle], flipped, data[:2], b""):
         file.write_bytes(damaged)

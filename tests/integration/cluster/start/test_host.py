@@ -43,7 +43,7 @@ def reserve_port_on_every_address() -> socket.socket:
 
 @pytest.fixture
 def wildcard_ports(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A port that is free on 127.0.0.1 may be in use on another address, which keeps a wildcard listener out."""
+    """Make later fixtures reserve ports on every address: one that is free on 127.0.0.1 may be in use elsewhere."""
     if sys.platform == "linux":
         for module in ("raftkv.system.sockets", "tests.support.programs.processes"):
             monkeypatch.setattr(f"{module}.reserve_port", reserve_port_on_every_address)
