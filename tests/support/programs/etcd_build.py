@@ -17,7 +17,7 @@ from pathlib import Path
 
 from scripts.go import FAST_COMPILER, go
 
-VERSION = "v3.7.4"
+VERSION = "v3.7.5"
 MODULES = {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}
 """The Go module of each program."""
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv"
