@@ -87,7 +87,6 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python scripts/sync_client.py --check
 	@$(BIN)/python -m scripts.settings --check
 	@$(BIN)/python -m scripts.start_table --check
-	@$(BIN)/python -m scripts.histories_table --check
 	@$(BIN)/python -m scripts.overload_table --check
 	@$(BIN)/python -m scripts.api_reference --check
 	@$(BIN)/python -m scripts.simulation --check
@@ -103,7 +102,6 @@ generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous clie
 	@$(BIN)/python scripts/sync_client.py
 	@$(BIN)/python -m scripts.settings
 	@$(BIN)/python -m scripts.start_table
-	@$(BIN)/python -m scripts.histories_table
 	@$(BIN)/python -m scripts.overload_table
 	@$(BIN)/python -m scripts.api_reference
 	@$(BIN)/python -m scripts.simulation

@@ -1,4 +1,4 @@
-"""member list, add, remove, update, promote, keep-history. `reconcile` has its own module."""
+"""member list, add, remove, update, promote. `reconcile` has its own module."""
 
 import sys
 from typing import TypeVar
@@ -12,16 +12,12 @@ from raftctl.flags import CommandGroup, switch
 from raftctl.kv import is_serializable
 from raftctl.reconcile import reconcile
 from raftctl.session import MESSAGE_FORMATS, session
-from raftkv.client import ClientError, rpcs
-from raftkv.client._core.endpoints import with_scheme
+from raftkv.client import rpcs
 from raftkv.client.rpcs import Q, Rpc
 from raftkv.pb import rpc_pb2
-from raftkv.pb.members_pb2 import KeepHistoryRequest, KeepHistoryResponse
-from raftkv.protocol.status import Code
 
 C = TypeVar("C", rpc_pb2.MemberRemoveResponse, rpc_pb2.MemberUpdateResponse, rpc_pb2.MemberPromoteResponse)
 CHANGE_FORMATS = ("json", "protobuf", "simple")
-_KEEP_HISTORY = Rpc("/raftkvpb.Members/KeepHistory", KeepHistoryRequest, KeepHistoryResponse, leader=False)
 _SCHEMES = ("http", "https", "unix", "unixs")
 
 member = CommandGroup(
@@ -147,38 +143,6 @@ def member_promote(member: str) -> None:
     """
     wanted = member_id(member)
     _change(rpcs.MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest(ID=wanted), wanted, "promoted in")
-
-
-@member.command("keep-history")
-def member_keep_history(*_: str) -> None:
-    """Let members whose history is superseded serve again.
-
-    A history is superseded when its members find that one of them was started with --force-new-cluster. A cluster also
-    supersedes a member that it lists but that has always been alone, and one of two forced members supersedes the
-    other. Stop the members of the other history first, or both may accept writes.
-
-    The first superseded endpoint is kept, and tells the other members of its history. The same history never
-    supersedes theirs again.
-
-    \b
-    Example:
-      raftctl member keep-history --endpoints 10.0.0.1:2379
-    """
-    printer = session().printer(*CHANGE_FORMATS)
-    with session().client() as client:
-        failures = []
-        for endpoint in client.endpoints:
-            try:
-                response = client.call(_KEEP_HISTORY, KeepHistoryRequest(), endpoint=with_scheme(endpoint))
-            except ClientError as error:
-                if error.code not in (Code.FAILED_PRECONDITION, Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
-                    raise
-                failures.append(f"{endpoint}: {error.message.removeprefix('raftkv: ')}")
-            else:
-                others = ", ".join(response.others)
-                printer.answer(response, f"History {response.history} is no longer superseded by {others}")
-                return
-    raise Failure(f"no history was kept ({'; '.join(failures)}): `raftctl doctor` names the endpoint to give")
 
 
 def _change(rpc: Rpc[Q, C], request: Q, member: int, what: str) -> None:

@@ -197,7 +197,7 @@ class Lineage(_message.Message):
     def __init__(self, member: _Optional[int] = ..., predecessors: _Optional[_Iterable[int]] = ..., promote: bool = ..., attempts: _Optional[int] = ...) -> None: ...
 
 class MemberHistory(_message.Message):
-    __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages", "history", "listed", "forced_alone", "former_urls")
+    __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages", "history", "listed")
     INITIAL_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
     POINTS_FIELD_NUMBER: _ClassVar[int]
@@ -206,8 +206,6 @@ class MemberHistory(_message.Message):
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     LISTED_FIELD_NUMBER: _ClassVar[int]
-    FORCED_ALONE_FIELD_NUMBER: _ClassVar[int]
-    FORMER_URLS_FIELD_NUMBER: _ClassVar[int]
     initial_members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
     points: _containers.RepeatedCompositeFieldContainer[ConfPoint]
@@ -216,9 +214,7 @@ class MemberHistory(_message.Message):
     lineages: _containers.RepeatedCompositeFieldContainer[Lineage]
     history: str
     listed: _containers.RepeatedCompositeFieldContainer[ListedUrl]
-    forced_alone: bool
-    former_urls: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ..., history: _Optional[str] = ..., listed: _Optional[_Iterable[_Union[ListedUrl, _Mapping]]] = ..., forced_alone: bool = ..., former_urls: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ..., history: _Optional[str] = ..., listed: _Optional[_Iterable[_Union[ListedUrl, _Mapping]]] = ...) -> None: ...
 
 class ListedUrl(_message.Message):
     __slots__ = ("url", "index")

@@ -51,20 +51,6 @@ class Activity(_message.Message):
     amount: float
     def __init__(self, measure: _Optional[_Union[Activity.Measure, str]] = ..., host: _Optional[str] = ..., user: _Optional[str] = ..., key: _Optional[bytes] = ..., amount: _Optional[float] = ...) -> None: ...
 
-class KeepHistoryRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
-class KeepHistoryResponse(_message.Message):
-    __slots__ = ("header", "history", "others")
-    HEADER_FIELD_NUMBER: _ClassVar[int]
-    HISTORY_FIELD_NUMBER: _ClassVar[int]
-    OTHERS_FIELD_NUMBER: _ClassVar[int]
-    header: _rpc_pb2.ResponseHeader
-    history: str
-    others: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., history: _Optional[str] = ..., others: _Optional[_Iterable[str]] = ...) -> None: ...
-
 class ReconcileRequest(_message.Message):
     __slots__ = ("members", "allow_removal", "dry_run", "expected", "remove_only")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]

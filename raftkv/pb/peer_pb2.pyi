@@ -137,48 +137,46 @@ class SnapshotProgress(_message.Message):
     def __init__(self, offset: _Optional[int] = ...) -> None: ...
 
 class DescribeRequest(_message.Message):
-    __slots__ = ("caller", "leading", "listed", "facts")
+    __slots__ = ("caller", "leading", "listed", "superseded")
     CALLER_FIELD_NUMBER: _ClassVar[int]
     LEADING_FIELD_NUMBER: _ClassVar[int]
     LISTED_FIELD_NUMBER: _ClassVar[int]
-    FACTS_FIELD_NUMBER: _ClassVar[int]
+    SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
     caller: _log_pb2.Identity
     leading: bool
     listed: _rpc_pb2.Member
-    facts: _containers.RepeatedCompositeFieldContainer[HistoryFact]
-    def __init__(self, caller: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., leading: bool = ..., listed: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., facts: _Optional[_Iterable[_Union[HistoryFact, _Mapping]]] = ...) -> None: ...
+    superseded: bool
+    def __init__(self, caller: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., leading: bool = ..., listed: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., superseded: bool = ...) -> None: ...
 
-class HistoryFact(_message.Message):
-    __slots__ = ("history", "kept", "url", "listed_at")
+class Successor(_message.Message):
+    __slots__ = ("history", "url", "listed_at")
     HISTORY_FIELD_NUMBER: _ClassVar[int]
-    KEPT_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     LISTED_AT_FIELD_NUMBER: _ClassVar[int]
     history: str
-    kept: bool
     url: int
     listed_at: int
-    def __init__(self, history: _Optional[str] = ..., kept: bool = ..., url: _Optional[int] = ..., listed_at: _Optional[int] = ...) -> None: ...
+    def __init__(self, history: _Optional[str] = ..., url: _Optional[int] = ..., listed_at: _Optional[int] = ...) -> None: ...
 
 class Description(_message.Message):
-    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "facts", "phase")
+    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "successor", "rejects_caller")
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     EMPTY_FIELD_NUMBER: _ClassVar[int]
     KNOWN_PEERS_FIELD_NUMBER: _ClassVar[int]
     UNSURE_FIELD_NUMBER: _ClassVar[int]
     KNOWN_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
-    FACTS_FIELD_NUMBER: _ClassVar[int]
-    PHASE_FIELD_NUMBER: _ClassVar[int]
+    SUCCESSOR_FIELD_NUMBER: _ClassVar[int]
+    REJECTS_CALLER_FIELD_NUMBER: _ClassVar[int]
     identity: _log_pb2.Identity
     empty: bool
     known_peers: _containers.RepeatedScalarFieldContainer[int]
     unsure: bool
     known: KnownMembers
     restore: RestoreOffer
-    facts: _containers.RepeatedCompositeFieldContainer[HistoryFact]
-    phase: int
-    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., facts: _Optional[_Iterable[_Union[HistoryFact, _Mapping]]] = ..., phase: _Optional[int] = ...) -> None: ...
+    successor: Successor
+    rejects_caller: bool
+    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., successor: _Optional[_Union[Successor, _Mapping]] = ..., rejects_caller: bool = ...) -> None: ...
 
 class KnownMembers(_message.Message):
     __slots__ = ("changed_at", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")

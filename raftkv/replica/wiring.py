@@ -458,8 +458,8 @@ def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: He
         forwarder=forwarder,
         max_learners=options.max_learners,
     )
-    standing = Standing(node, state.membership, lambda: state.index, runtime.conditions.until)
-    standing.subscribe(lambda: core.lessor.set_frozen(frozen=standing.starting or bool(standing.superseded_by)))
+    standing = Standing(state.membership)
+    standing.subscribe(lambda: core.lessor.set_frozen(frozen=standing.successor is not None))
     availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
     return _Requests(
         status,

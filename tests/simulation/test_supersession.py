@@ -1,31 +1,30 @@
 """When a history is superseded and when it is not, and what stands still meanwhile. Time is virtual."""
 
-import asyncio
-from collections.abc import Callable, Iterator
+import fnmatch
+import os
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
+from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.pb.members_pb2 import KeepHistoryRequest
-from raftkv.server.api.members import MembersService
-from raftkv.server.api.samples import Samples
+from raftkv.server.config import Config
+from raftkv.server.datadir.restore import Plan, write_member
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
 from raftkv.tools.simulation.deployment.datacenter import Datacenter
 from raftkv.tools.simulation.deployment.profiles import PROFILES
-from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, force
+from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, force, return_to
 from raftkv.tools.simulation.deployment.service import Service, serves
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.scheduler import Scheduler
-from raftkv.transport.peer.client import NoAnswer, PeerClient
-from tests.support.serving import call_context
+from raftkv.transport.peer.client import PeerClient
 
 pytestmark = pytest.mark.slow
-KEEP = "/raftkvpb.Members/KeepHistory"
 OTHER = "0123456789abcdef"
 
 
@@ -46,21 +45,16 @@ def superseded(*machines: Machine) -> bool:
     return all(one.running is not None and one.running.state is State.SUPERSEDED for one in machines)
 
 
+def marker_files(machine: Machine) -> list[str]:
+    return fnmatch.filter(machine.disk.list(machine.data_dir.wal), "superseded*")
+
+
 def force_one(site: Deployment) -> tuple[Machine, list[Machine]]:
     """Stop all members and force the first. Return it and the others."""
     forced, *old = site.machines
     site.service.close()
     force(site.datacenter, forced)
     return forced, old
-
-
-def enable_auth(site: Deployment, machine: Machine) -> None:
-    for method, request in (
-        ("UserAdd", rpc_pb2.AuthUserAddRequest(name="root", options={"no_password": True})),
-        ("UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
-        ("AuthEnable", rpc_pb2.AuthEnableRequest()),
-    ):
-        site.service.call(f"/etcdserverpb.Auth/{method}", request, machine)
 
 
 def describe(site: Deployment, machine: Machine, **request: object) -> None:
@@ -72,7 +66,7 @@ def describe(site: Deployment, machine: Machine, **request: object) -> None:
     task.result()
 
 
-def test_no_lease_expires_and_nothing_is_compacted_until_the_history_is_kept(site: Deployment) -> None:
+def test_no_lease_expires_and_nothing_is_compacted_while_a_history_is_superseded(site: Deployment) -> None:
     datacenter, service = site.datacenter, site.service
     service.call("/etcdserverpb.Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=20))
     forced, old = force_one(site)
@@ -87,16 +81,17 @@ def test_no_lease_expires_and_nothing_is_compacted_until_the_history_is_kept(sit
     datacenter.run_for(40)
     assert [(one.leases.exists(7), one.store.compacted_revision) for one in states] == [(True, compacted)] * 2
 
-    service.call(KEEP, KeepHistoryRequest(), old[0])
-    datacenter.run_for(2)
-    assert all(map(serves, old))
-    assert states[0].leases.exists(7)
+    datacenter.stop(forced)
+    return_to(datacenter, old)
+    datacenter.require(lambda: all(map(serves, old)), "the chosen side does not serve")
+    state = old[0].process.replica.state
+    assert state.leases.exists(7)
     datacenter.run_for(25)
-    assert not states[0].leases.exists(7)
-    assert states[0].store.compacted_revision > compacted
+    assert not state.leases.exists(7)
+    assert state.store.compacted_revision > compacted
 
 
-def test_a_member_that_cannot_reach_the_other_history_learns_both_decisions_from_its_own(site: Deployment) -> None:
+def test_a_member_that_cannot_reach_the_other_history_learns_of_it_from_its_own(site: Deployment) -> None:
     datacenter = site.datacenter
     forced, (first, second) = force_one(site)
     datacenter.start(first)
@@ -104,21 +99,21 @@ def test_a_member_that_cannot_reach_the_other_history_learns_both_decisions_from
     datacenter.stop(forced)
     datacenter.start(second)
     assert datacenter.run_until(lambda: superseded(second), 0.4)
-    datacenter.stop(second)
-    site.service.call(KEEP, KeepHistoryRequest(), first)
-    datacenter.start(second)
-    assert datacenter.run_until(lambda: serves(first) and serves(second), 5)
 
 
-def test_a_kept_history_is_superseded_by_the_next_forced_start(site: Deployment) -> None:
-    datacenter = site.datacenter
-    forced, old = force_one(site)
-    datacenter.start(*old)
-    assert datacenter.run_until(lambda: superseded(*old), 1)
-    site.service.call(KEEP, KeepHistoryRequest(), old[0])
-    assert datacenter.run_until(lambda: all(map(serves, old)), 5)
-    force(datacenter, forced)
-    assert datacenter.run_until(lambda: superseded(*old), 3)
+def test_a_member_has_one_marker_file_however_many_successors_it_meets(site: Deployment) -> None:
+    datacenter, (*both, old) = site.datacenter, site.machines
+    site.service.close()
+    for machine in both:
+        force(datacenter, machine)
+    for _ in range(2):
+        datacenter.start(old)
+        datacenter.run_for(3)
+        assert superseded(old)
+        assert len(marker_files(old)) == 1
+        datacenter.stop(old)
+    # As with etcd.
+    assert all(map(serves, both))
 
 
 def test_ancestors_are_known_to_members_that_join_later(site: Deployment) -> None:
@@ -133,142 +128,129 @@ def test_ancestors_are_known_to_members_that_join_later(site: Deployment) -> Non
     assert datacenter.run_until(lambda: superseded(old), 1)
 
 
-def start_forced(site: Deployment, machine: Machine) -> None:
-    """Start a member with --force-new-cluster, and let no time pass."""
-    configure([machine], force_new_cluster=True)
-    machine.states.clear()
-    site.datacenter.enable(machine)
-
-
-def test_a_member_that_is_forced_beside_a_sibling_never_serves(site: Deployment) -> None:
-    datacenter = site.datacenter
-    forced, (second, _) = force_one(site)
-    start_forced(site, second)
-    datacenter.run_for(10)
-    assert serves(forced)
-    assert superseded(second)
-    assert State.SERVING not in second.states
-
-
-def silence(monkeypatch: pytest.MonkeyPatch, is_silent: Callable[[peer_pb2.DescribeRequest, str], bool]) -> None:
-    """Let some of the calls time out with which members ask whether they are superseded."""
-    original = PeerClient.describe
-
-    async def describe(
-        client: PeerClient, url: str, request: peer_pb2.DescribeRequest | None = None, *, timeout: float
-    ) -> peer_pb2.Description:
-        if request is not None and is_silent(request, url):
-            await asyncio.sleep(timeout)
-            raise NoAnswer("silent")
-        return await original(client, url, request, timeout=timeout)
-
-    monkeypatch.setattr(PeerClient, "describe", describe)
-
-
-@pytest.mark.parametrize("third", ["down", "silent", "forced"])
-def test_of_members_that_are_forced_together_exactly_one_ever_serves(
-    site: Deployment, monkeypatch: pytest.MonkeyPatch, third: str
-) -> None:
-    datacenter, originals = site.datacenter, site.machines
-    silence(monkeypatch, lambda _, url: third == "silent" and url == originals[2].url)
+@pytest.mark.parametrize("order", ["forced first", "founded first"])
+def test_an_empty_cluster_never_supersedes_the_only_member_with_data(site: Deployment, order: str) -> None:
+    datacenter, (survivor, *lost) = site.datacenter, site.machines
     site.service.close()
-    for delay in (0, 0, 0.001, 0.01, 0.1, 1, 1.5, 1.99):
-        copies = [datacenter.create(one.config) for one in originals[: 3 if third == "forced" else 2]]
-        for copy, original in zip(copies, originals, strict=False):
-            copy.disk = original.disk.image(f"copy {copy.number}")
-            start_forced(site, copy)
-            datacenter.run_for(delay)
-        datacenter.run_for(5)
-        assert sum(map(serves, copies)) == sum(State.SERVING in one.states for one in copies) == 1, delay
-        datacenter.stop(*copies)
+    if order == "forced first":
+        force(datacenter, survivor)
+        datacenter.stop(survivor)
+    empty = [site.emptied(one) for one in lost]
+    datacenter.start(*empty)
+    datacenter.require(lambda: all(map(serves, empty)), "the empty members do not found a cluster")
+    if order == "forced first":
+        datacenter.start(survivor)
+    else:
+        force(datacenter, survivor)
+    assert datacenter.run_until(lambda: superseded(*empty), 3)
+    Service(datacenter, [survivor], site.service).check()
+    assert State.SUPERSEDED not in survivor.states
 
 
-def test_silent_peers_delay_a_forced_member_briefly_and_cost_no_lease(
-    site: Deployment, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_empty_cluster_is_superseded_through_a_follower_of_the_forced_history(site: Deployment) -> None:
     datacenter = site.datacenter
-    forced, _ = force_one(site)
-    site.service.call("/etcdserverpb.Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=2), forced)
-    # This flushes the store, so that the member leads at once after a start.
-    site.service.call("/etcdserverpb.Maintenance/Defragment", rpc_pb2.DefragmentRequest(), forced)
+    forced, lost = force_one(site)
+    site.service = Service(datacenter, [forced], site.service)
+    site.resize(3)
+    if (leader := site.leader()) is forced:
+        target = site.machines[1].process.identity.member_id
+        site.service.call("/etcdserverpb.Maintenance/MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=target), leader)
     datacenter.stop(forced)
-    silence(monkeypatch, lambda *_: True)
-    datacenter.enable(forced)
-    datacenter.run_for(0.5)
-    renewal = rpc_pb2.LeaseKeepAliveRequest(ID=7).SerializeToString()
-    call = datacenter.client.try_call(forced.number, "/etcdserverpb.Lease/LeaseKeepAlive", renewal, 5)
-    renewed = datacenter.client.loop.create_task(call)
-    datacenter.run_for(1)
-    assert forced.process.replica.node.leader
-    assert not serves(forced)
-    assert not renewed.done()
-    assert datacenter.run_until(lambda: serves(forced), 3)
-    datacenter.stop(forced)
-    datacenter.enable(forced)
-    assert datacenter.run_until(lambda: serves(forced), 5)
-    datacenter.run_for(1.5)
-    assert forced.process.replica.state.leases.exists(7)
+    empty = [site.emptied(one) for one in lost]
+    datacenter.start(*empty)
+    datacenter.require(lambda: all(map(serves, empty)), "the empty members do not found a cluster")
+    datacenter.start(forced)
+    assert datacenter.run_until(lambda: superseded(*empty), 5)
+    assert site.leader() is not forced
 
 
-def test_a_forced_member_that_returns_to_a_kept_history_never_serves(site: Deployment) -> None:
+def restored(site: Deployment, machine: Machine, source: Machine, config: Config) -> Machine:
+    """Return a stopped machine with the name and URL of `machine`, restored from the stopped `source`."""
+    created = site.emptied(machine, config)
+    for path, data in source.disk.synced_files(source.data_dir.store).items():
+        created.disk.create(f"/saved/{os.path.basename(path)}", 0).write(0, data)
+    plan = Plan(path="/saved", segment_bytes=created.options.segment_bytes)
+    write_member(created.disk, plan, created.config, None, no_progress)
+    return created
+
+
+@pytest.mark.parametrize("third", ["restarts", "resumes"])
+def test_the_last_member_of_a_forced_history_does_not_stop_a_restore(site: Deployment, third: str) -> None:
+    """After a pause, it still believes that it leads."""
+    datacenter, first_flags = site.datacenter, site.machines[0].config
+    forced, lost = force_one(site)
+    site.service = Service(datacenter, [forced], site.service)
+    site.add(*(added := [site.emptied(one) for one in lost]))
+    site.service.call("/etcdserverpb.Maintenance/Defragment", rpc_pb2.DefragmentRequest(), added[0])
+    assert site.leader() is forced
+    if third == "resumes":
+        forced.stall(20)
+    else:
+        datacenter.stop(forced)
+    datacenter.stop(*added)
+    site.service.machines = []
+    chosen = [restored(site, one, added[0], first_flags) for one in added]
+    datacenter.start(*chosen)
+    datacenter.require(lambda: all(map(serves, chosen)), "the restored side does not serve")
+    if third == "restarts":
+        datacenter.start(forced)
+    # The others ask at once when they meet a stranger, and then every second.
+    datacenter.run_for(30)
+    assert all(map(datacenter.strangers_of, chosen))
+    assert all(map(serves, chosen))
+    assert not any(State.SUPERSEDED in one.states for one in chosen)
+
+
+def test_a_forced_member_without_a_leader_supersedes_its_old_majority(site: Deployment) -> None:
     datacenter = site.datacenter
     forced, old = force_one(site)
+    site.service.call("/etcdserverpb.Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[site.new_url()]), forced)
+    datacenter.require(lambda: not forced.process.replica.node.leader, "the forced member still leads")
     datacenter.start(*old)
     assert datacenter.run_until(lambda: superseded(*old), 1)
-    member = forced.process.identity.member_id
-    datacenter.stop(forced)
-    site.service.call(KEEP, KeepHistoryRequest(), old[0])
-    datacenter.run_for(2)
-    datacenter.stop(*old)
-    datacenter.start(*old)
-    datacenter.require(lambda: all(map(serves, old)), "the kept history does not serve")
-    assert old[1].process.replica.api.standing.displaced == [member]
-    forced.states.clear()
-    datacenter.start(forced)
-    datacenter.run_for(3)
-    assert superseded(forced)
-    assert State.SERVING not in forced.states
-    assert all(map(serves, old))
 
 
 def test_a_member_is_no_longer_displaced_once_it_has_rejoined(site: Deployment) -> None:
     datacenter, service = site.datacenter, site.service
-    forced, old = force_one(site)
-    service.resume(old)
-    datacenter.start(*old)
-    assert datacenter.run_until(lambda: superseded(*old), 1)
-    service.call(KEEP, KeepHistoryRequest(), old[0])
+    stranger = site.emptied(wiped := site.machines[0])
+    member = next(one.ID for url, one in service.members().items() if url == wiped.url)
+    stranger.disk = wiped.disk.image("stranger")
+    others = site.machines[1:]
+    datacenter.stop(*others)
+    force(datacenter, stranger)
+    datacenter.start(*others)
+    assert datacenter.run_until(lambda: others[0].process.replica.api.standing.displaced == [member], 3)
+    datacenter.stop(stranger)
+    return_to(datacenter, others)
     site.config = replace(site.config, auto_rejoin=True)
-    configure([forced], auto_rejoin=True)
-    service.machines.append(forced)
-    site.replace_volume(forced)
+    configure([wiped], auto_rejoin=True)
+    site.replace_volume(wiped)
     datacenter.run_for(2)
     assert [one.process.replica.api.standing.displaced for one in service.machines] == [[]] * 3
 
 
-@pytest.mark.parametrize("production", ["grown", "forced", "forced, and copied before", "forced, and asks the drill"])
+@pytest.mark.parametrize("production", ["grown", "forced", "forced, and copied before"])
 def test_a_drill_with_the_flags_and_data_of_production_does_not_stop_it(site: Deployment, production: str) -> None:
-    """The drill asks the former peers at their URLs in production. It starts first, grows, and is kept."""
+    """The drill starts first, and later adds a member at a URL of production."""
     datacenter, machines = site.datacenter, site.machines
-    url = machines[2].url if production.endswith("asks the drill") else site.new_url()
     drill = datacenter.create(machines[1].config)
     drill.disk = machines[1].disk.image("drill")
     if production != "grown":
         machines = [force_one(site)[0]]
-    if production in ("forced", "forced, and asks the drill"):
+    if production == "forced":
         drill = datacenter.create(machines[0].config)
         drill.disk = machines[0].disk.image("drill")
     datacenter.stop(*machines)
-    drill.move(url)
+    drill.move(site.new_url())
     force(datacenter, drill)
-    for step in ("serves", "restarts", "is kept", "has grown"):
+    for step in ("serves", "restarts", "has grown"):
         if step == "restarts":
             datacenter.stop(drill)
             datacenter.start(drill)
-        elif step == "is kept" and superseded(drill):
-            site.service.call(KEEP, KeepHistoryRequest(), drill)
         elif step == "has grown":
-            add = rpc_pb2.MemberAddRequest(peerURLs=[site.new_url()], isLearner=True)
+            update = rpc_pb2.MemberUpdateRequest(ID=drill.process.identity.member_id, peerURLs=[drill.url])
+            site.service.call("/etcdserverpb.Cluster/MemberUpdate", update, drill)
+            add = rpc_pb2.MemberAddRequest(peerURLs=[machines[0].url], isLearner=True)
             site.service.call("/etcdserverpb.Cluster/MemberAdd", add, drill)
         datacenter.run_for(3)
         datacenter.stop(*machines)
@@ -279,7 +261,7 @@ def test_a_drill_with_the_flags_and_data_of_production_does_not_stop_it(site: De
 
 
 @pytest.mark.parametrize("returning", [1, 2])
-def test_members_that_were_killed_just_after_their_first_start_can_be_kept(site: Deployment, returning: int) -> None:
+def test_members_that_were_killed_just_after_their_first_start_are_superseded(site: Deployment, returning: int) -> None:
     """Such a member has not applied its own name, so it is joining again."""
     datacenter, joining = site.datacenter, 0
     site.service.close()
@@ -296,7 +278,6 @@ def test_members_that_were_killed_just_after_their_first_start_can_be_kept(site:
         if datacenter.run_until(lambda first=old[0]: superseded(first), 0.4):
             replica = old[0].process.replica
             joining += replica.state.membership.is_joining(replica.node.id)
-            assert datacenter.call(old[0], KEEP, KeepHistoryRequest()) is not None
         datacenter.stop(*machines)
     assert joining
 
@@ -347,9 +328,7 @@ def test_a_lagging_member_does_not_stop_its_cluster_for_a_moved_one_even_if_that
     datacenter.run_for(5)
     assert State.SUPERSEDED in lagging.states
     assert not any(State.SUPERSEDED in one.states for one in (moved, *others))
-    # A member with an older list would believe the fact, so it is no longer passed on.
-    standing = lagging.process.replica.api.standing
-    assert (len(standing.facts), standing.current) == (1, [])
+    assert not marker_files(lagging)
     site.check()
 
     datacenter.stop(leftover)
@@ -401,7 +380,7 @@ def test_no_caller_can_supersede_a_cluster(site: Deployment) -> None:
     describe(
         site, machine, caller={"history": f"forced-{OTHER}", "ancestors": [own.history]}, leading=True, listed=listed
     )
-    describe(site, machine, caller={"history": own.history}, facts=[{"history": f"forced-{OTHER}"}])
+    describe(site, machine, caller={"history": own.history}, superseded=True)
     assert State.SUPERSEDED not in machine.states
 
 
@@ -421,13 +400,16 @@ def test_a_forced_copy_that_calls_and_announces_its_url_does_not_count(site: Dep
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
-@pytest.mark.parametrize("obstacle", ["", "no leader", "not listed", "had a member", "ancestor"])
+@pytest.mark.parametrize("obstacle", ["", "no leader", "not listed", "had a member", "had one, forced", "ancestor"])
 def test_a_leader_supersedes_only_a_listed_voter_that_was_always_alone(site: Deployment, obstacle: str) -> None:
     (founder,) = site.machines
     history = founder.process.identity.history if obstacle == "ancestor" else f"founded-{OTHER}"
     if obstacle == "had a member":
         site.add(added := site.new_machine())
         site.remove(added)
+    elif obstacle == "had one, forced":
+        site.add(site.new_machine())
+        force_one(site)
     elif obstacle == "ancestor":
         force(site.datacenter, founder)
     listed = {"ID": 5, "peerURLs": ["http://other:2380" if obstacle == "not listed" else founder.url]}
@@ -461,7 +443,7 @@ def test_a_founder_is_not_superseded_before_it_has_replayed_its_members(
         applied_members.append(len(calls.replica.state.membership.peers))
         caller = {"cluster_id": calls.identity.cluster_id, "member_id": 5, "history": f"founded-{OTHER}"}
         request = peer_pb2.DescribeRequest(caller=caller, leading=True, listed={"peerURLs": [founder.url]})
-        calls.supersession.called(request, "host:1")
+        await calls.supersession.called(request, "host:1")
 
     monkeypatch.setattr(PeerPort, "serve", serve_and_call)
     datacenter.start(founder)
@@ -470,50 +452,9 @@ def test_a_founder_is_not_superseded_before_it_has_replayed_its_members(
     assert State.SUPERSEDED not in founder.states
 
 
-def test_a_member_with_a_leader_does_not_keep_its_history_by_old_access_rules(site: Deployment) -> None:
-    datacenter, (_, current, lagging) = site.datacenter, site.machines
-    datacenter.stop(lagging)
-    enable_auth(site, current)
-    force_one(site)
-    datacenter.start(lagging)
-    assert datacenter.run_until(lambda: superseded(lagging), 3)
-    replica = lagging.process.replica
-    datacenter.start(current)
-    for _ in range(20_000):
-        if not replica.node.leader:
-            datacenter.run_for(0.0005)
-    lagging.stall(0.5)
-    assert replica.node.leader
-    assert not replica.state.auth.enabled
-    assert datacenter.call(lagging, KEEP, KeepHistoryRequest()) is None
-    datacenter.run_for(2)
-    assert replica.state.auth.enabled
-    assert superseded(current, lagging)
-
-
-def test_only_root_keeps_a_history_whose_log_is_about_to_enable_authentication(site: Deployment) -> None:
-    datacenter, alone = site.datacenter, site.machines[1]
-    enable_auth(site, alone)
-    # The entry becomes durable, but the commit index and the store do not.
-    datacenter.run_for(0.05)
-    force_one(site)
-    datacenter.start(alone)
-    datacenter.run_for(3)
-    api = alone.process.replica.api
-    assert not api.state.auth.enabled
-    assert datacenter.call(alone, KEEP, KeepHistoryRequest()) is None
-    assert superseded(alone)
-
-    # The simulated network has no certificates.
-    service = MembersService(api, Samples(float), {})
-    kept = alone.process.loop.create_task(service.keep_history(b"", call_context(user="root")))
-    assert datacenter.run_until(kept.done, 3)
-    assert kept.result()
-    assert not api.standing.superseded_by
-
-
 @pytest.mark.parametrize("site", [1], indirect=True)
-def test_a_superseded_leader_stops_nobody(site: Deployment) -> None:
+def test_a_wiped_founder_is_superseded_even_by_a_superseded_leader(site: Deployment) -> None:
+    """Otherwise it would serve an empty store beside the forced member."""
     datacenter, (founder,) = site.datacenter, site.machines
     first_flags = founder.config
     site.resize(5)
@@ -523,7 +464,5 @@ def test_a_superseded_leader_stops_nobody(site: Deployment) -> None:
     datacenter.start(*old)
     assert datacenter.run_until(lambda: superseded(*old), 1)
     datacenter.start(wiped := site.emptied(founder, first_flags))
-    datacenter.run_for(10)
-    assert serves(wiped)
-    site.service.call(KEEP, KeepHistoryRequest(), old[0])
-    assert datacenter.run_until(lambda: superseded(wiped, forced), 3)
+    assert datacenter.run_until(lambda: superseded(wiped), 10)
+    assert serves(forced)

@@ -1,7 +1,6 @@
 """A read-only view of a member, for the services and for health checks."""
 
-from raftkv.pb import log_pb2
-from raftkv.raft import EntryKind, NodeId, RaftNode, Role
+from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
@@ -41,13 +40,6 @@ class MemberStatus:
     def header(self, revision: int | None = None) -> bytes:
         """Encode a response header with the current term, and the given or the current revision."""
         return self._headers.encode(self._store.revision if revision is None else revision, self._node.term)
-
-    def enables_auth_after(self, index: int) -> bool:
-        """Return whether an entry after `index` asks to enable authentication. It need not be committed."""
-        log = self._node.log
-        entries = log.slice(max(index, log.snapshot_index) + 1, log.last_index + 1)
-        batches = map(log_pb2.Batch.FromString, [entry.data for entry in entries if entry.kind is EntryKind.NORMAL])
-        return any(proposal.HasField("auth_enable") for batch in batches for proposal in batch.proposals)
 
     @property
     def id(self) -> NodeId:

@@ -9,6 +9,5 @@ Changes:
 
 Identity:
     probes              tells a member from a copy of it, and from a stranger
-    precedence          decides which of two histories supersedes the other
     standing            knows whether another history supersedes this one
 """

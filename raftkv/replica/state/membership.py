@@ -72,9 +72,6 @@ def replicated_meta(key: bytes, value: bytes) -> bytes:
     history = log_pb2.MemberHistory.FromString(value)
     history.ClearField("introduced")
     history.ClearField("points")
-    # Only a sole member has these, so no other one could differ.
-    history.ClearField("forced_alone")
-    history.ClearField("former_urls")
     initial_members = _in_order(history.initial_members)
     history.ClearField("initial_members")
     history.initial_members.extend(initial_members)
@@ -125,9 +122,6 @@ class Membership:
         """The part of `listed_at` that is not 0."""
         self.history = ""
         """The history ID as of the applied entries. Until it is agreed, it is empty or the hash of a restore."""
-        self._forced_alone = False
-        self.former_urls: tuple[str, ...] = ()
-        """The peer URLs that forced starts have removed, sorted. Adding a member clears them."""
         self.versions = Versions(store)
         """The versions of the members, and the cluster version."""
         self.load()
@@ -146,7 +140,6 @@ class Membership:
         self.changed_at = history.changed_at
         self._listed_at = {one.url: one.index for one in history.listed}
         self.history = history.history
-        self._forced_alone, self.former_urls = history.forced_alone, tuple(history.former_urls)
         self.points = [ConfPoint(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
         self.versions.load(self._members)
 
@@ -165,7 +158,6 @@ class Membership:
         self.changed_at = 0
         self._listed_at = {}
         self.history = ""
-        self._forced_alone, self.former_urls = False, ()
         self.points = [ConfPoint(0, ConfState(voters=tuple(sorted(self._members))))]
         self.versions.set_members(self._members, anew=True)
         self._save()
@@ -186,8 +178,6 @@ class Membership:
             changed_at=self.changed_at,
             listed=[log_pb2.ListedUrl(url=url, index=index) for url, index in sorted(self._listed_at.items())],
             history=self.history,
-            forced_alone=self._forced_alone,
-            former_urls=self.former_urls,
             points=[log_pb2.ConfPoint(index=index, conf_state=asdict(conf)) for index, conf in self.points],
         )
         self._store.set_meta(_MEMBERS, rpc_pb2.MemberListResponse(members=self.members).SerializeToString())
@@ -271,10 +261,6 @@ class Membership:
         own = self._members.get(member)
         return own is None or not own.name or self.lineage(member).promote
 
-    def was_always_alone(self, member: NodeId) -> bool:
-        """Return whether `member` has been the only one since the founding, the restore or the last forced start."""
-        return self._members.keys() == {member} and (self._forced_alone or not self.removed)
-
     def serves_unnamed(self, member: NodeId) -> bool:
         """Return whether `member` has skipped joining as the only voter, and has not published its name yet."""
         return self.conf_state.voters == (member,) and not self.get(member).name
@@ -356,7 +342,6 @@ class Membership:
         add = self.conf_state.add_learner if member.isLearner else self.conf_state.add_voter
         conf_state = add(member.ID)
         self._members[member.ID] = deepcopy(member)
-        self._forced_alone, self.former_urls = False, ()
         return conf_state
 
     def _remove(self, member: NodeId) -> ConfState:
@@ -411,9 +396,5 @@ class Membership:
         self.lineages = {own.ID: self.lineages[own.ID]} if own.ID in self.lineages else {}
         self.removed.update(other for other in self._members if other != own.ID)
         self.removed.discard(own.ID)
-        self._forced_alone, self.former_urls = (
-            True,
-            tuple(sorted({*self.former_urls, *self.listed_at} - {*own.peerURLs})),
-        )
         self._members = {own.ID: own}
         return ConfState(voters=(own.ID,))

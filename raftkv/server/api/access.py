@@ -48,7 +48,7 @@ _TABLE = """
     ROOT            etcdserverpb.Auth                        UserList RoleList
     ROOT            etcdserverpb.Cluster                     MemberAdd MemberRemove MemberUpdate MemberPromote
     ROOT            etcdserverpb.Maintenance                 Defragment Downgrade Hash HashKV Snapshot MoveLeader
-    ROOT            raftkvpb.Members                         Reconcile KeepHistory Top
+    ROOT            raftkvpb.Members                         Reconcile Top
     ROOT_APPLIED    etcdserverpb.KV                          Compact
     ROOT_APPLIED    etcdserverpb.Auth                        AuthEnable AuthDisable UserAdd UserDelete
     ROOT_APPLIED    etcdserverpb.Auth                        UserChangePassword UserGrantRole UserRevokeRole

@@ -32,7 +32,7 @@ _KEY_FIELDS: Final[dict[str, tuple[int, ...]]] = {
 _WAITING: Final = ("Lock", "Campaign", "Observe")
 """The methods that wait for other clients."""
 _LONG: Final = (
-    *("Snapshot", "Defragment", "Hash", "HashKV", "Compact", "MoveLeader", "Reconcile", "KeepHistory", "Relay", "Top"),
+    *("Snapshot", "Defragment", "Hash", "HashKV", "Compact", "MoveLeader", "Reconcile", "Relay", "Top"),
     *("Authenticate", "UserAdd", "UserChangePassword"),
 )
 """The other methods that are long by nature. The last ones hash a password."""

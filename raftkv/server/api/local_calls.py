@@ -8,7 +8,6 @@ STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
 RELAY = "/raftkvpb.Members/Relay"
-KEEP_HISTORY = "/raftkvpb.Members/KeepHistory"
 TOP = "/raftkvpb.Members/Top"
 _LOCAL = frozenset(
     f"/etcdserverpb.{method}"
@@ -16,7 +15,7 @@ _LOCAL = frozenset(
         *(f"Maintenance/{name}" for name in ("Status", "Snapshot", "Hash", "HashKV", "Defragment", "MoveLeader")),
         "Lease/LeaseLeases",
     )
-) | {RELAY, KEEP_HISTORY, TOP}
+) | {RELAY, TOP}
 
 
 def is_local(path: str, message: bytes) -> bool:

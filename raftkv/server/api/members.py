@@ -3,22 +3,19 @@
 from collections.abc import Mapping
 from functools import partial
 
-from raftkv import errors
-from raftkv.pb.members_pb2 import KeepHistoryResponse, ReconcileRequest, RelayRequest, RelayResponse, TopRequest
+from raftkv.pb.members_pb2 import ReconcileRequest, RelayRequest, RelayResponse, TopRequest
 from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay, top
-from raftkv.server.api.access import Rule, authorize
 from raftkv.server.api.messages import decode
 from raftkv.server.api.samples import Samples
-from raftkv.store.auth.permissions import ROOT
 from raftkv.store.watch.stream import WatchStream
 from raftkv.transport.grpc import Context
 
 
 class MembersService:
-    """Reconcile, Relay, KeepHistory and Top."""
+    """Reconcile, Relay and Top."""
 
     def __init__(self, replica: ReplicaApi, samples: Samples, watch_streams: Mapping[WatchStream, Context]) -> None:
         self._replica = replica
@@ -45,32 +42,3 @@ class MembersService:
             raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: the period is {seconds} seconds: give 0 or more")
         chunks = await self._replica.scheduler.run(partial(self._report, seconds), context.allocation)
         return [self._replica.status.header(revision=0), *chunks]
-
-    async def keep_history(self, request: bytes, context: Context) -> list[bytes]:
-        """Let this member's superseded history serve again.
-
-        Raises:
-            StatusError: the caller lacks the role root, the leader is silent, or this member cannot be kept.
-        """
-        await self._catch_up_with_leader()
-        if not self._replica.status.commit_index:
-            raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member has no data, and knows no access rules")
-        # A member can be superseded before it has caught up, so the interceptor may have used old access rules.
-        if self._replica.state.auth.enabled:
-            await authorize(self._replica, Rule.ROOT, context)
-        elif context.certificate_user != ROOT and self._replica.status.enables_auth_after(self._replica.state.index):
-            # After a crash, only a leader can tell whether that entry is committed. The user root passes either way.
-            raise errors.PermissionDenied
-        others = await self._replica.standing.keep()
-        response = KeepHistoryResponse(history=self._replica.state.membership.history, others=others)
-        return [self._replica.status.header(revision=0), response.SerializeToString()]
-
-    async def _catch_up_with_leader(self) -> None:
-        """Wait for a read index for as long as there is a leader. A history without a quorum can still be kept."""
-        read = self._replica.consensus.linearizable()
-        try:
-            await self._replica.until(lambda: read.done() or not self._replica.status.leader)
-            if read.done():
-                read.result()
-        finally:
-            read.cancel()

@@ -337,8 +337,9 @@ class Metrics:
         authenticator = transport.authenticator
         strangers = [({"member": f"{member:x}"}, 1) for member in authenticator.strangers()]
         yield gauge("raftkv_history", "Always 1. The label is the history ID.", [({"id": authenticator.history}, 1)])
-        others = [({"id": one}, 1) for one in self._components.api.standing.superseded_by]
-        yield gauge("raftkv_superseded_by", "1 for a history that supersedes this member's.", others)
+        successor = self._components.api.standing.successor
+        others = [({"id": successor.history}, 1)] if successor else []
+        yield gauge("raftkv_superseded_by", "1 for the history that supersedes this member's.", others)
         displaced = [({"member": f"{one:x}"}, 1) for one in self._components.api.standing.displaced]
         yield gauge("raftkv_displaced", "1 for a member at whose URL another history last answered.", displaced)
         yield gauge("raftkv_strangers", "1 for a member of another history that calls or refuses this one.", strangers)

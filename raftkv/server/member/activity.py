@@ -18,9 +18,8 @@ def describe(current: CurrentState, replica: Replica, *, ready: bool) -> str:
     def listed(ids: Iterable[NodeId]) -> str:
         return ", ".join(sorted(" at ".join([name(one), *members[one].peerURLs[:1]]) for one in ids if one in members))
 
-    if state is State.SUPERSEDED:
-        others = " and ".join(replica.api.standing.superseded_by)
-        return f"serving no keys or leases, because its history is superseded by {others}"
+    if state is State.SUPERSEDED and (successor := replica.api.standing.successor):
+        return f"serving no keys or leases, because its history is superseded by {successor.history}"
     if not node.leader:
         voters = node.conf_state.voters
         missing = {one for one in voters if one != node.id and not components.is_connected(one)}

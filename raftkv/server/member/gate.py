@@ -17,7 +17,7 @@ from raftkv.server.api.call_checks import AUTHENTICATE, call_after
 from raftkv.server.api.call_ends import CallObserver, count_refusal
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.fail_closed import FailClosed
-from raftkv.server.api.local_calls import KEEP_HISTORY, RELAY, STATUS, TOP
+from raftkv.server.api.local_calls import RELAY, STATUS, TOP
 from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
@@ -33,8 +33,8 @@ NEVER_WAIT = (
 """Beginnings of the paths that operators and probes need while there is no quorum."""
 NEED_NO_DATA = (STATUS, "/grpc.")
 """Beginnings of the paths that any replica answers: Status, health checks and reflection."""
-WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, KEEP_HISTORY)
-"""Beginnings of the paths with which an operator examines, saves or keeps a superseded history."""
+WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE)
+"""Beginnings of the paths with which an operator examines or saves a superseded history."""
 GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
 DURATION_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -186,16 +186,13 @@ class ClientGate:
         replica = self._replica
         if replica is None:
             return False
-        # A crash can make a member join again, and without a quorum it cannot finish that before it is kept.
-        if self._current.superseded and (
-            path in (AUTHENTICATE, KEEP_HISTORY) or not replica.state.membership.is_joining(replica.status.id)
-        ):
+        if self._current.superseded and not replica.state.membership.is_joining(replica.status.id):
             return path.startswith(WHILE_SUPERSEDED)
         if self._serves_all or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
             return True
         if self._current.absence:
             return False
-        if path == KEEP_ALIVE and not replica.standing.starting:
+        if path == KEEP_ALIVE:
             # Until the first leader is known, a renewal could only time out. A learner may have been promoted since.
             return bool(replica.status.leader or replica.leadership.changes) and not replica.status.learner
         return path.startswith(NEED_NO_DATA)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.raft import NodeId
-from raftkv.replica.members.standing import Fact
+from raftkv.replica.members.standing import Successor
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Volume
@@ -53,8 +53,8 @@ class OpenData(NamedTuple):
     membership: Membership
     known_peers: KnownPeers
     data_dir: DataDir
-    facts: list[Fact]
-    """What the marker files say about other histories."""
+    successor: Successor | None
+    """The history that supersedes this one, according to the marker file."""
 
 
 class Listening(Protocol):

@@ -165,7 +165,7 @@ class MemberLifecycle:
         self._current.enter(State.JOINING if lacks_data(replica) else State.CATCHING_UP)
         replica.components.availability.subscribe(lambda _: self._follow(replica))
         replica.api.standing.subscribe(partial(self._follow, replica))
-        if replica.api.standing.superseded_by:
+        if replica.api.standing.successor:
             self._follow(replica)
         replica.fail_stop.subscribe(partial(self._drain_before_leaving, replica))
         stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
@@ -194,7 +194,7 @@ class MemberLifecycle:
         is_leaving = current.refuses_all or (current.absence and replica.fail_stop.failed.done())
         if replica is not self.replica or (is_leaving and not current.superseded):
             return
-        if replica.api.standing.superseded_by:
+        if replica.api.standing.successor:
             current.enter(State.SUPERSEDED)
         elif current.state in (State.JOINING, State.SUPERSEDED) and lacks_data(replica):
             current.enter(State.JOINING)
@@ -244,14 +244,13 @@ class MemberLifecycle:
             self._scope.task(timers.run())
             # Such a member is embedded, and idle for most of its life.
             replica.components.ticker.rest_when_idle(lambda: len(replica.state.leases) > 0)
-        self._scope.task(compactor.run(paused=lambda: replica.api.standing.superseded_by))
+        self._scope.task(compactor.run(paused=lambda: replica.api.standing.successor))
 
     async def _catch_up(self, replica: Replica) -> None:
         """Apply all that was committed before this replica started (dissertation section 6.4).
 
         A read index that takes longer than a request to apply is requested again, because it has become old itself.
         """
-        await replica.api.standing.started()
         while not self._caught_up.is_set():
             await replica.api.leadership.wait()
             # Renewals can be passed on now.
@@ -266,7 +265,7 @@ class MemberLifecycle:
     async def _publish(self, replica: Replica) -> None:
         await publish(self._config, replica, self._host.version)
         await self._caught_up.wait()
-        await replica.until(lambda: not replica.api.standing.superseded_by, lazy=True)
+        await replica.until(lambda: not replica.api.standing.successor, lazy=True)
         self._follow(replica)
         # Scripts and test containers wait for this phrase of etcd.
         logger.info("ready to serve client requests")

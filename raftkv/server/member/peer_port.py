@@ -72,14 +72,14 @@ class ReplicaCalls(NamedTuple):
         """Answer a survey, or a member that asks whether the majority is healthy or its history is superseded."""
         if claimed_sender(context):
             self.network.authenticator.sender(context)
-        self.supersession.called(decode(peer_pb2.DescribeRequest, request), context.peer)
+        rejects_caller = await self.supersession.called(decode(peer_pb2.DescribeRequest, request), context.peer)
         return peer_pb2.Description(
             identity=replace(self.identity, history=self.network.authenticator.history).message(),
             empty=self.replica.empty,
             known_peers=self.known_peers.members,
             known=known_members(self.replica),
-            facts=self.replica.api.standing.encoded_facts,
-            phase=self.replica.api.standing.phase,
+            successor=self.replica.api.standing.encoded,
+            rejects_caller=rejects_caller,
         ).SerializeToString()
 
     async def introduce(self, request: bytes, context: Context) -> bytes:

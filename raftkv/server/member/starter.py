@@ -265,8 +265,8 @@ class Starter:
             # This comes last, so that a crash repeats the forced start. Nothing has been served in between.
             markers.use_up_force(disk, self._data_dir)
         identity = Identity.decode(contents.identity)
-        facts = markers.read_facts(disk, self._data_dir, identity.history)
-        return OpenData(identity, wal, contents, store, membership, known_peers, self._data_dir, facts)
+        successor = markers.read_successor(disk, self._data_dir, identity.history)
+        return OpenData(identity, wal, contents, store, membership, known_peers, self._data_dir, successor)
 
     async def _create(self, directory: Directory, files: Files, identity: Identity, known: KnownMembers) -> None:
         config, disk, data_dir, segment_bytes = self._config, self._host.disk, self._data_dir, self._host.segment_bytes

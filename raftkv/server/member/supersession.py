@@ -1,8 +1,8 @@
-"""Finds out whether this member's history is superseded (docs/decisions/0043).
+"""Finds out whether this member's history is superseded, by rules 2 and 3 of docs/decisions/0043.
 
-The member asks the URLs in its member list at its start, and again while it meets strangers or is superseded. A forced
-member asks its former peers for as long as it is alone. A call from another member merely makes it ask, so a copy
-elsewhere cannot stop it. The one exception is a voter that has always been alone, which has no member list to ask.
+The member asks the URLs in its member list at its start, and again while it meets strangers or is superseded. A call
+from another member merely makes it ask, so a copy elsewhere cannot stop it. The one exception is a voter that has never
+had another member, and so has nobody to ask.
 """
 
 import asyncio
@@ -13,27 +13,23 @@ from functools import partial
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.raft import NOBODY, NodeId, Role
-from raftkv.replica.members.precedence import Contact, Side, is_superseded, must_wait
-from raftkv.replica.members.standing import Fact, decode_facts, described_side, url_hash
+from raftkv.raft import EntryKind, NodeId, Role
+from raftkv.replica.members.standing import Successor, decode_successor, url_hash
 from raftkv.replica.replica import Replica
 from raftkv.server.member.host import Host, OpenData
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.registration import ASK_SECONDS
-from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import NoAnswer, PeerClient
-from raftkv.transport.peer.histories import AGREED_ID, is_agreed
+from raftkv.transport.peer.histories import AGREED_ID, FORCED, is_agreed
 
 logger = logging.getLogger(__name__)
 
 PAUSE_SECONDS = 1.0
 """Longest pause between two rounds of calls while there is a reason to ask, and between two attempts to save."""
-START_SECONDS = 3.0
-"""Maximum time for which a forced member waits for its former peers before it serves."""
 REMEDY = (
-    "No data was changed. To keep the other history, save any writes that only this one has (`raftctl snapshot save`), "
-    "and stop its members. To keep this one, stop the members of the other, and run `raftctl member keep-history`"
+    "No data was changed, and each history may have writes that the other lacks. Run `raftctl doctor` with the "
+    "endpoints of both, and follow docs/guides/runbook.md#two-histories"
 )
 
 
@@ -56,138 +52,133 @@ class Supersession:
         self._data_dir, self._ancestors = data.data_dir, data.identity.ancestors
         self._peers = PeerClient(host.caller())
         self._ask_now, self._save_now = asyncio.Event(), asyncio.Event()
-        self._logged: tuple[str, ...] = ()
         self._standing.subscribe(self._changed)
         authenticator.subscribe(self._ask_now.set)
-        self._standing.begin(data.identity.history, data.facts)
+        self._standing.update(data.successor)
 
     def _changed(self) -> None:
         self._ask_now.set()
         self._save_now.set()
-        before, self._logged = self._logged, self._standing.superseded_by
-        if self._logged and self._logged != before:
-            others = " and ".join(self._logged)
-            logger.error("this member's history is superseded by %s, and serves no keys or leases. %s", others, REMEDY)
-        elif before and not self._logged:
-            logger.warning("this member's history is no longer superseded by %s", " and ".join(before))
-
-    def _side(self) -> Side:
-        return self._standing.side(self._authenticator.history, self._ancestors)
+        if successor := self._standing.successor:
+            text = "this member's history is superseded by %s, and serves no keys or leases. %s"
+            logger.error(text, successor.history, REMEDY)
+        else:
+            logger.warning("this member's history is no longer superseded, because its member list was outdated")
 
     # Calls of other members
 
-    def called(self, request: peer_pb2.DescribeRequest, address: str) -> None:
-        """Take note of a call of `Peer.Describe` from `address`. Its sender may be anybody."""
+    async def called(self, request: peer_pb2.DescribeRequest, address: str) -> bool:
+        """Take note of a call of `Peer.Describe` from `address`. Its sender may be anybody.
+
+        Return whether the caller is a stranger whose ID this history has removed, and this history has a leader.
+        """
         caller, own, standing = request.caller, self._authenticator, self._standing
         if caller.cluster_id != own.cluster_id or not caller.member_id or not AGREED_ID.fullmatch(caller.history):
-            return
+            return False
         if caller.history == own.history:
             standing.note_answer(caller.member_id, is_stranger=False)
-            if any(map(standing.is_news, decode_facts(request.facts))):
+            if request.superseded and not standing.successor:
                 self._ask_now.set()
-            return
-        # It still gets its answer, from which it may learn that it is superseded.
-        self._report(caller, address)
-        listed, urls = request.listed, self._replica.state.membership.peers.get(own.member_id, ())
-        leads_it = request.leading and (own.member_id == listed.ID or not {*listed.peerURLs}.isdisjoint(urls))
-        if (
-            leads_it
-            and not standing.superseded_by
-            and is_superseded(self._side(), Side(caller.history), Contact.LEADER)
-        ):
+            return False
+        # This raises the alert. The stranger still gets its answer, from which it may learn that it is superseded.
+        with contextlib.suppress(StatusError):
+            own.check_history(caller.history, caller.member_id, address)
+        if not standing.successor and self._yields_to_leader(request):
             text = "member %x, at %s, says that it leads the history %s, which lists this member"
             logger.warning(text, caller.member_id, address, caller.history)
-            standing.add([Fact(caller.history)])
+            standing.update(Successor(caller.history))
+        return self._replica.state.membership.is_removed(caller.member_id) and await self._has_leader()
 
-    def _report(self, stranger: log_pb2.Identity, address: str) -> None:
-        with contextlib.suppress(StatusError):
-            self._authenticator.check_history(stranger.history, stranger.member_id, address)
+    def _yields_to_leader(self, request: peer_pb2.DescribeRequest) -> bool:
+        """Apply rule 3 to the call of a stranger."""
+        own, listed = self._authenticator.member_id, request.listed
+        urls = self._replica.state.membership.peers.get(own, ())
+        is_listed = own == listed.ID or not {*listed.peerURLs}.isdisjoint(urls)
+        return request.leading and is_listed and request.caller.history not in self._ancestors and self._was_alone()
+
+    def _was_alone(self) -> bool:
+        """Return whether this voter has never had another member. Strangers may call before its log is replayed."""
+        log, state, own = self._replica.node.log, self._replica.state, self._authenticator.member_id
+        if state.index < log.snapshot_index or state.membership.removed or state.membership.peers.keys() != {own}:
+            return False
+        entries = log.slice(state.index + 1, log.last_index + 1)
+        changes = [log_pb2.ConfChange.FromString(one.data) for one in entries if one.kind is EntryKind.CONF_CHANGE]
+        return not any(change.HasField("add") for change in changes)
+
+    async def _has_leader(self) -> bool:
+        """Return whether a quorum confirms a leader. After a pause, a member may remember one that is long gone."""
+        if self._replica.node.leader:
+            with contextlib.suppress(TimeoutError, StatusError):
+                await asyncio.wait_for(self._replica.api.consensus.linearizable(), ASK_SECONDS / 2)
+                return True
+        return False
 
     # Calls to other members
 
     async def ask(self) -> None:
         """Ask the other members whenever there is a reason to, until cancelled."""
-        own, calls = self._authenticator, dict[str, asyncio.Task[object]]()
-        membership = self._replica.state.membership
+        own, calls = self._authenticator, dict[str, asyncio.Task[None]]()
         if not is_agreed(own.history):
             await self._replica.until(lambda: is_agreed(own.history), lazy=True)
-        if self._standing.starting:
-            # Until the entry of the forced start is applied, the list is that of the ancestor.
-            await self._replica.until(lambda: membership.history == own.history)
-            with contextlib.suppress(TimeoutError):
-                await within(START_SECONDS, asyncio.gather(*map(self._ask_before_serving, membership.former_urls)))
-            self._standing.finish_start()
         try:
             while True:
-                self._standing.add()
+                self._standing.update()
                 self._ask_now.clear()
                 # A member that does not answer must not delay the calls to the others.
                 for url in [url for url, call in calls.items() if call.done()]:
                     calls.pop(url).result()
-                for member, urls in (*membership.peers.items(), (NOBODY, membership.former_urls)):
+                for member, urls in self._replica.state.membership.peers.items():
                     for url in urls:
                         if member != own.member_id and url not in calls:
                             calls[url] = asyncio.ensure_future(self._ask_at(member, url))
-                is_urgent = self._standing.superseded_by or own.strangers() or membership.former_urls
+                is_urgent = self._standing.successor or own.strangers()
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self._ask_now.wait(), PAUSE_SECONDS if is_urgent else None)
         finally:
             for call in calls.values():
                 call.cancel()
 
-    async def _ask_before_serving(self, url: str) -> None:
-        while (other := await self._ask_at(NOBODY, url)) and must_wait(self._side(), other):  # noqa: ASYNC110
-            await asyncio.sleep(PAUSE_SECONDS / 10)
-
-    async def _ask_at(self, member: NodeId, url: str) -> Side | None:
-        """Ask a listed member, or with `NOBODY` a former peer. Return its history if that is another one."""
+    async def _ask_at(self, member: NodeId, url: str) -> None:
+        """Ask at the URL of a listed member, and apply rule 2 if a stranger answers."""
         own, standing = self._authenticator, self._standing
         listed_at = self._replica.state.membership.listed_at.get(url, 0)
         request = peer_pb2.DescribeRequest(
             caller=log_pb2.Identity(cluster_id=own.cluster_id, member_id=own.member_id, history=own.history),
-            leading=self._replica.node.role is Role.LEADER and not standing.superseded_by,
-            # A forced copy asks the peers of its original, and must not supersede one of them.
-            listed=rpc_pb2.Member(ID=member, peerURLs=[url]) if member else None,
-            facts=standing.encoded_facts,
+            leading=self._replica.node.role is Role.LEADER,
+            listed=rpc_pb2.Member(ID=member, peerURLs=[url]),
+            superseded=standing.successor is not None,
         )
         try:
             answer = await self._peers.describe(url, request, timeout=ASK_SECONDS)
         except (NoAnswer, errors.NotLeader):
-            return None
-        other = described_side(answer)
-        if answer.identity.cluster_id != own.cluster_id or not AGREED_ID.fullmatch(other.history):
-            return None
+            return
+        other = answer.identity
+        if other.cluster_id != own.cluster_id or not AGREED_ID.fullmatch(other.history):
+            return
         standing.note_answer(member, is_stranger=other.history != own.history)
         if other.history == own.history:
-            standing.add(decode_facts(answer.facts))
-            return None
-        if member and is_superseded(self._side(), other, Contact.LISTED_URL):
-            standing.add([Fact(other.history, url=url_hash(url), listed_at=listed_at)])
-        # Without a replica, a member does not say whether it is superseded. It asks in turn before it serves.
-        elif not member and answer.phase:
-            self._report(answer.identity, url)
-            if is_superseded(self._side(), other, Contact.FORMER_URL):
-                standing.add([Fact(other.history)])
-        return other
+            standing.update(decode_successor(answer.successor))
+        elif other.history.startswith(FORCED) and (
+            own.history in other.ancestors or (answer.rejects_caller and not own.history.startswith(FORCED))
+        ):
+            standing.update(Successor(other.history, url_hash(url), listed_at))
 
     # The disk
 
     async def save(self) -> None:
-        """Write a marker file for each new fact, until cancelled."""
+        """Keep the marker file equal to the standing, until cancelled."""
         failed = False
         while True:
             await self._save_now.wait()
             self._save_now.clear()
-            while facts := self._standing.unsaved:
-                write = partial(
-                    markers.write_facts, self._host.disk, self._data_dir, self._authenticator.history, facts
+            history, successor = self._authenticator.history, self._standing.successor
+            try:
+                await self._host.blocking(
+                    partial(markers.write_successor, self._host.disk, self._data_dir, history, successor)
                 )
-                try:
-                    await self._host.blocking(write)
-                except OSError as error:
-                    if not failed:
-                        logger.error("cannot record whether this member is superseded, and will retry: %s", error)
-                    failed = True
-                    await asyncio.sleep(PAUSE_SECONDS)
-                else:
-                    self._standing.saved(facts)
+            except OSError as error:
+                if not failed:
+                    logger.error("cannot record whether this member is superseded, and will retry: %s", error)
+                failed = True
+                await asyncio.sleep(PAUSE_SECONDS)
+                self._save_now.set()

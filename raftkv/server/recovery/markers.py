@@ -9,8 +9,7 @@ or repairs itself.
     member/store/differs     the state in the store differs from that of a majority
     member/took-part         there is no log, but another member knows that this one has run before
     member/force-used        a start has decided on --force-new-cluster, and all later ones had the flag too
-    member/wal/superseded-…  the first history in the name was found to be superseded by the second
-    member/wal/kept-…        an operator has decided that it never is
+    member/wal/superseded-…  the first history in the name is superseded by the second
 
 The marker file of a log or a store is in its directory, so it is moved or replaced together with it. Only the name of a
 marker file counts; its text is for operators. All functions block, and raise OSError.
@@ -20,10 +19,9 @@ import contextlib
 import logging
 import os
 import re
-from collections.abc import Iterable
 
 from raftkv.raft import ConflictingHistories, LostEntries
-from raftkv.replica.members.standing import Fact
+from raftkv.replica.members.standing import Successor
 from raftkv.replica.runtime.failures import StateDiffers, replacement
 from raftkv.server.datadir.data_dir import FORCE_USED, TOOK_PART, DataDir
 from raftkv.server.datadir.identity import DataLost, Identity
@@ -35,7 +33,7 @@ logger = logging.getLogger(__name__)
 ROLLED_BACK = "rolled-back"
 CONFLICTS = "conflicts"
 DIFFERS = "differs"
-_FACT = re.compile(r"(superseded|kept)-([^.]+)\.([^.]+)\.([0-9a-f]{16})\.([0-9]+)")
+_SUPERSEDED = re.compile(r"superseded-([^.]+)\.([^.]+)\.([0-9a-f]{16})\.([0-9]+)")
 
 
 def needs_marker(error: BaseException) -> bool:
@@ -63,36 +61,35 @@ def _write(disk: Disk, directory: str, name: str, text: str) -> None:
             file.sync()
 
 
-def write_facts(disk: Disk, data_dir: DataDir, history: str, facts: Iterable[Fact]) -> None:
-    """Durably record what this member knows about other histories.
+def write_successor(disk: Disk, data_dir: DataDir, history: str, successor: Successor | None) -> None:
+    """Durably record what supersedes this member. At most one such marker file exists at any time.
 
     Args:
         disk: the file system.
         data_dir: the locked data directory.
-        history: the ID of this member's own history, to which the facts apply.
-        facts: one marker file is written for each.
+        history: the ID of this member's own history.
+        successor: None removes the marker file.
     """
-    for fact in facts:
-        _write(disk, data_dir.wal, _name(history, fact), "see `raftctl member keep-history --help`")
+    wanted = successor and f"superseded-{history}.{successor.history}.{successor.url:016x}.{successor.listed_at}"
+    names = [*filter(_SUPERSEDED.fullmatch, disk.list(data_dir.wal))]
+    for name in names:
+        if name != wanted:
+            disk.remove(os.path.join(data_dir.wal, name))
+    # This also covers a file that a killed process has created, but not made durable.
+    disk.sync_directory(data_dir.wal)
+    if wanted and wanted not in names:
+        _write(disk, data_dir.wal, wanted, "read docs/guides/runbook.md#two-histories before you remove this file")
 
 
-def read_facts(disk: Disk, data_dir: DataDir, history: str) -> list[Fact]:
-    """Return the facts that `write_facts` has recorded for `history`, the ID in the log.
+def read_successor(disk: Disk, data_dir: DataDir, history: str) -> Successor | None:
+    """Return what `write_successor` has recorded for `history`, the ID in the log.
 
-    A crash during a forced start can leave those of the previous history behind.
+    A crash during a forced start can leave the file of the previous history behind.
     """
-    found = filter(None, map(_FACT.fullmatch, disk.list(data_dir.wal)))
-    facts = [
-        Fact(one[3], one[1] == "kept", int(one[4], 16), int(one[5])) for one in found if same_history(one[2], history)
-    ]
-    if facts:
-        # A process that was killed may have created a file, but not synced the directory.
-        disk.sync_directory(data_dir.wal)
-    return facts
-
-
-def _name(history: str, fact: Fact) -> str:
-    return f"{'kept' if fact.kept else 'superseded'}-{history}.{fact.history}.{fact.url:016x}.{fact.listed_at}"
+    for found in filter(None, map(_SUPERSEDED.fullmatch, disk.list(data_dir.wal))):
+        if same_history(found[1], history):
+            return Successor(found[2], int(found[3], 16), int(found[4]))
+    return None
 
 
 def rollback(disk: Disk, data_dir: DataDir, identity: Identity) -> DataLost | None:
@@ -135,7 +132,7 @@ def remove_markers(disk: Disk, data_dir: DataDir) -> None:
 
     This is safe only for the sole member of a new history, whose data no other member can contradict.
     """
-    of_log = (ROLLED_BACK, CONFLICTS, *filter(_FACT.fullmatch, disk.list(data_dir.wal)))
+    of_log = (ROLLED_BACK, CONFLICTS, *filter(_SUPERSEDED.fullmatch, disk.list(data_dir.wal)))
     for directory, name in (*((data_dir.wal, name) for name in of_log), (data_dir.store, DIFFERS)):
         if name in disk.list(directory):
             disk.remove(os.path.join(directory, name))

@@ -97,9 +97,9 @@ class Observation:
         return next((labels["id"] for labels, _ in self.after.samples("raftkv_history")), "")
 
     @property
-    def superseded_by(self) -> list[str]:
-        """The histories that supersede the member's."""
-        return [labels["id"] for labels, _ in self.after.samples("raftkv_superseded_by")]
+    def superseded_by(self) -> str:
+        """ID of the history that supersedes the member's; empty if none does."""
+        return next((labels["id"] for labels, _ in self.after.samples("raftkv_superseded_by")), "")
 
     @property
     def displaced(self) -> set[int]:

@@ -43,13 +43,13 @@ def _may_serve(facts: Facts) -> bool:
 
 
 def superseded_histories(facts: Facts) -> Iterator[Finding]:
-    """Report each superseded history, with the steps to keep it, or another one that serves."""
+    """Report each superseded history, with the steps to return to it, or to keep another one that serves."""
     observed, superseded = [*(one.seen for one in facts.members), *facts.strangers], _superseded(facts)
     names = {one.seen.endpoint: one.name for one in facts.members}
     keep_other = [Remedy.KEEP_OTHER_HISTORY] if _may_serve(facts) else []
     for history in dict.fromkeys(seen.history for seen in superseded):
         group = [seen for seen in superseded if seen.history == history]
-        others = sorted({other for seen in group for other in seen.superseded_by})
+        others = sorted({seen.superseded_by for seen in group})
         evidence = [f"It runs at {listed(names.get(seen.endpoint, seen.endpoint) for seen in group)}."]
         for other in others:
             places = [seen.endpoint for seen in observed if seen.history == other]
@@ -64,11 +64,7 @@ def superseded_histories(facts: Facts) -> Iterator[Finding]:
             f"The history {history} is superseded by {listed(others)}, and serves no keys or leases.",
             evidence,
             advise(*keep_other, Remedy.KEEP_SUPERSEDED_HISTORY, Remedy.ADD_STRANGERS),
-            [
-                f"raftctl snapshot save superseded.db --endpoints {newest}",
-                "raftctl snapshot salvage DATA_DIR FILE",
-                f"raftctl member keep-history --endpoints {newest}",
-            ],
+            [f"raftctl snapshot save superseded.db --endpoints {newest}", "raftctl snapshot salvage DATA_DIR FILE"],
         )
 
 

@@ -58,9 +58,10 @@ class Remedy(Enum):
         "save a snapshot of the superseded one, and stop its members."
     )
     KEEP_SUPERSEDED_HISTORY = (
-        "To keep the superseded side, first stop the members of the other one and salvage their data, and then "
-        "run `member keep-history`."
+        "To return to the superseded side, save the data of every other side, stop all members of all sides, and wipe "
+        "the other sides. Only then remove member/wal/superseded-* on each remaining member, and start those."
     )
+    CHOOSE_HISTORY = "Decide first which history to keep. Start or resume only the members that have its data."
     ADD_STRANGERS = (
         "To reuse one, move `member` out of its data directory, remove it if it is still listed, and add it again."
     )

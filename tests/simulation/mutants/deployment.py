@@ -74,25 +74,43 @@ def forces_at_every_start(original: Any) -> Any:
     return lambda disk, data_dir: None
 
 
-@searched("I57", seeds=10, seconds=1, faults="deployment/returning-majority")
+@searched("I57", seeds=10, seconds=1, faults="deployment/forced-start,deployment/returning-majority")
 @replaces(Identity, "message")
 def hides_its_ancestors(original: Any) -> Any:
-    """A forced member does not say from which histories it was forced, so the old majority keeps serving."""
+    """A forced member hides the histories from which it was forced, so an older forced majority keeps serving."""
     return lambda self: original(replace(self, ancestors=()))
 
 
 @searched("I57", seeds=10, seconds=1, faults="deployment/wiped-founder")
-@replaces(Supersession, "called")
+@replaces(Supersession, "_yields_to_leader")
 def founder_ignores_its_leader(original: Any) -> Any:
     """A sole founder keeps serving, although the leader of a cluster with its ID lists it."""
-    return lambda self, request, address: None
+    return lambda self, request: False
+
+
+@searched("I53", seeds=10, seconds=1, faults="deployment/empty-majority")
+@replaces(Supersession, "_was_alone")
+def survivor_yields_to_an_empty_cluster(original: Any) -> Any:
+    """A forced member counts as always alone, so the leader of its wiped peers supersedes it."""
+    return lambda self: True
+
+
+@searched("I57", seeds=10, seconds=1, faults="deployment/empty-majority")
+@replaces(Supersession, "_has_leader")
+def empty_cluster_ignores_the_survivor(original: Any) -> Any:
+    """A forced member does not tell its wiped peers that it has removed them, so they serve an empty store."""
+
+    async def has_leader(self: Any) -> bool:
+        return False
+
+    return has_leader
 
 
 @searched("I57", seeds=10, seconds=1, faults="deployment/returning-majority")
-@replaces(markers, "read_facts")
+@replaces(markers, "read_successor")
 def forgets_that_it_is_superseded(original: Any) -> Any:
     """A superseded member serves again after a restart."""
-    return lambda disk, data_dir, history: []
+    return lambda disk, data_dir, history: None
 
 
 @searched("I50", "I51", "I52", "I53", "I24", seeds=20, seconds=1, faults="deployment/repeated-restore")

@@ -1,7 +1,9 @@
 """What a careful operator does, as the guides describe it. A step that does not succeed raises `Violation`."""
 
+import fnmatch
 import itertools
 import logging
+import os
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
@@ -165,6 +167,17 @@ def force(datacenter: Datacenter, machine: Machine) -> None:
         datacenter.start(machine, may_crash=False)
     datacenter.require(lambda: serves(machine), f"{label(machine)} does not serve after a forced start")
     configure([machine], force_new_cluster=False)
+
+
+def return_to(datacenter: Datacenter, machines: Sequence[Machine]) -> None:
+    """Restart all members of a superseded history without their marker files. The other side must be gone."""
+    datacenter.stop(*machines)
+    for machine in machines:
+        disk, wal = machine.disk, machine.data_dir.wal
+        for name in fnmatch.filter(disk.list(wal), "superseded-*"):
+            disk.remove(os.path.join(wal, name))
+        disk.sync_directory(wal)
+    datacenter.start(*machines)
 
 
 def configure(machines: Iterable[Machine], **settings: Any) -> None:

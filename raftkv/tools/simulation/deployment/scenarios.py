@@ -17,7 +17,6 @@ from raftkv.backup.archive.manifests import UNKNOWN_SILENCE_SECONDS, read_manife
 from raftkv.backup.archiver import Problem
 from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import rpc_pb2
-from raftkv.pb.members_pb2 import KeepHistoryRequest
 from raftkv.server.datadir import quarantine
 from raftkv.server.datadir.restore import Plan, write_member
 from raftkv.store.engine import MANIFEST
@@ -25,7 +24,7 @@ from raftkv.store.wal import Wal
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.deployment.datacenter import PATIENCE_SECONDS, Datacenter, label
 from raftkv.tools.simulation.deployment.profiles import PROFILES
-from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, force, listing
+from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, force, listing, return_to
 from raftkv.tools.simulation.deployment.service import PUT, RANGE, Service, serves
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import SCENARIO_PREFIX
@@ -307,10 +306,9 @@ def returning_majority(deployment: Deployment) -> None:
         deployment.share_list()
         deployment.add(*(deployment.emptied(one, deployment.config) for one in lost[:2]))
         return
-    old.call("/raftkvpb.Members/KeepHistory", KeepHistoryRequest(), rng.choice(lost))
-    # This restarts the kept side, which must not be superseded again, although the other one still answers.
-    _check_one_side_serves(datacenter, old, forced)
     forced.close()
+    return_to(datacenter, lost)
+    old.check()
     old.machines.append(survivor)
     deployment.replace_volume(survivor)
 
@@ -318,18 +316,45 @@ def returning_majority(deployment: Deployment) -> None:
 @_scenario
 def wiped_founder(deployment: Deployment) -> None:
     """Grow a second cluster from one member, which then loses its volume and starts with its first flags."""
-    datacenter, second = deployment.datacenter, copy(deployment)
-    second.profile = PROFILES["compose"]
-    second.config = replace(second.profile.config, data_dir=deployment.config.data_dir, initial_cluster_token="grown")
-    (founder,) = second.new_cluster(1)
-    second.service = grown = Service(datacenter, [founder])
-    with closing(grown):
+    datacenter, second = deployment.datacenter, _second_cluster(deployment, "grown", 1)
+    (founder,) = second.machines
+    with closing(second.service) as grown:
         second.install()
         second.resize(3)
         grown.machines.remove(founder)
         with closing(Service(datacenter, [second.emptied(founder)])) as wiped:
             datacenter.start(*wiped.machines)
             _check_one_side_serves(datacenter, grown, wiped)
+
+
+@_scenario
+def empty_majority(deployment: Deployment) -> None:
+    """Force one member of a second cluster of three. The other two lose their volumes, and found it again with their
+    first flags while the forced one is down."""
+    datacenter, second = deployment.datacenter, _second_cluster(deployment, "emptied", 3)
+    with closing(second.service) as old:
+        second.install()
+        survivor, *lost = old.machines
+    with closing(Service(datacenter, [survivor], old)) as forced:
+        force(datacenter, survivor)
+        forced.check()
+        datacenter.stop(survivor)
+        with closing(Service(datacenter, map(second.emptied, lost))) as empty:
+            datacenter.start(*empty.machines)
+            empty.check()
+            datacenter.start(survivor)
+            _check_one_side_serves(datacenter, forced, empty)
+
+
+def _second_cluster(deployment: Deployment, token: str, size: int) -> Deployment:
+    """Return another deployment on the same network, without --auto-rejoin. It is not installed yet."""
+    second = copy(deployment)
+    second.profile = PROFILES["compose"]
+    second.config = replace(
+        second.profile.config, data_dir=deployment.config.data_dir, initial_cluster_token=token, auto_rejoin=False
+    )
+    second.service = Service(deployment.datacenter, second.new_cluster(size))
+    return second
 
 
 @_scenario

@@ -30,7 +30,7 @@ from tests.support.programs.processes import (
     wait_log,
 )
 from tests.support.programs.zygote import Result, raftctl
-from tests.support.remedies import advised, run
+from tests.support.remedies import advised
 from tests.support.users import CHEAP, PASSWORD
 
 FLAGS = ("--auto-rejoin", *FAST)
@@ -475,5 +475,5 @@ def test_a_stranger_at_a_wanted_url_is_named(tmp_path: Path, other: str) -> None
         if other == "history":
             # The forced copy is now at a URL in the member list.
             wait_log(member, "this member's history is superseded")
-            run(running, f"raftctl member keep-history --endpoints {member.endpoint}")
-        waits(member, [member, stranger], cause)
+        else:
+            waits(member, [member, stranger], cause)

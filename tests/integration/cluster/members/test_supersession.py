@@ -1,10 +1,11 @@
-"""When two histories with one cluster ID meet, only one serves clients, and the operator can keep either."""
+"""Which of two histories with one cluster ID serves (docs/decisions/0043), and how an operator keeps either."""
 
 import contextlib
 import http.client
 import json
 import shutil
-from collections.abc import Iterator
+import socket
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import grpc
@@ -22,13 +23,11 @@ from tests.support.remedies import (
     attempt,
     check_healthy,
     doctor,
-    quoted,
     run,
     write,
 )
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
-READY = "ready to serve client requests"
 SUPERSEDED = "this member's history is superseded"
 
 
@@ -42,6 +41,33 @@ def force(running: Cluster, member: Process) -> None:
 def wait_superseded(*members: Process) -> None:
     for member in members:
         until(lambda member=member: list(member.data.glob("member/wal/superseded-*")), f"{member} is superseded")
+
+
+def marker(member: Process) -> Path:
+    (found,) = member.data.glob("member/wal/superseded*")
+    return found
+
+
+def wait_alert(member: Process) -> None:
+    until(lambda: "raftkv_strangers{" in get(member, "/metrics")[1], f"{member} reports a stranger")
+
+
+def check_not_superseded(running: Cluster, members: Sequence[Process]) -> None:
+    """Check that members which have met a stranger keep serving. They ask it at once, and then every second."""
+    wait_alert(members[0])
+    # The doctor observes them for two seconds.
+    found = doctor(",".join(member.endpoint for member in members))["findings"]
+    assert "strangers" in {one["code"] for one in found}
+    check_healthy(running, members)
+    assert not any(list(member.data.glob("member/wal/superseded*")) for member in members)
+
+
+def restore(running: Cluster, member: Process, file: Path, flags: Sequence[str]) -> None:
+    """Replace the data of a stopped member with a snapshot, and give it these flags."""
+    shutil.rmtree(member.data)
+    member.arguments[:] = flags
+    names = ("--name", "--data-dir", "--initial-advertise-peer-urls", "--initial-cluster")
+    run(running, f"raftctl snapshot restore {file} {' '.join(f'{name} {member.flag(name)}' for name in names)}")
 
 
 def put(member: Process, key: str, value: str = "") -> None:
@@ -91,65 +117,156 @@ def test_the_operator_keeps_the_forced_side(tmp_path: Path) -> None:
         assert SUPERSEDED not in forced.log()
 
 
-def test_the_operator_keeps_the_superseded_side(tmp_path: Path) -> None:
+def test_the_operator_returns_to_the_superseded_side(tmp_path: Path) -> None:
     with split(tmp_path) as (running, forced, old):
-        _, salvage, keep = advised(old[0].endpoint, "superseded", Remedy.KEEP_SUPERSEDED_HISTORY)["commands"]
-        refused = attempt(running, f"raftctl member keep-history --endpoints {forced.endpoint}")
-        assert refused.status == 1
-        assert "is not superseded" in refused.stderr
-        forced.stop()
-        run(running, salvage.replace("DATA_DIR FILE", f"{forced.data} {tmp_path}/saved.db"))
+        advised(old[0].endpoint, "superseded", Remedy.KEEP_SUPERSEDED_HISTORY)
+        run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {forced.endpoint}")
         assert "only here" in run(running, f"raftctl get --from {tmp_path}/saved.db 'forced side'")
-        assert "is no longer superseded by forced-" in run(running, keep)
-        check_healthy(running, old)
-
-        # The members remember it across a restart, so the doctor does not advise to start the forced member.
-        for member in old:
+        for member in running.members:
             member.stop()
-        before = old[0].log().count(SUPERSEDED)
+        shutil.rmtree(forced.data / "member")
         for member in old:
+            marker(member).unlink()
             member.start()
         check_healthy(running, old)
-        _, remove, add = advised(running.endpoints, "displaced", Remedy.REPLACE_DISPLACED)["commands"]
-        assert "start it again" not in str(doctor(running.endpoints))
-
-        # It returns by mistake.
-        served = forced.log().count(READY)
-        forced.start()
-        wait_superseded(forced)
-        check_one_side_serves(running)
-        assert forced.log().count(READY) == served
-        assert old[0].log().count(SUPERSEDED) == before
-
-        forced.stop()
-        run(running, remove)
-        add_and_start(running, forced, add)
+        run(running, f"raftctl member remove {forced.member_id:x}")
+        add_and_start(running, forced)
         with forced.client() as client:
             assert client.get("old side") is not None
             assert client.get("forced side") is None
 
 
-def test_of_two_members_that_are_forced_together_only_one_serves(tmp_path: Path) -> None:
+def test_a_side_that_was_chosen_by_force_survives_the_url_of_the_discarded_member(tmp_path: Path) -> None:
+    with split(tmp_path) as (running, discarded, (chosen, _)):
+        running.kill()
+        force(running, chosen)
+        discarded.start()
+        running.wait_ready(discarded)
+        run(running, f"raftctl member add x --learner --peer-urls {discarded.peer_url} --endpoints {chosen.endpoint}")
+        check_not_superseded(running, [chosen])
+
+
+def test_the_doctor_reports_two_forced_members_and_starts_neither_again(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *FAST) as running:
-        both = running.members[:2]
+        first, second, old = running.members
         write(running)
         running.kill()
-        for member in both:
-            member.arguments.append("--force-new-cluster")
+        for member in (first, second):
+            force(running, member)
+        found = advised(f"{first.endpoint},{second.endpoint}", "strangers", Remedy.STOP_STRANGERS)
+        assert found["severity"] == "critical"
+        assert found["summary"].startswith("Split brain: 2 histories")
+        second.stop()
+        old.start()
+        wait_superseded(old)
+        for endpoints in (old.endpoint, f"{old.endpoint},{running.endpoints}", running.endpoints):
+            assert Remedy.START_AGAIN.value not in str(doctor(endpoints))
+        advised(old.endpoint, "down", Remedy.CHOOSE_HISTORY)
+        # A listener that never accepts looks like a paused process.
+        host, _, port = second.endpoint.rpartition(":")
+        with socket.create_server((host, int(port))):
+            advised(old.endpoint, "unresponsive", Remedy.CHOOSE_HISTORY)
+        check_healthy(running, [first])
+
+
+def test_an_empty_cluster_does_not_supersede_the_only_member_with_data(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as running:
+        survivor, *lost = running.members
+        write(running)
+        running.kill()
+        force(running, survivor)
+        put(survivor, "forced side", "only here")
+        survivor.stop()
+        for member in lost:
+            shutil.rmtree(member.data)
             member.start()
-        (loser,) = until(lambda: [one for one in both if SUPERSEDED in one.log()], "one of them is superseded")
-        (winner,) = (one for one in both if one is not loser)
-        check_healthy(running, [winner])
-        assert loser.log().count(READY) == 1
-        assert "raftkv_strangers{" in get(winner, "/metrics")[1]
-        advised(f"{winner.endpoint},{loser.endpoint}", "superseded", Remedy.KEEP_SUPERSEDED_HISTORY)
-
-        run(running, f"raftctl member keep-history --endpoints {loser.endpoint}")
-        wait_superseded(winner)
-        check_healthy(running, [loser])
+        put(lost[0], "empty side")
+        survivor.start()
+        wait_superseded(*lost)
+        assert not any(member.responds("/readyz") for member in lost)
+        check_one_side_serves(running)
+        check_not_superseded(running, [survivor])
+        with survivor.client() as client:
+            assert client.get("forced side").value == b"only here"
 
 
-@pytest.mark.parametrize("origin", ["founded", "restored"])
+def test_the_last_member_of_a_forced_history_does_not_stop_a_restore(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as running:
+        third, *others = running.members
+        first_flags = [list(member.arguments) for member in others]
+        write(running)
+        running.kill()
+        force(running, third)
+        for member in others:
+            add_and_start(running, member)
+        run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {third.endpoint}")
+        running.kill()
+        for member, flags in zip(others, first_flags, strict=True):
+            restore(running, member, tmp_path / "saved.db", flags)
+            member.start()
+        check_healthy(running, others)
+        third.start()
+        check_not_superseded(running, others)
+
+        # The members have met it, so the doctor does not advise to start it again.
+        third.stop()
+        endpoints = ",".join(member.endpoint for member in others)
+        _, remove, add = advised(endpoints, "displaced", Remedy.REPLACE_DISPLACED)["commands"]
+        run(running, remove)
+        # The restored cluster has never learned its name.
+        third.set_flag("--name", add.split()[3])
+        add_and_start(running, third, add)
+        check_healthy(running)
+
+
+def test_the_doctor_asks_for_a_choice_if_neither_history_has_a_quorum(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as running:
+        old, *restored = running.members
+        write(running)
+        run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {old.endpoint}")
+        running.kill()
+        restore(running, restored[0], tmp_path / "saved.db", list(restored[0].arguments))
+        for member in (old, restored[0]):
+            member.start()
+        assert not advised(running.endpoints, "no-quorum", Remedy.CHOOSE_HISTORY)["commands"]
+        old.stop()
+        restore(running, restored[1], tmp_path / "saved.db", list(restored[1].arguments))
+        restored[1].start()
+        check_healthy(running, restored)
+
+
+def test_a_forced_member_without_a_leader_supersedes_its_old_majority(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FAST) as running:
+        forced, *old = running.members
+        write(running)
+        running.kill()
+        force(running, forced)
+        run(running, f"raftctl member add new --peer-urls {running.new_member('new').peer_url}")
+        until(lambda: "\netcd_server_has_leader 0" in get(forced, "/metrics")[1], "it has no leader")
+        for member in old:
+            member.start()
+        wait_superseded(*old)
+
+
+def test_a_drill_on_other_addresses_does_not_stop_production(tmp_path: Path) -> None:
+    """Production is a forced member. The drill restores its data with its first flags, and so calls its URL."""
+    with cluster(tmp_path, 3, *FAST) as running:
+        production, *drill = running.members
+        write(running)
+        running.kill()
+        force(running, production)
+        run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {production.endpoint}")
+        production.stop()
+        for member in drill:
+            restore(running, member, tmp_path / "saved.db", list(member.arguments))
+            member.start()
+        check_healthy(running, drill)
+        production.start()
+        running.wait_ready(production)
+        check_not_superseded(running, [production])
+
+
+@pytest.mark.parametrize("origin", ["founded", "restored", "restored and forced"])
 def test_a_sole_member_is_superseded_by_the_cluster_that_has_grown_from_its_flags(tmp_path: Path, origin: str) -> None:
     with cluster(tmp_path, 1, *FAST) as running:
         (founder,) = running.members
@@ -158,13 +275,19 @@ def test_a_sole_member_is_superseded_by_the_cluster_that_has_grown_from_its_flag
         others = [running.add_member() for _ in range(2)]
         run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {founder.endpoint}")
         founder.kill()
-        shutil.rmtree(founder.data)
-        founder.arguments[:] = first_flags
-        if origin == "restored":
-            names = ("--name", "--data-dir", "--initial-advertise-peer-urls", "--initial-cluster")
-            flags = " ".join(f"{name} {founder.flag(name)}" for name in names)
-            run(running, f"raftctl snapshot restore {tmp_path}/saved.db {flags}")
-        founder.start()
+        if origin == "founded":
+            shutil.rmtree(founder.data)
+            founder.arguments[:] = first_flags
+        else:
+            restore(running, founder, tmp_path / "saved.db", first_flags)
+        if origin == "restored and forced":
+            running.kill()
+            force(running, founder)
+            assert "continues alone" in founder.log()
+            for member in others:
+                member.start()
+        else:
+            founder.start()
         wait_superseded(founder)
         check_one_side_serves(running)
         check_healthy(running, others)
@@ -219,13 +342,15 @@ def test_a_superseded_member_ends_its_streams_and_serves_only_operators(tmp_path
             assert client.admin.status().member_id == member.member_id
             client.admin.save_snapshot(tmp_path / "saved.db")
         assert run(running, f"raftctl member list --consistency s --endpoints {member.endpoint}").count("\n") == 3
-        wait_log(member, "raftctl member keep-history")
-        run(running, quoted(member.log(), "raftctl member keep-history"))
+        wait_log(member, "runbook.md#two-histories")
+
+        # The other members bring a marker file back.
+        marker(other).unlink()
         other.start()
-        check_healthy(running, [member, other])
+        wait_superseded(other)
 
 
-def test_root_can_log_in_to_save_and_keep_a_history(tmp_path: Path) -> None:
+def test_root_can_log_in_to_save_a_superseded_history(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *FAST) as running:
         forced, *old = running.members
         for command in ("user add root:s3cret", "user grant-role root root", "auth enable"):
@@ -241,7 +366,4 @@ def test_root_can_log_in_to_save_and_keep_a_history(tmp_path: Path) -> None:
         # The login needs a leader. After it, the member has certainly applied `auth enable`.
         save = f"raftctl snapshot save {tmp_path}/saved.db {at} --user root:s3cret"
         until(lambda: attempt(running, save).status == 0, "root has saved a snapshot")
-        assert "user name is empty" in attempt(running, f"raftctl member keep-history {at}").stderr
-        run(running, f"raftctl member keep-history {at} --user root:s3cret")
-        with old[1].client(user="root", password="s3cret") as client:
-            until(lambda: client.put("a", "b"), "the history serves")
+        assert "user name is empty" in attempt(running, f"raftctl snapshot save {tmp_path}/other.db {at}").stderr

@@ -21,7 +21,7 @@ from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
 from raftkv.pb.backup_pb2 import TimelineRequest
 from raftkv.pb.descriptors import POOL
-from raftkv.pb.members_pb2 import KeepHistoryRequest, ReconcileRequest, RelayRequest, TopRequest
+from raftkv.pb.members_pb2 import ReconcileRequest, RelayRequest, TopRequest
 from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.server.api.access import RULES, Rule
 from raftkv.server.api.audit import AUDITED
@@ -150,7 +150,6 @@ CHANGES: dict[str, Case] = {
         {"members": [{"name": "x", "peerURLs": [LEARNER]}], "allow_removal": True},
         code="FailedPrecondition",
     ),
-    "/raftkvpb.Members/KeepHistory": Case(KeepHistoryRequest(), {}, code="FailedPrecondition"),
     CLUSTER + "MemberPromote": Case(
         lambda added: pb.MemberPromoteRequest(ID=added.member.ID),
         lambda added: {"ID": added.member.ID},

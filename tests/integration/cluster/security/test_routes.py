@@ -50,7 +50,7 @@ TABLE = """
     client  root     /etcdserverpb.Auth/Auth    Enable Disable
     client  root     /etcdserverpb.Auth/User    Add Get List Delete ChangePassword GrantRole RevokeRole
     client  root     /etcdserverpb.Auth/Role    Add Get List Delete GrantPermission RevokePermission
-    client  root     /raftkvpb.Members/         Reconcile KeepHistory Top
+    client  root     /raftkvpb.Members/         Reconcile Top
     metrics anyone   /                          metrics health livez readyz
     metrics anyone   /livez/                    serializable_read
     metrics anyone   /readyz/                   data_corruption serializable_read linearizable_read non_learner

@@ -19,6 +19,7 @@ from raftkv.tools.doctor.folders import OwnFiles
 from raftkv.tools.doctor.histories import separate_strangers
 from raftkv.tools.doctor.network import PINGS
 from raftkv.tools.doctor.pages import MetricsPage
+from raftkv.tools.doctor.remedies import Remedy
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.rules import judge
 from raftkv.tools.doctor.tls_reports import Answer
@@ -283,7 +284,7 @@ def test_the_side_that_serves_is_offered_only_if_there_is_one(world: HealthyClus
         world.kill(3)
     advice = [one.advice for one in judge(world.facts()).findings if one.code == "superseded"]
     assert {"the side that serves" in one for one in advice} == {other in ("serves", "is not examined")}
-    assert all("keep-history" in one for one in advice)
+    assert all("remove member/wal/superseded-*" in one for one in advice)
 
 
 def test_two_forced_members_beside_a_superseded_history_are_a_split_brain(world: HealthyCluster) -> None:
@@ -309,6 +310,24 @@ def test_a_member_with_the_data_of_another_history_is_not_to_be_started(world: H
     (found,) = (one for one in judge(world.facts()).findings if one.members == ["m3"])
     assert found.code == ("down" if state == "is superseded" else "displaced")
     assert state == "is superseded" or ("remove" in str(found.commands)) == (state == "serves")
+
+
+@pytest.mark.parametrize("error", ["connection refused", NO_RESPONSE])
+@pytest.mark.parametrize("sign", ['raftkv_superseded_by{id="forced-1"}', 'raftkv_strangers{member="9"}', "stranger"])
+def test_nothing_is_to_be_started_or_restored_beside_another_history(
+    world: HealthyCluster, sign: str, error: str
+) -> None:
+    """m3 may have been forced too, or may give the old history its quorum back."""
+    world.metric(1, 'raftkv_history{id="founded-1"}', 1)
+    world.isolate(1)
+    world.kill(3, error)
+    if sign == "stranger":
+        world.metric(2, 'raftkv_history{id="restored-1"}', 1)
+    else:
+        world.metric(1, sign, 1)
+        world.kill(2)
+    findings = [one for one in judge(world.facts()).findings if one.code not in ("superseded", "strangers")]
+    assert {one.advice for one in findings if one.severity != "note"} == {Remedy.CHOOSE_HISTORY.value}
 
 
 def test_a_member_still_counts_if_a_stranger_has_its_id(world: HealthyCluster) -> None:
