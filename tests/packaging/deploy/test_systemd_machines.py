@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.packaging.deploy.units import PYTHON, SYSTEMD, Server, block, download_wheels
+from tests.packaging.deploy.units import PYTHON, RUNBOOK, SYSTEMD, Server, block, download_wheels
 from tests.support.machines import cgroups_of, host_state, private_network
 from tests.support.nodes.writer import writing
 
@@ -236,3 +236,30 @@ def test_a_cluster_under_systemd(tmp_path: Path) -> None:
                 report = writer.check()
                 print(f"{step.__name__}: {report}", *set(report.errors), sep="\n    ", flush=True)
     assert host_state() == before
+
+
+def test_the_runbook_returns_to_a_superseded_side(tmp_path: Path) -> None:
+    wheels = download_wheels(tmp_path / "wheels")
+    with private_network(tmp_path / "network") as network:
+        servers = forced, *old = [Server(network, f"n{number}", wheels, unified=True) for number in (1, 2, 3)]
+        form_the_cluster(servers)
+        forced.shell("systemctl stop raftkv")
+        old[0].shell(f"{RAFTCTL} --endpoints {old[0].client_url} put old-side ''")
+        for server in old:
+            server.shell("systemctl stop raftkv")
+        forced.configure("RAFTKV_FORCE_NEW_CLUSTER=true")
+        forced.shell(f"systemctl start raftkv; {RAFTCTL} --endpoints {forced.client_url} put forced-side ''")
+        for server in old:
+            server.shell("systemctl start --no-block raftkv")
+            server.wait_for(StatusText=".*its history is superseded")
+
+        forced.shell(block("users/root --endpoints", RUNBOOK))
+        for line in block("systemctl stop raftkv", RUNBOOK).splitlines():
+            for server in servers:
+                if server.name in line.partition("#")[2].split():
+                    server.shell(line)
+        for server in servers:
+            server.wait_serving()
+            keys = server.shell(f"{RAFTCTL} --endpoints {server.client_url} get '' --prefix --keys-only")
+            assert keys.split() == ["old-side"]
+        assert "forced-side" in forced.shell("raftctl get --from other.db forced-side")

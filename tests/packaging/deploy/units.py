@@ -15,6 +15,7 @@ from tests.support.programs.installation import PIP, pins, run
 SYSTEMD = Path("/lib/systemd/systemd")
 PYTHON = Path("/usr/bin/python3")
 GUIDE = (ROOT / "docs/guides/systemd.md").read_text()
+RUNBOOK = (ROOT / "docs/guides/runbook.md").read_text()
 SETTINGS = "/etc/raftkv/raftkv.env"
 SECONDS = 240
 """Time within which a machine must reach an expected state."""
@@ -29,9 +30,9 @@ _MASKED = """
 """Units that would act on the host's kernel, or that the test does not need."""
 
 
-def block(containing: str) -> str:
-    """Return the only code block of the guide that contains a text."""
-    (found,) = (one for one in re.findall(r"^```\w*\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL) if containing in one)
+def block(containing: str, page: str = GUIDE) -> str:
+    """Return the only code block of a page that contains a text."""
+    (found,) = (one for one in re.findall(r"^```\w*\n(.*?)^```$", page, re.MULTILINE | re.DOTALL) if containing in one)
     return str(found)
 
 

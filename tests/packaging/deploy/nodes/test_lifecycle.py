@@ -27,9 +27,9 @@ OUTAGE_SECONDS = 5.0
 """Time without an acknowledged write that counts as an outage. It is the default timeout of etcdctl."""
 
 
-def commands(heading: str, index: int = 0) -> str:
-    """Return a block of shell commands from a section of the guide."""
-    section = re.split(r"^#+ ", GUIDE.read_text().partition(f"# {heading}\n")[2], flags=re.MULTILINE)[0]
+def commands(heading: str, index: int = 0, page: Path = GUIDE) -> str:
+    """Return a block of shell commands from a section of a page."""
+    section = re.split(r"^#+ ", page.read_text().partition(f"# {heading}\n")[2], flags=re.MULTILINE)[0]
     block: str = re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)[index]
     return block
 
@@ -340,3 +340,23 @@ def test_restoring_again_and_again(new_release: contextlib.AbstractContextManage
         release.values["backup"] = {}
         release.run(remove, commands("From a snapshot file", 1))
         check("the same file in each volume", 3)
+
+
+def test_the_runbook_returns_to_a_superseded_side(new_release: contextlib.AbstractContextManager[Release]) -> None:
+    with new_release as release:
+        space, maintenance = release.space, commands("Maintenance")
+        release.run(INSTALL, ROLLOUT)
+        release.raftctl("put", "old-side", "")
+        force = """raftkv --data-dir /data/raftkv --force-new-cluster &
+            until raftctl --endpoints localhost:2379 put forced-side ""; do sleep 1; done; kill $!; wait"""
+        release.run(maintenance, f"kubectl exec raftkv-0 -- sh -c '{force}'")
+        # The rollout would never finish, because superseded members are not ready.
+        release.run(*maintenance.replace(" --set maintenance=true", "").splitlines()[:2])
+        for pod in ("raftkv-1", "raftkv-2"):
+            until(lambda pod=pod: "is superseded" in space.attempt("logs", pod).stdout, pod, SECONDS, pause=1)
+        space.wait_ready("raftkv-0")
+
+        release.run(commands("Return to a superseded side", 2, ROOT / "docs/guides/runbook.md"))
+        release.check_voters(3)
+        assert release.raftctl("get", "", "--prefix", "--keys-only").split() == ["old-side"]
+        assert b"forced-side" in (release.directory / "other.db").read_bytes()
