@@ -43,7 +43,7 @@ class Standing:
         self._listeners: list[Callable[[], None]] = []
         self._found: list[Successor] = []
         self.successor: Successor | None = None
-        """The first one found that no later member list has made void. None: this member is not superseded."""
+        """The history that supersedes this one; None if none does. Of several, the first that was found."""
         self._strangers: set[NodeId] = set()
 
     def subscribe(self, listener: Callable[[], None]) -> None:

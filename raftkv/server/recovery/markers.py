@@ -62,7 +62,7 @@ def _write(disk: Disk, directory: str, name: str, text: str) -> None:
 
 
 def write_successor(disk: Disk, data_dir: DataDir, history: str, successor: Successor | None) -> None:
-    """Durably record what supersedes this member. At most one such marker file exists at any time.
+    """Durably record what supersedes this member, in one marker file.
 
     Args:
         disk: the file system.
@@ -72,13 +72,13 @@ def write_successor(disk: Disk, data_dir: DataDir, history: str, successor: Succ
     """
     wanted = successor and f"superseded-{history}.{successor.history}.{successor.url:016x}.{successor.listed_at}"
     names = [*filter(_SUPERSEDED.fullmatch, disk.list(data_dir.wal))]
+    if wanted and wanted not in names:
+        _write(disk, data_dir.wal, wanted, "read docs/guides/runbook.md#two-histories before you remove this file")
     for name in names:
         if name != wanted:
             disk.remove(os.path.join(data_dir.wal, name))
     # This also covers a file that a killed process has created, but not made durable.
     disk.sync_directory(data_dir.wal)
-    if wanted and wanted not in names:
-        _write(disk, data_dir.wal, wanted, "read docs/guides/runbook.md#two-histories before you remove this file")
 
 
 def read_successor(disk: Disk, data_dir: DataDir, history: str) -> Successor | None:

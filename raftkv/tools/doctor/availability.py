@@ -51,11 +51,6 @@ def _add(one: MemberFacts) -> str:
     return f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}"
 
 
-def _has_rivals(facts: Facts) -> bool:
-    """Return whether another history is known. A member that is started or restored may then split the cluster."""
-    return bool(facts.strangers) or any(one.seen.superseded_by or one.seen.refused for one in facts.members)
-
-
 def quorum(facts: Facts) -> Iterator[Finding]:
     """Report a cluster that cannot commit writes."""
     # Superseded members refuse reads, whether or not they have a quorum.
@@ -79,12 +74,15 @@ def quorum(facts: Facts) -> Iterator[Finding]:
     bring_back = Remedy.BRING_BACK_DATA if lacks_data_for_quorum(facts) else Remedy.BRING_BACK_QUORUM
     indexes = {one.seen.endpoint: one.seen.status.raft_applied_index for one in facts.members if one.seen.status}
     newest = max(indexes, key=indexes.__getitem__, default="ENDPOINT")
-    advice = advise(bring_back, Remedy.RESTORE_NEWEST)
-    commands = [f"raftctl snapshot save rescue.db --endpoints {newest}", "raftctl snapshot restore --help"]
-    if _has_rivals(facts):
-        advice, commands = advise(Remedy.CHOOSE_HISTORY), []
-    summary = "The cluster has no quorum: writes and linearizable reads fail."
-    yield Finding("critical", "no-quorum", [], summary, evidence, advice, commands)
+    yield Finding(
+        "critical",
+        "no-quorum",
+        [],
+        "The cluster has no quorum: writes and linearizable reads fail.",
+        evidence,
+        advise(bring_back, Remedy.RESTORE_NEWEST),
+        [f"raftctl snapshot save rescue.db --endpoints {newest}", "raftctl snapshot restore --help"],
+    )
 
 
 def silent_members(facts: Facts) -> Iterator[Finding]:
@@ -135,9 +133,7 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         else:
             code, summary = "down", f"{name} is down."
             remedy = Remedy.START_AGAIN
-        if _has_rivals(facts):
-            yield Finding("warning", code, [name], summary, evidence, advise(Remedy.CHOOSE_HISTORY))
-        elif has_quorum(facts):
+        if has_quorum(facts):
             advice = advise(remedy, Remedy.REPLACE_LOST)
             yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), _add(one)])
         else:

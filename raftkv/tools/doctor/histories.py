@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from raftkv.tools.doctor.facts import Facts, MemberFacts, Observation
 from raftkv.tools.doctor.remedies import Remedy, advise
@@ -29,6 +30,16 @@ def separate_strangers(facts: Facts, observed: Sequence[Observation]) -> None:
             is_stranger = one.member.id in refused and not one.seen.responds and not facts.listeners(one)
         if is_stranger:
             facts.members[place] = MemberFacts(one.member, Observation(one.seen.endpoint, is_stranger=True))
+
+
+def without_splitting(facts: Facts, finding: Finding) -> Finding:
+    """Return a finding without its advice to start or restore members, if that could let two histories serve."""
+    starts = finding.code in ("no-quorum", "down", "unresponsive", "not-started")
+    if starts or (finding.code, finding.severity) == ("recovering", "critical"):
+        observed = [one.seen for one in facts.members]
+        if facts.strangers or any(seen.superseded_by or seen.refused or seen.displaced for seen in observed):
+            return replace(finding, advice=advise(Remedy.CHOOSE_HISTORY), commands=[])
+    return finding
 
 
 def _superseded(facts: Facts) -> list[Observation]:

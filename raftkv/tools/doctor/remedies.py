@@ -58,10 +58,11 @@ class Remedy(Enum):
         "save a snapshot of the superseded one, and stop its members."
     )
     KEEP_SUPERSEDED_HISTORY = (
-        "To return to the superseded side, save the data of every other side, stop all members of all sides, and wipe "
-        "the other sides. Only then remove member/wal/superseded-* on each remaining member, and start those."
+        "To return to the superseded side, save a snapshot of every other side, stop all members of all sides, and "
+        "wipe the other sides. Only then remove member/wal/superseded-* on each remaining member, and start those "
+        "(docs/guides/runbook.md#return-to-a-superseded-side)."
     )
-    CHOOSE_HISTORY = "Decide first which history to keep. Start or resume only the members that have its data."
+    CHOOSE_HISTORY = "Decide first which history to keep. Start or resume only the members of that history."
     ADD_STRANGERS = (
         "To reuse one, move `member` out of its data directory, remove it if it is still listed, and add it again."
     )

@@ -71,6 +71,7 @@ RULES = (
 def judge(facts: Facts) -> Report:
     """Apply all rules or, if the cluster refuses the client, those that can explain that."""
     findings = [found for rule in (certificates.RULES if facts.refused else RULES) for found in rule(facts)]
+    findings = [histories.without_splitting(facts, one) for one in findings]
     findings = sorted(certificates.without_effects(facts, findings), key=lambda one: SEVERITIES.index(one.severity))
     problems = [one for one in findings if one.severity != "note"]
     voters = availability.voters(facts)

@@ -263,3 +263,5 @@ def test_the_runbook_returns_to_a_superseded_side(tmp_path: Path) -> None:
             keys = server.shell(f"{RAFTCTL} --endpoints {server.client_url} get '' --prefix --keys-only")
             assert keys.split() == ["old-side"]
         assert "forced-side" in forced.shell("raftctl get --from other.db forced-side")
+        forced.shell("raftctl snapshot salvage /var/lib/raftkv/discarded salvaged.db --assume-committed")
+        assert "forced-side" in forced.shell("raftctl get --from salvaged.db forced-side")

@@ -249,7 +249,7 @@ def test_a_forced_member_without_a_leader_supersedes_its_old_majority(tmp_path: 
 
 
 def test_a_drill_on_other_addresses_does_not_stop_production(tmp_path: Path) -> None:
-    """Production is a forced member. The drill restores its data with its first flags, and so calls its URL."""
+    """Production is a forced member. The drill has its data and its member list, and so calls its URL."""
     with cluster(tmp_path, 3, *FAST) as running:
         production, *drill = running.members
         write(running)
@@ -257,6 +257,7 @@ def test_a_drill_on_other_addresses_does_not_stop_production(tmp_path: Path) -> 
         force(running, production)
         run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {production.endpoint}")
         production.stop()
+        # Production has removed these two, so their addresses are not its own.
         for member in drill:
             restore(running, member, tmp_path / "saved.db", list(member.arguments))
             member.start()

@@ -313,7 +313,10 @@ def test_a_member_with_the_data_of_another_history_is_not_to_be_started(world: H
 
 
 @pytest.mark.parametrize("error", ["connection refused", NO_RESPONSE])
-@pytest.mark.parametrize("sign", ['raftkv_superseded_by{id="forced-1"}', 'raftkv_strangers{member="9"}', "stranger"])
+@pytest.mark.parametrize(
+    "sign",
+    ['raftkv_superseded_by{id="forced-1"}', 'raftkv_strangers{member="9"}', 'raftkv_displaced{member="2"}', "stranger"],
+)
 def test_nothing_is_to_be_started_or_restored_beside_another_history(
     world: HealthyCluster, sign: str, error: str
 ) -> None:
@@ -326,7 +329,9 @@ def test_nothing_is_to_be_started_or_restored_beside_another_history(
     else:
         world.metric(1, sign, 1)
         world.kill(2)
-    findings = [one for one in judge(world.facts()).findings if one.code not in ("superseded", "strangers")]
+    findings = [
+        one for one in judge(world.facts()).findings if one.code not in ("superseded", "strangers", "displaced")
+    ]
     assert {one.advice for one in findings if one.severity != "note"} == {Remedy.CHOOSE_HISTORY.value}
 
 
