@@ -205,6 +205,12 @@ class Handshake(asyncio.Protocol):
             self.scheduled = True
             self._handshakes.schedule(self)
 
+    def eof_received(self) -> bool:
+        """Stay open for a step that may find a request. It resumes reading, which reports the end again."""
+        assert self._socket is not None
+        self._socket.pause_reading()
+        return self.scheduled and self._tls is not None
+
     def step(self) -> int:
         """Process the received data, and return how many microseconds that took."""
         began = time.perf_counter()

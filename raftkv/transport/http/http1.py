@@ -96,8 +96,13 @@ class Http1(asyncio.Protocol):
                 self._process()
             self._update_reading()
 
-    def eof_received(self) -> None:
-        """Let the transport close: a client that closes its half has disconnected."""
+    def eof_received(self) -> bool:
+        """Return whether to stay open, to answer a complete GET or HEAD. Other requests may never end by themselves."""
+        stays = self._is_open() and (self._deferred or (self.request_ended and self.request.method in ("GET", "HEAD")))
+        if stays:
+            # The transport reports the end again when reading resumes.
+            self._transport.pause_reading()
+        return stays
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._closed = self._lost = True

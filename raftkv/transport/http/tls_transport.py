@@ -41,7 +41,7 @@ class TlsTransport(asyncio.Protocol):
         self._protocol: asyncio.Protocol | None = None
         self.flights = 0
         """Number of times that the server has answered the client during the handshake."""
-        self._closing = False
+        self._closing = self._close_notified = False
         self._lingering_close: LingeringClose | None = None
 
     def handshake(self, data: bytes) -> bool:
@@ -87,11 +87,11 @@ class TlsTransport(asyncio.Protocol):
         if self._closing:
             return
         records: list[bytes] = []
-        ended = False
         try:
             # The buffer never shrinks, so it gets a large read in parts.
             for start in range(0, len(data) or 1, RECORD_BYTES):
-                ended = ended or self._decrypt(data[start : start + RECORD_BYTES], records)
+                if not self._close_notified:
+                    self._close_notified = self._decrypt(data[start : start + RECORD_BYTES], records)
         except ssl.SSLError as error:
             self._fail(str(error))
             return
@@ -104,7 +104,7 @@ class TlsTransport(asyncio.Protocol):
         plaintext = b"".join(records)
         if plaintext and self._protocol is not None:
             self._protocol.data_received(plaintext)
-        if ended:
+        if self._close_notified and not self._stays_open():
             self._send_close_notify()
             self._socket.close()
 
@@ -122,9 +122,13 @@ class TlsTransport(asyncio.Protocol):
             pass
         return False
 
-    def eof_received(self) -> None:
-        """Let the socket close: a client that closes its half has disconnected."""
-        self._closing = True
+    def _stays_open(self) -> bool:
+        return not self._closing and self._protocol is not None and bool(self._protocol.eof_received())
+
+    def eof_received(self) -> bool:
+        """Return whether the protocol still has something to send."""
+        self._closing = not self._stays_open()
+        return not self._closing
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._closing = True
@@ -191,6 +195,9 @@ class TlsTransport(asyncio.Protocol):
     def resume_reading(self) -> None:
         if not self._closing:
             self._socket.resume_reading()
+            if self._close_notified:
+                # Report the end again, as a socket does.
+                asyncio.get_running_loop().call_soon(self.data_received, b"")
 
     def get_write_buffer_size(self) -> int:
         return self._socket.get_write_buffer_size()

@@ -96,3 +96,19 @@ async def test_the_data_that_waits_for_a_step_is_limited(tmp_path: Path) -> None
     started.step()
     assert started.connected
     assert started.socket.reading
+
+
+@pytest.mark.parametrize("finished", [False, True])
+async def test_a_half_closed_connection_stays_only_if_its_last_flight_waits(tmp_path: Path, finished: bool) -> None:
+    """A complete request may have arrived with that flight."""
+    dial = Dial(tmp_path)
+    dial.send(dial.next_flight())
+    dial.step()
+    if finished:
+        dial.send(dial.next_flight())
+    assert dial.handshake.eof_received() is finished
+    if finished:
+        assert not dial.socket.reading
+        dial.step()
+        assert dial.connected
+        assert dial.socket.reading
