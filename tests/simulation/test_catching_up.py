@@ -438,6 +438,27 @@ def test_a_member_that_learns_of_its_removal_refuses_the_calls_that_wait() -> No
                 one.result(pb.RangeResponse)
 
 
+def test_a_removed_member_lets_go_repeat_a_write_without_a_pause(cluster: SimulatedCluster) -> None:
+    """That includes a write that already waits there."""
+    stop(cluster)
+    cut_off(cluster)
+    cluster.start(0)
+    for _ in range(100):
+        write = Call(cluster, PUT, pb.PutRequest(key=b"key"), GO)
+        if not cluster.run_until(lambda: not write.waits, LONG_SECONDS):  # noqa: B023
+            break
+    assert write.waits
+    process = cluster.process(0)
+    process.loop.run_in(lambda: process._current.withhold_data("removed", refuse_all=True))
+    connection = ClientConnection(cluster.caller(-1), 0)
+    connection.write(b"")
+    for _ in range(20):
+        cluster.run_for(0.5)
+        assert write.status == (Code.UNAVAILABLE, GO_RETRY_MESSAGE)
+        write = Call(cluster, PUT, pb.PutRequest(key=b"key"), GO)
+    assert not connection.is_ready
+
+
 def test_calls_that_have_reached_a_replica_end_with_it(cluster: SimulatedCluster) -> None:
     """They would keep its store in memory, and might never be answered."""
     watch = Call(cluster, WATCH, NEW_WATCH)

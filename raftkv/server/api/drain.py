@@ -133,6 +133,9 @@ class ClientDrain:
             return partial(self._refuse, errors.NoLeader.TEXT, 0)
         if may_wait and returns > HOLD_AFTER_RETURNS and now - began > HOLD_AFTER_SECONDS:
             return None
+        if not (may_wait or self.outage):
+            # Only an operator ends this state, so pauses would delay identical calls for as long as the member runs.
+            returns = 0
         # The client repeats a read after any UNAVAILABLE, so its error can give the reason.
         text = advice if path == RANGE else GO_RETRY_MESSAGE
         return partial(self._refuse, text, _pause_seconds(returns, (context.deadline or math.inf) - now))

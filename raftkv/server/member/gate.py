@@ -55,7 +55,7 @@ class ClientGate:
     Invariants:
     1. Every call passes `_check`, unless the member serves all calls.
     2. `Context.waits` is set from the arrival of a call that has to wait, until the call reaches a replica.
-    3. New connections do not look ready to gRPC while calls would have to wait.
+    3. New connections do not look ready to gRPC unless the member serves all calls.
     """
 
     def __init__(
@@ -169,7 +169,7 @@ class ClientGate:
         serves = self._serves_all = self._replica is not None and current.caught_up.is_set()
         if not self._closed and current.state is not State.STOPPED:
             prefaces = self._load.prefaces
-            (prefaces.release if serves or current.refuses_all else prefaces.withhold)()
+            (prefaces.release if serves else prefaces.withhold)()
         has_peers = self._replica is not None and len(self._replica.state.membership.peers) > 1
         unrecorded = Outage.AUDIT_LOG if current.audit_log_blocked and has_peers else None
         self.drain.follow(current.outage or unrecorded, has_data=serves)
@@ -205,7 +205,7 @@ class ClientGate:
         if before is None:
             self._check_may_wait(path)
             self._check_memory(context)
-            before = partial(self._wait, path, context)
+            before = partial(self._wait, path, request, context)
         context.waits = True
         return before
 
@@ -234,9 +234,11 @@ class ClientGate:
             self._load.memory.refused_calls += 1
             raise Overloaded(f"calls are waiting, because {self.reason}")
 
-    async def _wait(self, path: str, context: Context) -> None:
+    async def _wait(self, path: str, request: bytes | Requests, context: Context) -> None:
         """Wait until the replica serves a call. Raise StatusError if the member is removed or stops before that."""
         while not self._is_served(path):
+            if self._current.refuses_all and (refusal := self._refusal(path, request, context)):
+                await refusal()
             self._check_may_wait(path)
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters[waiter] = None

@@ -77,7 +77,8 @@ _ABSENCES = {
     State.SUPERSEDED: "this member is superseded by another history of its cluster: run `raftctl doctor`",
     State.REPAIRING: "this member is being repaired",
     State.REJOINING: "this member is rejoining",
-    State.WAITING: "this member is waiting to be added to its cluster",
+    State.WAITING: "this member is waiting to be added to its cluster "
+    "(to save any old data, stop it and run `raftctl snapshot salvage`)",
     State.STOPPED: "this member has stopped",
 }
 _GOALS = {State.RESTORING: "to restore", State.REJOINING: "to rejoin", State.WAITING: "to be added"}

@@ -24,15 +24,23 @@ class Puts:
     count: int = 0
     failures: list[tuple[float, str]] = field(default_factory=list)
     """When each failed put began, in seconds since the epoch, and its error."""
+    longest_seconds: float = 0.0
 
 
 @contextlib.contextmanager
 def steady_puts(
-    urls: Sequence[str], rate: int, *, ca: Path | None = None, streams: bool = False, timeout: float = TIMEOUT_SECONDS
+    urls: Sequence[str],
+    rate: int,
+    *,
+    ca: Path | None = None,
+    streams: bool = False,
+    reads: bool = False,
+    timeout: float = TIMEOUT_SECONDS,
 ) -> Iterator[Puts]:
     """Send `rate` puts per second during the `with` block. The result is filled in when the last one has ended.
 
-    With `streams`, the client also keeps a watch and a lease on each endpoint. `timeout` is in seconds.
+    With `streams`, the client also keeps a watch and a lease on each endpoint. With `reads`, each put begins with a
+    get of the same key as all others. `timeout` is in seconds; 0: no deadline.
 
     Raises:
         CheckFailed: the client could not connect, or lost an event, a watch or a lease.
@@ -43,6 +51,7 @@ def steady_puts(
         str(build_program(STEADY)),
         *(f"-{name}={value}" for name, value in flags.items()),
         f"-streams={streams}",
+        f"-reads={reads}",
     ]
     pipe, puts = subprocess.PIPE, Puts()
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
@@ -58,3 +67,4 @@ def steady_puts(
         raise CheckFailed(problem)
     found = json.loads(output)
     puts.count, puts.failures = found["puts"], [(one["began"], one["error"]) for one in found["failures"]]
+    puts.longest_seconds = found["longest"]

@@ -31,7 +31,8 @@ var (
 	endpoints = flag.String("endpoints", "http://127.0.0.1:2379", "client URLs, separated by commas")
 	caFile    = flag.String("cacert", "", "CA bundle (PEM) used to verify https:// endpoints")
 	rate      = flag.Int("rate", 30, "puts per second")
-	timeout   = flag.Duration("timeout", 5*time.Second, "timeout of a put")
+	timeout   = flag.Duration("timeout", 5*time.Second, "timeout of a put; 0: no deadline")
+	reads     = flag.Bool("reads", false, "get the same key before each put, within the put's timeout")
 	streams   = flag.Bool("streams", false, "keep a watch and a lease on each endpoint, and fail if one is lost")
 )
 
@@ -43,6 +44,7 @@ type failure struct {
 type result struct {
 	Puts     int       `json:"puts"`
 	Failures []failure `json:"failures"`
+	Longest  float64   `json:"longest"` // seconds
 }
 
 func must[T any](value T, err error) T {
@@ -126,6 +128,22 @@ func keepLeases(client *clientv3.Client, count int) {
 	}
 }
 
+func put(client *clientv3.Client, key string) error {
+	ctx := context.Background()
+	if *timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, *timeout)
+		defer cancel()
+	}
+	if *reads {
+		if _, err := client.Get(ctx, lastKey); err != nil {
+			return err
+		}
+	}
+	_, err := client.Put(ctx, key, "value")
+	return err
+}
+
 // write starts each put on schedule, however many earlier ones are still waiting.
 func write(client *clientv3.Client) result {
 	stop, cancel := context.WithCancel(context.Background())
@@ -140,11 +158,11 @@ func write(client *clientv3.Client) result {
 		time.Sleep(time.Until(start.Add(time.Duration(found.Puts) * time.Second / time.Duration(*rate))))
 		key, began := fmt.Sprint(prefix, found.Puts), time.Now()
 		puts.Go(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), *timeout)
-			defer cancel()
-			if _, err := client.Put(ctx, key, "value"); err != nil {
-				lock.Lock()
-				defer lock.Unlock()
+			err := put(client, key)
+			lock.Lock()
+			defer lock.Unlock()
+			found.Longest = max(found.Longest, time.Since(began).Seconds())
+			if err != nil {
 				found.Failures = append(found.Failures, failure{float64(began.UnixMicro()) / 1e6, err.Error()})
 			}
 		})
