@@ -15,6 +15,7 @@ from raftkv.testing import MemberGroup
 from tests.support.load.cpu_time import process_cpu_seconds
 from tests.support.load.errors import CheckFailed
 from tests.support.load.tls import certificates, member_flags
+from tests.support.programs.control_plane import STORE_FLAGS
 
 Figures = dict[str, float]
 
@@ -83,7 +84,7 @@ class Members:
 def running(contender: Contender, endpoints: str, directory: Path) -> Iterator[Members]:
     """Run three members with mutual TLS on all ports. `endpoints` is "all" or "follower"."""
     ca, certificate, key = (certificates() / name for name in ("ca.crt", "tls.crt", "tls.key"))
-    flags = [*member_flags(), "--client-cert-auth", f"--trusted-ca-file={ca}", "--watch-progress-notify-interval=5s"]
+    flags = [*member_flags(), "--client-cert-auth", f"--trusted-ca-file={ca}", *STORE_FLAGS]
     tls = ClientTls(ca=ca, certificate=certificate, key=key)
     with contextlib.ExitStack() as stack:
         group = stack.enter_context(

@@ -183,6 +183,7 @@ class Mirror:
             while True:
                 self._keep_leases()
                 if not watch.wait(ROUND_SECONDS):
+                    watch.request_progress()
                     continue
                 batch = watch.next_batch()
                 for revision, events in groupby(batch.events, key=lambda event: event.revision):
@@ -200,7 +201,7 @@ class Mirror:
 
     def _watch(self, stack: contextlib.ExitStack, revision: int) -> Watch[bytes]:
         # Progress notifications advance the position of a mirror whose keys do not change. Otherwise a compaction
-        # would overtake it, and it could not resume.
+        # would overtake it, and it could not resume. `run` also requests them, because periodic ones are rare.
         keys = self._all_keys
         watch = self._source.watch(keys.key, keys.range_end, start_revision=revision, progress_notify=True)
         return stack.enter_context(watch)

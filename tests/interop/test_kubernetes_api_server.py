@@ -22,7 +22,7 @@ from tests.support.builders.registry import check_objects
 from tests.support.builders.restoring import raftctl, restore_flags
 from tests.support.certificates import Authority
 from tests.support.folders import manage, sole_member
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.kubernetes import AMBIGUOUS_TEXTS, PREFIX, ApiServer, Object, Release, newest, packaged
 from tests.support.programs.processes import START_SECONDS, Cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS
@@ -60,7 +60,12 @@ class Kubernetes:
         certificate, key = certificates.issue("member")
         tls = ("--cert-file", str(certificate), "--key-file", str(key), "--trusted-ca-file", str(certificates.file))
         self.cluster = Cluster(
-            directory, 3, *tls, *TIMING, tls=ClientTls(ca=certificates.file, certificate=certificate, key=key)
+            directory,
+            3,
+            *tls,
+            *TIMING,
+            *STORE_FLAGS,
+            tls=ClientTls(ca=certificates.file, certificate=certificate, key=key),
         )
         endpoints = ",".join(f"https://{member.endpoint}" for member in self.cluster.members)
         self.cached = ApiServer(directory / "cached", certificates, endpoints, release=release)
@@ -100,7 +105,7 @@ def server(kubernetes: Kubernetes, request: pytest.FixtureRequest) -> ApiServer:
 
 
 def test_kube_apiserver_works_with_generated_credentials(tmp_path: Path) -> None:
-    with sole_member(tmp_path) as root:
+    with sole_member(tmp_path, *STORE_FLAGS) as root:
         assert manage(tmp_path, "grant", "kubernetes", "--root").status == 0
         files = {"cafile": "ca.crt", "certfile": "tls.crt", "keyfile": "tls.key"}
         flags = [f"--etcd-{flag}={tmp_path}/users/kubernetes/{name}" for flag, name in files.items()]

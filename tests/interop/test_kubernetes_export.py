@@ -11,7 +11,7 @@ from raftkv.client import Client
 from tests.support.builders.registry import check_objects
 from tests.support.builders.sample_registry import PASSWORD, SAMPLE, create_application
 from tests.support.programs import zygote
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, etcdctl
@@ -53,7 +53,8 @@ def test_the_registry_of_an_api_server_goes_there_and_back(
 ) -> None:
     with contextlib.ExitStack() as stack:
         first, second, third = (
-            stack.enter_context(serve(kind, tmp_path / str(number))) for number, kind in enumerate((home, other, home))
+            stack.enter_context(serve(kind, tmp_path / str(number), flags=STORE_FLAGS))
+            for number, kind in enumerate((home, other, home))
         )
         plane = ControlPlane(tmp_path / "kubernetes", first)
         objects = ("--namespace=shop", "deployments,services,configmaps,secrets,events")

@@ -14,7 +14,7 @@ from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.builders.registry import check_objects, provider, write_configuration
 from tests.support.programs import zygote
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, Result
 from tests.support.programs.servers import KINDS, serve
@@ -107,7 +107,7 @@ class Cluster:
 
 @contextlib.contextmanager
 def stored_in(kind: str, directory: Path) -> Iterator[Cluster]:
-    with serve(kind, directory) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+    with serve(kind, directory, flags=STORE_FLAGS) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
         yield Cluster(endpoint, client, ControlPlane(directory / "kubernetes", endpoint))
 
 

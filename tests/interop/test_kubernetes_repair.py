@@ -16,7 +16,7 @@ from raftkv.testing import until
 from tests.support.builders.registry import check_objects
 from tests.support.builders.sample_registry import create_application
 from tests.support.paths import ROOT
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
 from tests.support.programs.servers import KINDS, serve
@@ -148,7 +148,7 @@ class Namespace:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_repairs_of_single_objects(tmp_path: Path, kind: str) -> None:
-    with serve(kind, tmp_path) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+    with serve(kind, tmp_path, flags=STORE_FLAGS) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
         plane = ControlPlane(tmp_path / "kubernetes", endpoint)
         shop, stage = (Namespace(plane, name, tmp_path, endpoint) for name in ("shop", "stage"))
         with plane.api_server(), plane.controller_manager():
@@ -218,8 +218,9 @@ def test_the_repairs_of_single_objects(tmp_path: Path, kind: str) -> None:
 def test_a_deleted_namespace_comes_back(tmp_path: Path, kind: str) -> None:
     wait, from_history, from_archive, check = BLOCKS["Bring back a deleted namespace"]
     url = f"file://{tmp_path}/archive"
+    backup = ("--backup-url", url) if kind == "raftkv" else ()
     with (
-        serve(kind, tmp_path, flags=("--backup-url", url) if kind == "raftkv" else ()) as endpoint,
+        serve(kind, tmp_path, flags=(*STORE_FLAGS, *backup)) as endpoint,
         Client(endpoint, timeout=CALL_SECONDS) as client,
     ):
         plane = ControlPlane(tmp_path / "kubernetes", endpoint)

@@ -136,7 +136,7 @@ def test_the_last_of_several_changes_of_a_key_in_one_revision_is_copied(
 
 def test_a_mirror_can_be_resumed_after_a_compaction_even_if_its_keys_did_not_change(tmp_path: Path) -> None:
     with (
-        serve("raftkv", tmp_path / "source", flags=("--watch-progress-notify-interval", "100ms")) as here,
+        serve("raftkv", tmp_path / "source") as here,
         serve("raftkv", tmp_path / "destination") as there,
         Client(here) as ours,
         Client(there) as theirs,

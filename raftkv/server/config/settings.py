@@ -164,7 +164,7 @@ class Config:
         (), "Web origins that may use the client port from a browser, such as https://app.example; *: all."
     )
     watch_progress_notify_interval_seconds: float = _setting(
-        5.0, "Interval of progress notifications for idle watchers that ask for them; at least 100ms.", shown="5s"
+        600.0, "Interval of progress notifications for idle watchers that ask for them; at least 100ms.", shown="10m"
     )
     backup_url: str = _setting(
         "",

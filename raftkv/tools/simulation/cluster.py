@@ -117,6 +117,7 @@ class SimulatedCluster:
             initial_corrupt_check=options.repairs,
             corrupt_check_time_seconds=options.check_seconds if options.repairs else 0.0,
             scrub_interval_seconds=options.scan_seconds if options.repairs else 0.0,
+            watch_progress_notify_interval_seconds=5.0,
             snapshot_count=options.snapshot_count,
             snapshot_catchup_entries=options.catch_up_entries,
         )

@@ -29,7 +29,7 @@ from tests.packaging.deploy.chart import (
     the,
 )
 from tests.support.folders import prepare
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.go_programs import module
 from tests.support.programs.processes import START_SECONDS
 from tests.support.programs.servers import serve
@@ -158,7 +158,7 @@ def test_the_chart_passes_lint_with_the_values_of_the_guide() -> None:
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     """An API server whose namespace for the chart enforces the restricted Pod Security Standard."""
-    with serve("raftkv", tmp_path_factory.mktemp("store")) as endpoints:
+    with serve("raftkv", tmp_path_factory.mktemp("store"), flags=STORE_FLAGS) as endpoints:
         plane = ControlPlane(tmp_path_factory.mktemp("plane"), endpoints)
         with plane.api_server():
             labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}

@@ -21,7 +21,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import USER_AGENT
 from raftkv.testing import MemberProcess, until
 from tests.packaging.deploy.alert_rules import PROMTOOL, RULES, RULES_FILE, needs_prometheus
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster
 
 pytestmark = needs_prometheus
@@ -183,7 +183,7 @@ def test_drained_attempts_are_not_failures(tmp_path: Path) -> None:
 @pytest.mark.timeout(900)
 def test_a_healthy_kubernetes_cluster_raises_no_alert(tmp_path: Path) -> None:
     """The API server compacts every five seconds, which count as its usual five minutes."""
-    with cluster(tmp_path / "members", 3, *STABLE_LEADER) as three:
+    with cluster(tmp_path / "members", 3, *STABLE_LEADER, *STORE_FLAGS) as three:
         plane = ControlPlane(tmp_path / "plane", ",".join(member.endpoint for member in three.members))
         recording = Recording(tmp_path, three.members)
         with plane.api_server("--etcd-compaction-interval=5s"), plane.controller_manager():

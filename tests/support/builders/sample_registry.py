@@ -8,7 +8,7 @@ from pathlib import Path
 
 from raftkv.testing import until
 from tests.support.paths import ROOT
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import START_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
 from tests.support.programs.servers import serve
@@ -39,7 +39,7 @@ def create_application(plane: ControlPlane) -> None:
 
 def record(directory: Path) -> bytes:
     """Return the export of a new cluster with one application and the pod default/nginx. It has no nodes."""
-    with serve("etcd", directory) as endpoint:
+    with serve("etcd", directory, flags=STORE_FLAGS) as endpoint:
         plane = ControlPlane(directory / "kubernetes", endpoint)
         with plane.api_server(*_API_SERVER_FLAGS), plane.controller_manager():
             create_application(plane)

@@ -8,6 +8,7 @@ from typing import Any
 from raftkv.testing import until
 from tests.support.machines import Network
 from tests.support.paths import PYTHONPATH
+from tests.support.programs.control_plane import STORE_FLAGS
 from tests.support.programs.processes import START_SECONDS
 
 _HOSTS = {f"store-{number}": f"127.0.0.{number}" for number in (1, 2, 3)}
@@ -35,6 +36,7 @@ class Store:
                 *(f"--name={name}", f"--data-dir={self._path(name)}", f"--initial-cluster={members}"),
                 *(f"--{flag}-urls=http://{host}:2379" for flag in ("listen-client", "advertise-client")),
                 *(f"--{flag}-urls=http://{host}:2380" for flag in ("listen-peer", "initial-advertise-peer")),
+                *STORE_FLAGS,
             ]
             for name, host in _HOSTS.items()
         }

@@ -27,7 +27,7 @@ Encoded = tuple[int, bytes]
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
-    with cluster(tmp_path, 3) as running:
+    with cluster(tmp_path, 3, "--watch-progress-notify-interval=5s") as running:
         yield running
 
 
