@@ -1,4 +1,4 @@
-"""raftkv accepts every flag that etcd lists in its help."""
+"""raftkv accepts every flag that etcd lists in its help, and has the same defaults."""
 
 import re
 import shutil
@@ -6,9 +6,19 @@ import subprocess
 
 import pytest
 
-from raftkv.server.config.flags import parse
+from raftkv.server.config.flags import SETTINGS, parse
 from raftkv.server.config.settings import ConfigError
+from tests.support.paths import ROOT
 from tests.support.programs.etcd_programs import find, required
+
+UNLISTED = {
+    "enable-grpc-gateway": "true",
+    "max-concurrent-streams": str(2**32 - 1),
+    "snapshot-catchup-entries": "5000",
+}
+"""The defaults in etcd's source for which its help has no value."""
+DIFFERENT = {"cors", "corrupt-check-time", "data-dir", "initial-corrupt-check", "log-format", "log-outputs"}
+"""The flags with another default. docs/reference/compatibility.md gives the reason for each."""
 
 
 @pytest.mark.parametrize("program", [pytest.param(find("etcd"), marks=required), shutil.which("etcd")])
@@ -27,3 +37,18 @@ def test_every_flag_in_the_help_of_etcd_is_accepted(program: str | None) -> None
         except ConfigError as error:
             assert flag not in defaults, error
             assert "unknown flag" not in str(error), flag
+
+
+@required
+def test_a_default_differs_from_that_of_etcd_only_for_a_documented_reason() -> None:
+    text = subprocess.run([find("etcd"), "--help"], capture_output=True, text=True).stdout
+    theirs = {flag: value.strip("'") for flag, value in re.findall(r"^  --([a-z0-9-]+) ?(.*)", text, re.MULTILINE)}
+    (theirs["initial-corrupt-check"],) = re.findall(r"InitialCorruptCheck=.*default=(\w+)", text)
+    ours, different = parse([], {}), set()
+    for flag in theirs.keys() & SETTINGS.keys():
+        given = parse(["--advertise-client-urls=http://localhost:2379", f"--{flag}={(theirs | UNLISTED)[flag]}"], {})
+        if getattr(given, SETTINGS[flag].name) != getattr(ours, SETTINGS[flag].name):
+            different.add(flag)
+    assert different == DIFFERENT
+    rows = re.findall(r"^\| (.*default.*) \| .+ \|$", (ROOT / "docs/reference/compatibility.md").read_text(), re.M)
+    assert {flag for flag in SETTINGS if any(f"`--{flag}`" in row for row in rows)} == DIFFERENT
