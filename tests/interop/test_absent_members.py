@@ -44,7 +44,7 @@ def supersede(running: Cluster, member: Process, leader: Process, flags: str = "
     forced.arguments.append("--force-new-cluster")
     with leader.paused(), member.paused():
         forced.start()
-        until(lambda: forced.responds("/readyz"), "the forced member serves")
+        wait_log(forced, "ready to serve client requests", 2)
     for one in (leader, member):
         wait_log(one, "this member's history is superseded")
     return forced
@@ -89,8 +89,14 @@ def test_grpcio_leaves_the_member(tmp_path: Path, state: str, policy: str) -> No
         with reader([member, *running.others(member)], policy) as read:
             until(lambda: read() and 'grpc_code="OK",grpc_method="Range"' in get(member, "/metrics")[1], "it is used")
             ENTER[state](running, member, running.leader())
+            failures = 0
             for _ in range(30):
-                read()
+                try:
+                    read()
+                except grpc.RpcError:
+                    failures += 1
+            # One call may cross the GOAWAY of each member that has stopped serving.
+            assert failures <= (2 if state == "superseded" and policy == "round_robin" else 1)
 
 
 @pytest.mark.parametrize("state", ENTER)
