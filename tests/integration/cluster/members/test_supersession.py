@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.testing import until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get
@@ -335,7 +336,9 @@ def test_a_superseded_member_ends_its_streams_and_serves_only_operators(tmp_path
         until(lambda: member.responds("/livez"), "the member runs")
         assert not member.responds("/readyz")
         assert 'raftkv_member_state{state="superseded"} 1' in get(member, "/metrics")[1]
-        with grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
+        # Only a connection with the mark of raftkv's client becomes ready.
+        options = [("grpc.use_local_subchannel_pool", 1), ("grpc.absolute_max_metadata_size", OWN_HEADER_LIST_BYTES)]
+        with grpc.insecure_channel(member.endpoint, options) as channel:
             for path in ("KV/Range", "KV/Txn", "KV/Compact", "Lease/LeaseGrant", "Lease/LeaseKeepAlive", "Watch/Watch"):
                 with pytest.raises(grpc.RpcError, match="is superseded"):
                     list(channel.unary_stream(f"/etcdserverpb.{path}")(b"", timeout=CALL_SECONDS))
