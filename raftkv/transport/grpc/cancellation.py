@@ -44,9 +44,13 @@ class CancelScope:
         self._groups = (*self._groups, group)
         group[self] = None
 
+    def expire(self) -> None:
+        """End the call because its deadline has passed."""
+        self(deadline_exceeded())
+
     def expire_at(self, deadline: float) -> None:
         """End the call at a loop time (seconds) with a timer of its own, unless `close` is called earlier."""
-        self._timer = asyncio.get_running_loop().call_at(deadline, self, deadline_exceeded())
+        self._timer = asyncio.get_running_loop().call_at(deadline, self.expire)
 
     def close(self) -> None:
         """Ignore later reasons, and leave all groups. Safe to call twice."""
@@ -106,7 +110,7 @@ class Deadlines:
         scope.join(group)
 
     def _expire(self, slot: int) -> None:
-        self._scheduler.end_calls(list(self._groups.pop(slot)), lambda scope: scope(deadline_exceeded()))
+        self._scheduler.end_calls(list(self._groups.pop(slot)), lambda scope: scope.expire())
 
 
 def deadline_of(timeout: bytes) -> float:

@@ -142,6 +142,14 @@ class UnaryCall(CancelScope):
         else:
             self._wait(future, self._done)
 
+    def expire(self) -> None:
+        """End the call at its deadline, unless it is a write of etcd's Go client, which cancels the call itself.
+
+        If our clock is faster, that client gets DEADLINE_EXCEEDED before its own deadline, and then repeats any call.
+        """
+        if not (self.context.writes and b"client-api-version" in self.context.request.fields):
+            super().expire()
+
     def _wait(self, future: "asyncio.Future[Any]", then: "Callable[[asyncio.Future[Any]], None]") -> None:
         if self.context.deadline is not None:
             self._settings.deadlines.add(self.context.deadline, self)
