@@ -29,10 +29,9 @@ def stop_a_minority(cluster: SimulatedCluster) -> list[int]:
     voters, rng = cluster.invariants.voters, generator(cluster.options.seed, "bare-majority")
     numbers = [cluster.members[voter] for voter in voters if voter in cluster.members]
     intact = [number for number in numbers if has_data(cluster, number) and number not in cluster.unsound()]
-    recovering = {process.number for process in cluster.processes() if process.replica.node.recovering}
     rng.shuffle(intact)
     # Stop recovering members first, because a majority that includes one need not resume.
-    intact.sort(key=lambda number: number in recovering)
+    intact.sort(key=lambda number: cluster.machines[number].disk.torn_log)
     stopped = intact[len(voters) // 2 + 1 :]
     for number in stopped:
         cluster.kill(number, power=False)

@@ -174,7 +174,12 @@ def test_restore_from_does_not_use_up_a_later_force(sole: Deployment) -> None:
 @pytest.mark.plain_python("replaces a method")
 @pytest.mark.parametrize(
     ("mistake", "outcome", "text"),
-    [("", BeyondRepair, "is recovering"), ("lost", Violation, "^I50"), ("foreign", Violation, "^I51")],
+    [
+        ("", BeyondRepair, "is recovering"),
+        ("lost", Violation, "^I50"),
+        ("foreign", Violation, "^I51"),
+        ("recovering without a torn log", Violation, "^I53"),
+    ],
 )
 def test_a_deployment_beyond_repair_is_checked_for_lost_and_foreign_keys(
     sole: Deployment, mistake: str, outcome: type[Exception], text: str
@@ -189,6 +194,7 @@ def test_a_deployment_beyond_repair_is_checked_for_lost_and_foreign_keys(
     survivor, *others = sole.machines
     datacenter.stop(*others)
     survivor.process.replica.node.recovering = True
+    survivor.disk.torn_log = mistake != "recovering without a torn log"
     with pytest.raises(outcome, match=text):
         sole.check()
 
@@ -208,7 +214,7 @@ def test_a_deployment_beyond_repair_may_lack_all_logs_only_before_its_restore(so
         sole.service.write()
     survivor, *others = machines
     datacenter.stop(*others)
-    survivor.process.replica.node.recovering = True
+    survivor.process.replica.node.recovering = survivor.disk.torn_log = True
     # The survivor keeps running, so its log is lost only when the disks are read.
     outcome, text = (BeyondRepair, "is recovering") if history == "awaiting its restore" else (Violation, "^I50")
     with patch.object(stored, "read_log", return_value=None), pytest.raises(outcome, match=text):

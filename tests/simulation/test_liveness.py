@@ -1,6 +1,7 @@
 """When a simulated cluster may wait for an operator, and what is still checked then."""
 
 import contextlib
+import random
 from collections.abc import Callable, Iterator
 from unittest.mock import Mock
 
@@ -67,10 +68,30 @@ def test_only_the_loss_of_a_majority_is_an_excuse(simulation: Simulation) -> Non
 def test_recovering_members_are_an_excuse_only_while_another_voter_is_missing(simulation: Simulation) -> None:
     cluster = simulation.cluster
     for process in cluster.processes():
-        process.replica.node.recovering = True
+        process.machine.disk.torn_log = True
     assert not excuse(cluster)
     destroy_store(cluster, 0)
     assert "are recovering" in excuse(cluster)
+
+
+def test_what_members_believe_is_no_excuse(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    for process in cluster.processes():
+        process.replica.node.recovering = True
+    destroy_store(cluster, 0)
+    cluster.machines[1].starts, cluster.machines[1].rejoining = 0, True
+    assert not excuse(cluster)
+
+
+def test_a_torn_log_is_no_excuse_after_its_recovery(simulation: Simulation) -> None:
+    cluster, machine = simulation.cluster, simulation.cluster.machines[1]
+    cluster.kill(1, power=True)
+    simulation.nemesis._damage_tail(random.Random(1), 1)
+    cluster.start(1)
+    assert machine.disk.torn_log
+    cluster.run_for(5.0)
+    destroy_store(cluster, 0)
+    assert not excuse(cluster)
 
 
 def test_two_damaged_members_that_still_serve_are_no_excuse(simulation: Simulation) -> None:

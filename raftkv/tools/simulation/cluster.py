@@ -350,7 +350,7 @@ class SimulatedCluster:
         if self._is_retired(number):
             if number in self.in_service:
                 self.in_service.remove(number)
-        elif lost and not machine.starts and self._has_lost_a_known_peers_file():
+        elif lost and not machine.starts and self.has_lost_a_known_peers_file():
             # This member has never started, but a peer that lost its `known-peers` file must assume that it has. Enable
             # --auto-rejoin, as the error advises the operator.
             machine.config = replace(machine.config, auto_rejoin=True)
@@ -363,8 +363,9 @@ class SimulatedCluster:
         self.stops += 1
         self.kill(number, power=False)
 
-    def _has_lost_a_known_peers_file(self) -> bool:
-        return any(f"{one.data_dir.path}/{known_peers.FILE}" in one.disk.damaged for one in self.machines)
+    def has_lost_a_known_peers_file(self) -> bool:
+        """Return whether a fault has ever destroyed the file `known-peers` of a machine."""
+        return any(one.names_damage(f"{one.data_dir.path}/{known_peers.FILE} ") for one in self.machines)
 
     def _allows_another_repair(self, machine: Machine, error: BaseException | None) -> bool:
         """Clear the quarantine of a member that stopped because its state differed twice, as its operator would.

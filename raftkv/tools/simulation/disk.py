@@ -43,6 +43,8 @@ class Inode:
         self.cached = bytearray(size)
         self.durable = bytearray()
         self.dirty: set[int] = set()
+        self.incomplete = False
+        """Whether a write or a sync has failed halfway since the last successful sync."""
 
     def write(self, offset: int, data: bytes) -> None:
         """Write to the page cache, and mark the affected sectors as dirty."""
@@ -113,17 +115,23 @@ class FaultyFile:
         self._check()
         # A write that fails or is hit by a power failure may be partial.
         done = self._disk.rng.randrange(len(data) + 1)
-        self._disk.perform("write", self._path, lambda: self._inode.write(offset, data[:done]))
+        self._disk.perform("write", self._path, lambda: self._fail_write(offset, data[:done]))
         self._disk.allocate(offset + len(data) - len(self._inode.cached), self._path)
         self._inode.write(offset, data)
+
+    def _fail_write(self, offset: int, part: bytes) -> None:
+        self._inode.write(offset, part)
+        self._inode.incomplete = True
 
     def sync(self) -> None:
         self._check()
         self._disk.perform("sync", self._path, self._fail_sync)
         self._inode.write_back(self._inode.dirty)
         self._inode.dirty.clear()
+        self._inode.incomplete = False
 
     def _fail_sync(self) -> None:
+        self._inode.incomplete = True
         self._inode.write_back(self._disk.survivors(self._inode))
         self._inode.dirty.clear()
 
@@ -150,6 +158,11 @@ class FaultyDisk:
         self._boot_id = _digest(str(seed).encode())
         self.mishaps = 0
         """Number of power failures, and of changes to files by `flip` and `restore`."""
+        self.torn_log = False
+        """Whether a power failure has left part of a write in a log segment, or a fault has changed such a file.
+
+        The disk only sets this. Its user clears it when the log is whole again.
+        """
         self.cold = 0.0
         """Probability that a read would have to wait for the disk."""
         self.outage: DiskOutage | None = None
@@ -286,15 +299,19 @@ class FaultyDisk:
                 _apply(change, self._durable)
         self._changes.clear()
         self._cached = dict(self._durable)
-        for inode in self._cached.values():
+        for path, inode in self._cached.items():
             if inode.dirty or self.rng.random() < 0.5:
-                inode.write_back(self.survivors(inode))
+                inode.write_back(survivors := self.survivors(inode))
+                inode.incomplete |= 0 < len(survivors) < len(inode.dirty)
+            if inode.incomplete:
+                self._tear(path)
             inode.dirty.clear()
             inode.cached = bytearray(inode.durable)
 
     def flip(self, path: str, offset: int, bit: int) -> None:
         """Flip one bit on disk and in the page cache. Doing it twice restores the file."""
         self.mishaps += 1
+        self._tear(path)
         self._cached[path].flip(offset, bit)
 
     def flip_somewhere(self, rng: random.Random, directory: str) -> Callable[[], None]:
@@ -308,12 +325,17 @@ class FaultyDisk:
         flip = partial(self._cached[path].flip, rng.randrange(max(1, used // 2)), rng.randrange(8))
         flip()
         self.mishaps += 1
+        self._tear(path)
         return flip
 
     def restore(self, path: str, image: bytes) -> None:
         """Replace the contents of a file durably, as from a backup."""
         self.mishaps += 1
+        self._tear(path)
         self._cached[path].replace(image)
+
+    def _tear(self, path: str) -> None:
+        self.torn_log |= path.endswith(".wal")
 
     def synced_files(self, directory: str) -> dict[str, bytes]:
         """Return the contents of the files in a directory that have been written and synced, by path."""
@@ -345,6 +367,7 @@ class FaultyDisk:
         inode = self._cached[path]
         repair = partial(inode.replace, bytes(inode.cached))
         inode.replace(image)
+        self._tear(path)
         self.damaged.add(path)
         return repair
 
@@ -403,7 +426,7 @@ class FaultyDisk:
         half()
         raise OSError(error, os.strerror(error), path)
 
-    def survivors(self, inode: Inode) -> Iterable[int]:
+    def survivors(self, inode: Inode) -> Sequence[int]:
         """Draw which unsynced sectors of a file reach the disk."""
         chance = self.rng.choice((0.0, 0.5, 0.9, 1.0))
         return [sector for sector in sorted(inode.dirty) if self.rng.random() < chance]

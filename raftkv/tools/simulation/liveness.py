@@ -2,7 +2,8 @@
 
 Writes must resume without a command if a majority of every configuration that may be in force is intact, not
 recovering, connected and has space, and no valid alarm stands. The rule knows nothing of how members elect a leader or
-repair each other, so it reports a deadlock in those mechanisms as a violation.
+repair each other, so it reports a deadlock in those mechanisms as a violation. Every excuse begins with a fault: a
+member counts as recovering only if its disk has a `torn_log`, whatever the member itself believes.
 
 When the faults end, all links work again and all disks have room. So neither a partition nor NOSPACE is ever an excuse
 here. `raftkv.tools.simulation.space` checks the rule while a disk stays small.
@@ -32,15 +33,15 @@ def excuse(cluster: SimulatedCluster) -> str:
     if cluster.repair_checks.corrupt:
         return "CORRUPT is raised, and no majority agrees"
     nodes = {process.replica.node.id: process.replica.node for process in cluster.serving()}
-    recovering = {member for member, node in nodes.items() if node.recovering}
     fit = _fit(cluster)
+    recovering = {member for member in fit | nodes.keys() if cluster.machines[cluster.members[member]].disk.torn_log}
     # Also count configurations that unapplied entries would create: after a lost log tail, no member can tell whether
     # an entry that adds a voter was committed.
     pending = [
         _with_added_voters(node) for node in nodes.values() if recovering and node.id in cluster.invariants.voters
     ]
     for voters in [{*conf_state.voters} for conf_state in cluster.configurations()] + pending:
-        if voters <= fit or 2 * len((voters & fit) - recovering) > len(voters):
+        if can_elect(voters, fit, recovering):
             continue
         if voters & recovering or not _can_repair_in_turn(cluster, voters, fit):
             return (
@@ -48,6 +49,11 @@ def excuse(cluster: SimulatedCluster) -> str:
                 f"{_named(voters & recovering)} are recovering"
             )
     return ""
+
+
+def can_elect(voters: set[NodeId], fit: set[NodeId], recovering: set[NodeId]) -> bool:
+    """Return whether all voters are fit, or a majority is fit and not recovering."""
+    return voters <= fit or 2 * len((voters & fit) - recovering) > len(voters)
 
 
 def describe_members(cluster: SimulatedCluster) -> str:
@@ -59,6 +65,8 @@ def describe_members(cluster: SimulatedCluster) -> str:
         facts = ["no process" if machine.running is None else machine.running.state.value]
         if number in unsound:
             facts.append("damaged or differing store")
+        if machine.disk.torn_log:
+            facts.append("torn log")
         if machine.unmounted is not None:
             facts.append("older copy of its volume" if machine.rolled_back else "replaced volume")
         if machine.process is not None:
@@ -104,10 +112,11 @@ def _with_added_voters(node: RaftNode) -> set[NodeId]:
 
 def _fit(cluster: SimulatedCluster) -> set[NodeId]:
     """Return the members that are intact and connected. A member that could run counts even if it does not."""
-    # These machines were refused at their first start, so they have no data, and no volume with data to go back to.
-    refused = {machine.number for machine in cluster.machines if machine.rejoining and not machine.starts}
-    numbers = {*cluster.in_service} - {*cluster.unsound()} - refused
-    return {member for member, number in cluster.members.items() if number in numbers} - cluster.replaced
+    numbers = {*cluster.in_service} - {*cluster.unsound()}
+    fit = {member for member, number in cluster.members.items() if number in numbers} - cluster.replaced
+    # The first start of a member is refused after its removal, or if a peer no longer knows whether it has run before.
+    unstarted = {member for member in fit if not cluster.machines[cluster.members[member]].starts}
+    return fit - (unstarted if cluster.has_lost_a_known_peers_file() else unstarted & cluster.invariants.removed)
 
 
 def _can_repair_in_turn(cluster: SimulatedCluster, voters: set[NodeId], fit: set[NodeId]) -> bool:

@@ -203,6 +203,11 @@ class Machine(Hardware):
         self.process = process
         self.is_sound()
         member = process.identity.member_id
+        if not process.replica.node.recovering:
+            # Not every torn write shows. Forget this one, so that it does not excuse a later recovery.
+            self.disk.torn_log = False
+        elif not self.disk.torn_log:
+            self.owner.fail(f"I42: {member:x} is recovering, although no fault has torn or damaged its log")
         if (self.disk, member) in self.condemned:
             self.owner.fail(f"I44: {member:x} runs again, although it has noticed that its data was rolled back")
         if member != self.rolled_back:
@@ -480,7 +485,7 @@ class Process(SimulatedHost):
         identity, contents, membership = data.identity, data.contents, data.membership
         config, drawn = self._config, self.machine.options
         self.identity = identity
-        self.wal = ObservedWal(data.wal, contents)
+        self.wal = ObservedWal(data.wal, contents, self.machine.disk)
         self.transport = SimulatedTransport(
             self.number,
             identity.authenticator(membership),

@@ -6,13 +6,15 @@ from typing import Any
 
 from raftkv.store.wal import Cursor, Wal, WalContents
 from raftkv.store.wal.log import EntryLike, RecordGroup
+from raftkv.tools.simulation.disk import FaultyDisk
 
 
 class ObservedWal:
     """A write-ahead log that records which entries are durable, to check what the Raft core assumes about its disk."""
 
-    def __init__(self, wal: Wal, contents: WalContents | None) -> None:
+    def __init__(self, wal: Wal, contents: WalContents | None, disk: FaultyDisk) -> None:
         self._wal = wal
+        self._disk = disk
         self._encoded: deque[tuple[int, list[tuple[int, int]]]] = deque()
         """For each group that waits: the index of its snapshot or 0, and the index and term of its entries."""
         self._snapshot_index = 0 if contents is None else contents.snapshot.index
@@ -38,6 +40,8 @@ class ObservedWal:
     def write(self, groups: Sequence[RecordGroup]) -> None:
         """Write groups durably. Their entries replace all entries with the same or a higher index."""
         self._wal.write(groups)
+        if any(group.recovered for group in groups):
+            self._disk.torn_log = False
         for _ in groups:
             snapshot_index, entries = self._encoded.popleft()
             self._snapshot_index = max(self._snapshot_index, snapshot_index)

@@ -80,7 +80,7 @@ def _check_member(cluster: SimulatedCluster, member: NodeId, data: StoredData) -
         # A fault has destroyed its data, and it will get another ID.
         return
     index = cluster.invariants.acknowledged_index(member)
-    lost_tail = log is not None and log.recovering
+    lost_tail = (machine.unmounted or machine.disk).torn_log and log is not None and log.recovering
     # Winning ends a recovery, even if all voters have lost a membership change. The run stops there.
     won_without_tail = log is not None and log.losses > 0 and member == cluster.leader_without_change
     if index and not (lost_tail or won_without_tail) and not log_holds(log, index, committed[index - 1].term):

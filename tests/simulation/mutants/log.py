@@ -326,6 +326,15 @@ def recovers_after_kills(original: Any) -> Any:
     return lambda self, known: False
 
 
+@searched("I42", seeds=5, faults="power-failure")
+@replaces(Wal, "_compare")
+def recovers_after_reboots(original: Any) -> Any:
+    """Every reboot counts as a torn log, so a majority elects nobody while one machine is down."""
+    return lambda self, known, contents: (
+        original(self, known, contents) or (None if known.is_exact(self._boot_id) else "the machine has rebooted")
+    )
+
+
 @searched("I4", "I24", "I32", seeds=20, faults="lost-tail")
 @replaces(Wal, "_was_cut_short")
 def trusts_the_extent_after_reboots(original: Any) -> Any:

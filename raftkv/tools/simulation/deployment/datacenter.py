@@ -12,13 +12,15 @@ from raftkv.backup.archiver import ArchiveContext, ArchiveEnvironment, ArchiveOp
 from raftkv.backup.archiver.status import ArchiveStatus
 from raftkv.raft import LostEntries, Message, NodeId
 from raftkv.server.config import Config, StartError
+from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.states import State
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.archivers import close_archiver
 from raftkv.tools.simulation.bucket import BucketThread, FaultyBucket
 from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.tools.simulation.cluster import CLIENTS, RESTART_SECONDS
-from raftkv.tools.simulation.liveness import BeyondRepair
+from raftkv.tools.simulation.copies import read_log
+from raftkv.tools.simulation.liveness import BeyondRepair, can_elect
 from raftkv.tools.simulation.machine import Machine, Process
 from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.options import DEPLOYMENT, MEMBER_CHANGES, Options, generator
@@ -163,20 +165,28 @@ class Datacenter:
         """Wait until `done()` is true, or report after `PATIENCE_SECONDS` that the cluster does not heal (I53).
 
         Raises:
-            BeyondRepair: a member may have lost entries in a power failure, and its election awaits an absent voter.
+            BeyondRepair: a power failure has torn the log of a member, and its election awaits an absent voter.
         """
         if self.run_until(done, PATIENCE_SECONDS):
             return
-        nodes = {one: one.process.replica.node for one in self._enabled.values() if one.process is not None}
-        for machine, node in nodes.items():
-            absent = {*node.conf_state.voters} - {other.id for other in nodes.values() if other.term == node.term}
-            # A member of another history has the ID of a voter, and may have the same term, but cannot vote.
-            absent |= {*node.conf_state.voters} & self.strangers_of(machine)
-            if node.recovering and absent and not node.leader:
+        for machine in self._enabled.values():
+            if self._awaits_absent_voter(machine):
                 for check in self._last_checks:
                     check()
                 raise BeyondRepair(f"{label(machine)} of the deployment is recovering, and a voter is absent")
         raise Violation("\n".join([f"I53 liveness: {problem}", *map(self._describe, self._enabled.values())]))
+
+    def _awaits_absent_voter(self, machine: Machine) -> bool:
+        """Return whether a machine has a torn log, and the disks in service hold too few voters of its history."""
+        if machine.process is None or not machine.disk.torn_log:
+            return False
+        logs = {one: read_log(one.disk.copy(one.data_dir.wal), one.data_dir.wal) for one in self._enabled.values()}
+        stored = {one: Identity.decode(log.identity) for one, log in logs.items() if log is not None}
+        own = stored.get(machine, machine.process.identity)
+        # A member of another history may have the ID of a voter, but cannot vote.
+        present = {one: identity.member_id for one, identity in stored.items() if identity.shares_history(own)}
+        torn = {member for one, member in present.items() if one.disk.torn_log}
+        return not can_elect({*machine.process.replica.node.conf_state.voters}, {*present.values()}, torn)
 
     def strangers_of(self, machine: Machine) -> set[int]:
         """Return the members of other histories that the replica on a machine has met recently."""

@@ -197,7 +197,8 @@ class WalMachine(RuleBasedStateMachine):
             return
         assert contents.identity == b"identity"
         assert contents.losses == self.losses or self.disk.mishaps > self.mishaps, "only processes have crashed"
-        self.mishaps, self.losses = self.disk.mishaps, contents.losses
+        assert contents.losses == self.losses or self.disk.torn_log, "the disk has not noticed a torn write"
+        self.mishaps, self.losses, self.disk.torn_log = self.disk.mishaps, contents.losses, False
         for log in self.possible:
             if self._equal(contents, log):
                 self.wal, self.log, self.possible = wal, log, [log]
