@@ -22,7 +22,8 @@ PAGE = """\
 ## Fault types
 
 Each seed draws each type with the chance in the table, and adds the types that those need. Seeds up to {no_backup:,}
-draw no backup, memory limit, watch backlog, short watch queue or broken connections.
+draw no backup, memory limit, watch backlog, short watch queue or broken connections. Their clients use neither JSON,
+nor RangeStream, nor the rules of etcd's Go client, so a search should also cover later seeds (`--first {first}`).
 `raftkv sim --faults crash,partition` selects types instead.
 [`raftkv sim --help`](commands.md) says what each type does.
 
@@ -39,7 +40,9 @@ A mutant is a known bug that is put back on purpose, to show that the simulation
 
 def main() -> int:
     """Write or check the page, and return the exit status."""
-    text = PAGE.format(no_backup=options.RECORDED_SEEDS, faults="\n".join(fault_rows()))
+    text = PAGE.format(
+        no_backup=options.RECORDED_SEEDS, first=options.RECORDED_SEEDS + 1, faults="\n".join(fault_rows())
+    )
     return write_or_check(FILE, text)
 
 

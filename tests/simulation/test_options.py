@@ -50,6 +50,8 @@ FEATURES: dict[str, Callable[[Options], bool]] = {
     "repairs": lambda options: options.repairs,
     "changes of roles": lambda options: options.roles,
     "clients of the JSON gateway": lambda options: options.json,
+    "Go clients": lambda options: options.go_clients,
+    "RangeStream": lambda options: options.range_streams,
     "split requests": lambda options: options.split_requests,
     "overload": lambda options: "overload" in options.faults,
     "a long stall": lambda options: "long-stall" in options.faults,

@@ -34,7 +34,7 @@ _RANGE_HAS_MORE: Final = true_field(rpc_pb2.RangeResponse, "more")
 _RANGE_COUNT: Final = field_tag(rpc_pb2.RangeResponse, "count")
 COUNT_OF_ONE: Final = int_field(_RANGE_COUNT, 1)
 
-FIRST_PART_KEYS: Final = 16
+FIRST_PART_KEYS = 16
 MAX_PART_KEYS: Final = 4096
 _RANKED_BYTES: Final = 180
 """Memory of a key while it is sorted, besides the value by which it is sorted."""

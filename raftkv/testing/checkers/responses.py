@@ -19,7 +19,7 @@ from raftkv.testing.checkers.violation import Violation
 
 LOGGED = frozenset({"put", "delete", "txn", "compact", "grant", "revoke"})
 """Operations that are replicated through the log."""
-_ORDERED = LOGGED | {"range", "read-txn"}
+_ORDERED = LOGGED | {"range", "range-stream", "read-txn"}
 """Operations that are linearizable, except for serializable ranges."""
 _CHECKED = _ORDERED | {"lock"}
 
@@ -68,7 +68,7 @@ def _check_response(op: ClientOperation, model: Model, committed_at: Sequence[in
         _check_lock(op, model)
         return
     expected: Any
-    if op.kind == "range":
+    if isinstance(request, rpc_pb2.RangeRequest):
         expected = model.range_at(request, request.revision or revision)
     elif op.kind == "read-txn":
         expected = model.read_txn_at(request, revision)

@@ -8,6 +8,7 @@ A run:
     run             a phase with faults, the recovery, and the final checks, which use `raftkv.testing.checkers`
     options         what the seed chooses, including the small constants in `limits`
     clients         random operations, and the history of their results
+    go_client       the headers of etcd's Go client, and the calls that it repeats
     members         an operator that changes the membership
     deployment      afterwards, another cluster with the shipped settings, and an operator who makes mistakes
     command         `raftkv sim`; `trace`, `timeline` and `shrink` help to understand a failing seed

@@ -16,6 +16,7 @@ from raftkv.tools.simulation.codecs import require
 
 _KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 _WATCH = "/etcdserverpb.Watch/Watch"
+_RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
 _WITH_HEADER = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/", _WATCH, "/v3lockpb.")
 """Beginnings of the paths whose responses name their cluster and their member."""
 _NO_WATCHER = -1
@@ -41,6 +42,7 @@ class Answers:
         self._creations = 0
         """Number of unanswered requests to create a watcher."""
         self._watchers: set[int] = set()
+        self._has_last_part = False
 
     def sent(self, message: bytes) -> None:
         """Note an encoded request."""
@@ -59,6 +61,13 @@ class Answers:
             response.ParseFromString(message)
         except DecodeError as error:
             require(False, path, f"returns a malformed message: {error}")
+        if path == _RANGE_STREAM:
+            require(not self._has_last_part, path, "continues after the part with the header")
+            response = response.range_response
+            self._has_last_part = response.HasField("header")
+            if not self._has_last_part:
+                require(not (response.more or response.count), path, "has `more` or `count` before its last part")
+                return
         if path.startswith(_WITH_HEADER) and hasattr(response, "header"):
             require(response.header.cluster_id and response.header.member_id, path, "does not name its member")
         if path == _KEEP_ALIVE:
@@ -81,4 +90,5 @@ class Answers:
     def succeeded(self) -> None:
         """Check a call that has ended with OK."""
         require(self._method.server_streaming or self._responses, self._path, "succeeds without a response")
+        require(self._has_last_part or self._path != _RANGE_STREAM, self._path, "succeeds without a header")
         require(not self._renewals.total(), self._path, "succeeds, but leaves renewals unanswered")

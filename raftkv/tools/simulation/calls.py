@@ -22,6 +22,9 @@ WINDOW_BYTES = 64 << 10
 """Size of the flow-control window for the responses of one call."""
 SNAPSHOT_SECONDS = 20.0
 """Time without a response after which the call of a snapshot counts as broken. It stands in for pings."""
+NOT_PROCESSED = ("connection refused", "the stream is reset with REFUSED_STREAM")
+"""Reasons for the end of a call that prove that it has reached no handler."""
+CANCELED = "the stream is reset with CANCEL"
 _MAX_BYTES = 1 << 30
 _HEADERS = ((b":method", b"POST"), (b":scheme", b"http"))
 
@@ -233,7 +236,7 @@ class ClientCall:
             code = frames.ErrorCode(int.from_bytes(payload, "big"))
             evicted = code is frames.ErrorCode.INTERNAL_ERROR and self._is_stalled()
             assert evicted or code.name in ("CANCEL", "REFUSED_STREAM"), f"a call ends with {code.name}"
-            self.end(None, "the stream is reset")
+            self.end(None, f"the stream is reset with {code.name}")
         elif kind == frames.HEADERS:
             # The member's header blocks do not depend on each other.
             self._receive_headers(dict(Decoder(_MAX_BYTES).decode(payload)), last)
@@ -372,7 +375,7 @@ class SimulatedCaller:
         json: bool = False,
         split: bool = False,
     ) -> bytes:
-        """Make a call, and return its single encoded response.
+        """Make a call, and return its encoded response. Those of a stream are joined, which merges them.
 
         Args:
             target: the number of the server's machine.
@@ -409,10 +412,10 @@ class SimulatedCaller:
             raise StatusError(Code(code), details)
         if code is None or not responses:
             raise ConnectionError(details)
-        return responses[0]
+        return b"".join(responses)
 
     async def try_call(
-        self, target: int, path: str, request: bytes, timeout: float, *, json: bool = False
+        self, target: int, path: str, request: bytes, timeout: float, *, json: bool = False, metadata: Metadata = ()
     ) -> bytes | None:
         """Make a unary call to a client port. Return the encoded response, or None if the call failed.
 
@@ -422,8 +425,9 @@ class SimulatedCaller:
             request: the encoded request.
             timeout: seconds to wait for the response.
             json: whether the call goes through the JSON gateway.
+            metadata: the gRPC metadata of the request.
         """
         try:
-            return await self.call(target, path, [request], timeout, json=json)
+            return await self.call(target, path, [request], timeout, json=json, metadata=metadata)
         except (StatusError, ConnectionError):
             return None

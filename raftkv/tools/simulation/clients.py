@@ -1,7 +1,8 @@
 """The clients of a run: random operations on a few keys at random members, all of them recorded.
 
 A client performs one operation after another. If it receives no answer, it does not know the outcome and continues with
-another operation. Watchers, lease holders and lock users are clients too.
+another operation. Watchers, lease holders and lock users are clients too. In some runs, half of them behave like etcd's
+Go client (`go_client`).
 """
 
 import asyncio
@@ -18,7 +19,8 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.testing.checkers.history import ClientOperation, FirstAnswer, History, WatchRecord, WatchSegment, marked
 from raftkv.testing.checkers.linearizability import FOREVER, Access
 from raftkv.testing.checkers.responses import LOGGED
-from raftkv.tools.simulation.calls import WINDOW_BYTES, ClientCall
+from raftkv.tools.simulation import go_client
+from raftkv.tools.simulation.calls import WINDOW_BYTES, ClientCall, Metadata, OnEnd, OnMessage
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.codecs import require
 from raftkv.tools.simulation.members import Operator
@@ -35,6 +37,7 @@ RPCS: dict[str, tuple[str, Any]] = {
     "txn": (_KV + "Txn", rpc_pb2.TxnResponse),
     "read-txn": (_KV + "Txn", rpc_pb2.TxnResponse),
     "range": (_KV + "Range", rpc_pb2.RangeResponse),
+    "range-stream": (_KV + "RangeStream", rpc_pb2.RangeStreamResponse),
     "compact": (_KV + "Compact", rpc_pb2.CompactionResponse),
     "grant": (_LEASE + "LeaseGrant", rpc_pb2.LeaseGrantResponse),
     "revoke": (_LEASE + "LeaseRevoke", rpc_pb2.LeaseRevokeResponse),
@@ -108,6 +111,8 @@ class Clients:
         if options.json:
             self.run(JsonClient(self, 290, json=True).run())
             self.watch(291, json=True)
+        if options.go_clients:
+            self.run(Writer(self, 292).run())
         if options.roles:
             self.run(RoleClient(self, 260).run())
         if MEMBER_CHANGES in options.faults:
@@ -173,6 +178,10 @@ class _Client:
         self.rng = random.Random(f"{self.cluster.options.seed}/client/{number}")
         self.caller = self.cluster.caller(-1 - number)
         self.member = self.cluster.any_member(self.rng)
+        self.go_headers: Metadata = ()
+        """The metadata of each call, if it behaves like etcd's Go client."""
+        if self.cluster.options.go_clients and not json and number % 2 == 0:
+            self.go_headers = (*go_client.HEADERS, *self.rng.choice(((), (), (), (go_client.REQUIRE_LEADER,))))
 
     def now(self) -> int:
         return self.cluster.scheduler.now
@@ -189,25 +198,67 @@ class _Client:
 
     async def call(self, kind: str, request: Message, timeout: float = 5.0) -> ClientOperation:
         """Perform and record an operation, whatever its outcome."""
-        operations = self.clients.history.operations
-        number = len(operations) + 1
-        operation = ClientOperation(number, self.number, self.member, kind, request, self.now())
-        operations.append(operation)
-        encoded = marked(request, number) if kind in LOGGED else request.SerializeToString()
-        path, response = RPCS[kind]
-        answer, json, split = b"", self.json and kind not in LOGGED, self.cluster.options.split_requests
-        try:
-            answer = await self.caller.call(self.member, path, [encoded], timeout, json=json, split=split)
-            operation.response = response.FromString(answer)
-        except StatusError as error:
-            operation.error = error
-        except ConnectionError:
-            pass
+        if kind == "range" and self.cluster.options.range_streams and not self.json and self.rng.random() < 0.4:
+            kind = "range-stream"
+        operation = self._begin(kind, request)
+        if self.go_headers:
+            operation = await self._call_like_go(operation, timeout)
+        else:
+            await self._attempt(operation, timeout)
         operation.returned = self.now()
-        self.cluster.scheduler.note(number, len(answer))
         if not (operation.ok or operation.refused) or self.rng.random() < 0.1:
             self.member = self.cluster.any_member(self.rng)
         return operation
+
+    def _begin(self, kind: str, request: Message) -> ClientOperation:
+        operations = self.clients.history.operations
+        operations.append(ClientOperation(len(operations) + 1, self.number, self.member, kind, request, self.now()))
+        return operations[-1]
+
+    async def _attempt(
+        self, operation: ClientOperation, timeout: float, metadata: Metadata = ()
+    ) -> go_client.Failure | None:
+        """Send the request of an operation once, and record the answer. Return the failure, if any."""
+        kind, request = operation.kind, operation.request
+        encoded = marked(request, operation.number) if kind in LOGGED else request.SerializeToString()
+        path, response = RPCS[kind]
+        json, split = self.json and kind not in LOGGED, self.cluster.options.split_requests
+        answer, failure = b"", None
+        try:
+            answer = await self.caller.call(
+                operation.member, path, [encoded], timeout, metadata=metadata, json=json, split=split
+            )
+            decoded = response.FromString(answer)
+            operation.response = decoded.range_response if kind == "range-stream" else decoded
+        except (StatusError, ConnectionError) as error:
+            failure = error
+        operation.error = failure if isinstance(failure, StatusError) else None
+        self.cluster.scheduler.note(operation.number, len(answer))
+        return failure
+
+    async def _call_like_go(self, operation: ClientOperation, timeout: float) -> ClientOperation:
+        """Repeat an operation at one member after another, as far as Go's client does. Return the last one recorded.
+
+        The attempts have the same number, so the log shows if two of them take effect (I21). Only a call that Go
+        repeats whatever its effect, such as the grant of a lease, becomes a new operation.
+        """
+        path, _ = RPCS[operation.kind]
+        call = go_client.GoCall(path, self.go_headers, timeout, self.rng)
+        while failure := await self._attempt(operation, call.seconds_left(), call.metadata()):
+            if not await call.tries_again(failure, len(self.cluster.in_service)):
+                break
+            numbers = self.cluster.in_service
+            self.member = next((number for number in numbers if number > operation.member), numbers[0])
+            if go_client.assumes_no_effect(path, failure):
+                operation.member = self.member
+            else:
+                operation.returned = self.now()
+                operation = self._begin(operation.kind, operation.request)
+        return operation
+
+    def open_stream(self, path: str, on_message: OnMessage, on_end: OnEnd) -> ClientCall:
+        """Open a stream to the current member."""
+        return ClientCall(self.caller, self.member, path, on_message, on_end, metadata=self.go_headers, json=self.json)
 
     async def grant(self, ttl: int) -> int:
         """Request a lease with a time to live (s). Return its ID, or 0 if there was no answer."""
@@ -218,7 +269,9 @@ class _Client:
         """Renew a lease once. Return its time to live (s), or 0 if it has expired or there was no answer."""
         asked = self.now()
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-        answer = await self.caller.try_call(self.member, KEEP_ALIVE, request, timeout, json=self.json)
+        answer = await self.caller.try_call(
+            self.member, KEEP_ALIVE, request, timeout, json=self.json, metadata=self.go_headers
+        )
         if answer is None:
             self.member = self.cluster.any_member(self.rng)
             return 0
@@ -429,6 +482,29 @@ class JsonClient(RandomClient):
             require(found == written, "/v3/kv/put", "names a revision that does not have its value")
 
 
+class Writer(RandomClient):
+    """Starts puts without waiting for earlier ones, as a Go program does for its own requests.
+
+    It is fast only while a put is overdue. Calls of every age are then waiting when an outage ends, at little cost.
+    """
+
+    PAUSE_SECONDS = 0.5
+    OVERDUE_PAUSE_SECONDS = 0.05
+
+    async def run(self) -> None:
+        """Put keys until `Clients.stop`."""
+        while not self.clients.stopping:
+            first = self._start_put()
+            await asyncio.sleep(self.rng.uniform(0.5, 1.0) * self.PAUSE_SECONDS)
+            while not first.done() and not self.clients.stopping:
+                self._start_put()
+                await asyncio.sleep(self.rng.expovariate(1 / self.OVERDUE_PAUSE_SECONDS))
+
+    def _start_put(self) -> "asyncio.Task[None]":
+        self.clients.run(self._put())
+        return self.clients.tasks[-1]
+
+
 class Locker(_Client):
     """Acquires a lock now and then, and writes while it holds it."""
 
@@ -525,7 +601,7 @@ class Agent(_Client):
                 ended.set()
                 stream.close()
 
-        stream = ClientCall(self.caller, self.member, KEEP_ALIVE, on_message, lambda code, details: ended.set())
+        stream = self.open_stream(KEEP_ALIVE, on_message, lambda code, details: ended.set())
         try:
             while not ended.is_set() and not self.clients.stopping:
                 asked.append(self.now())
@@ -632,7 +708,7 @@ class RandomWatcher(_Client):
         self._ended = loop.create_future()
         self._opened_at, self._received_bytes = loop.time(), 0
         self._request.start_revision = max(self._segment.reached + 1, self._segment.start)
-        exchange = ClientCall(self.caller, self.member, WATCH, self._receive, self._stream_ended, json=self.json)
+        exchange = self.open_stream(WATCH, self._receive, self._stream_ended)
         exchange.send(rpc_pb2.WatchRequest(create_request=self._request).SerializeToString())
         loop.call_later(2.0 + rng.expovariate(0.1), self._leave, self._ended)
         loop.call_later(1.0, self._request_progress, exchange, self._ended)

@@ -9,7 +9,7 @@ from raftkv.replica.driver import fan_out, reads
 from raftkv.replica.persistence import flush
 from raftkv.replica.reads import shared_ranges
 from raftkv.store.engine import compression, deltas, grouping, history, reclaim, segment_file
-from raftkv.store.mvcc import index
+from raftkv.store.mvcc import index, ranges
 from raftkv.store.wal import log
 from raftkv.store.watch import event, hub, queue
 from raftkv.store.watch import history as watch_history
@@ -17,6 +17,7 @@ from raftkv.transport.peer import snapshot
 
 LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "PAGE_KEYS": (index, (2, 5)),
+    "FIRST_PART_KEYS": (ranges, (1, 2)),
     "SEGMENT_RECORDS": (history, (2, 7)),
     "CHAIN_RECORDS": (grouping, (1,)),
     "SMALL_BYTES": (reclaim, (0, 2000)),

@@ -50,7 +50,7 @@ SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
 """Highest seed that never draws a backup, a memory limit, a watch backlog or short queue, compression, small deltas,
-broken connections, small parts of snapshots, split requests or clients of the JSON gateway.
+broken connections, small parts of snapshots, split requests, RangeStream, Go clients or clients of the JSON gateway.
 
 They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """
@@ -82,6 +82,10 @@ class Options:
     """Number of clients that list the same few keys again and again, so that members share their responses."""
     json: bool = False
     """Whether a further client, a further watcher and all lockers use the JSON gateway."""
+    go_clients: bool = False
+    """Whether the clients with even numbers send the headers of etcd's Go client, and repeat the calls that it does."""
+    range_streams: bool = False
+    """Whether clients read some of their ranges with RangeStream."""
     split_requests: bool = False
     """Whether the request of each operation arrives in two parts, so that its call has to wait for it."""
     roles: bool = False
@@ -154,6 +158,8 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "renewers": (0, 1, 2),
     "listers": (0, 0, 0, 2),
     "json": (False, False, True),
+    "go_clients": (False, True),
+    "range_streams": (False, True),
     "split_requests": (False, False, True),
     "roles": (False, False, True),
     "compactions": (1, 1, 8),
@@ -270,7 +276,7 @@ def draw(
         if (value := choose(label, (*small, None))) is not None:
             options.limits[name] = value
     if seed <= RECORDED_SEEDS:
-        options.json = options.split_requests = False
+        options.json = options.split_requests = options.go_clients = options.range_streams = False
         for name in (
             "SMALL_GROUP",
             "DEEP_QUEUE_BYTES",

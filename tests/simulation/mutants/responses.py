@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from raftkv.server.api import range_stream
 from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.gateway.json_responses import JsonResponses
 from raftkv.tools.simulation.options import RECORDED_SEEDS
@@ -54,6 +55,18 @@ def stream_ends_without_a_status(original: Any) -> Any:
 def json_line_is_repeated(original: Any) -> Any:
     """A stream of the JSON gateway sends its first line twice."""
     return lambda self, lines: original(self, lines if self._started else [*lines[:1], *lines])
+
+
+@searched("I11", seeds=20, faults="crash", first=RECORDED_SEEDS + 1)
+@replaces(range_stream, "RangeStream")
+def range_stream_ignores_its_revision(original: Any) -> Any:
+    """A streamed range is read at the current revision instead of the requested one."""
+
+    def create(store: Any, request: Any, max_bytes: int) -> Any:
+        request.revision = 0
+        return original(store, request, max_bytes)
+
+    return create
 
 
 @searched("I59", seeds=20, faults="crash", seconds=2, first=RECORDED_SEEDS + 1)

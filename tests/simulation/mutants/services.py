@@ -1,15 +1,20 @@
-"""Mutants of watches, leases and locks."""
+"""Mutants of watches, leases, locks and the drain."""
 
+import asyncio
 from collections.abc import Sequence
 from typing import Any
 
+from raftkv.protocol.drain import GO_RETRY_MESSAGE
+from raftkv.protocol.status import Code
 from raftkv.replica.leases.leases import LeaseManager
 from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.server.api import call_checks, drain
 from raftkv.server.api.lock_queue import QueuePlace
 from raftkv.store.lease import Lessor
 from raftkv.store.watch import WatchHub, hub
 from raftkv.store.watch.history import HistoryBatch
 from raftkv.system.resources import UNLIMITED
+from raftkv.tools.simulation.options import RECORDED_SEEDS
 from tests.simulation.mutants.registry import replaces, searched
 
 # Watches
@@ -145,3 +150,22 @@ def locks_for_expired_leases(original: Any) -> Any:
         return True
 
     return wait
+
+
+# The drain
+
+
+@searched("I21", seeds=100, faults="partition,pause,stalled-disk", first=RECORDED_SEEDS + 45)
+@replaces(call_checks, "with_quorum")
+def refuses_proposed_writes(original: Any) -> Any:
+    """The wait for a quorum also limits the call itself, so a proposed write gets the refusal that Go repeats."""
+
+    async def with_quorum(leadership: Any, start: Any) -> Any:
+        try:
+            async with asyncio.timeout(drain.QUORUM_SECONDS):
+                await leadership.wait_for_quorum()
+                return await start()
+        except TimeoutError:
+            raise drain.Drained(Code.UNAVAILABLE, GO_RETRY_MESSAGE) from None
+
+    return with_quorum

@@ -13,6 +13,7 @@ from raftkv.replica.driver.ready_loop import ReadyLoop
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.reads import shared_ranges
 from raftkv.replica.state.state_machine import _APPLIED, ReplicatedState, applied_position, set_applied_position
 from raftkv.store.engine import META, Backend, Flush, Rewrite, StoreDamaged, deltas
 from raftkv.store.engine.files import Files
@@ -33,6 +34,13 @@ from tests.simulation.mutants.registry import replaces, searched, staged
 def stale_shared_range(original: Any) -> Any:
     """The shared response to a range is used again after one of its keys has changed."""
     return lambda self, span, position: True
+
+
+@searched("I11", seeds=40, first=2)
+@replaces(shared_ranges, "interval")
+def shared_range_ignores_its_first_key(original: Any) -> Any:
+    """The shared response to a range is used again after its first key has changed."""
+    return lambda key, range_end: original(key + b"\0", range_end)
 
 
 # Applying
