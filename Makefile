@@ -25,13 +25,16 @@ FAST_CLUSTER := tests/integration/partition/test_majority.py
 TESTS.fast := $(FAST_CLUSTER) tests/simulation tests/unit raftkv cli/raftctl
 TESTS.slow := tests/simulation tests/unit
 # Of the slow unit tests, only those of gRPC are repeated on the compiled wheel.
-TESTS.real := tests/interop tests/packaging tests/integration $(if $(COMPILED),tests/unit/transport/grpc)
+REAL := tests/interop tests/packaging tests/integration
+TESTS.real := $(REAL) $(if $(COMPILED),tests/unit/transport/grpc)
 TESTS.all := tests raftkv cli/raftctl
 TESTS.soak := tests
 TESTS.portable := $(addprefix tests/unit/,raft store/mvcc store/lease store/watch store/auth client) \
 	$(patsubst %,tests/integration/client/test_%.py,keys txn watch lease lock failover)
+# A fast test that hangs ends the run. pytest-timeout only raises an exception, which an event loop or Hypothesis may catch.
+WATCHDOG := -o faulthandler_timeout=90 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
 # Tests of real processes often wait, so it takes five workers to keep two cores busy. Soak tests measure, and run alone.
-OPTIONS.fast := -n 2 -m 'not slow and not soak'
+OPTIONS.fast := -n 2 -m 'not slow and not soak' $(if $(filter $(REAL:=%),$(ARGS)),,$(WATCHDOG))
 OPTIONS.slow := -n 2 -m 'slow and not soak'
 OPTIONS.real := -n 5 --ignore=$(FAST_CLUSTER)
 OPTIONS.all := -n 4

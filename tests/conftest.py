@@ -1,6 +1,7 @@
 """Hooks for the whole test suite."""
 
 import contextlib
+import faulthandler
 import gc
 import importlib
 import logging
@@ -12,6 +13,7 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
+from _pytest.faulthandler import fault_handler_stderr_fd_key
 from hypothesis import HealthCheck, given, settings, strategies
 
 from raftkv.system.build_info import COMPILED
@@ -144,11 +146,19 @@ def pytest_runtest_protocol(item: pytest.Item) -> None:
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """In CI, name each failure at once, because an interrupted run prints no summary."""
-    if report.failed and os.environ.get("CI") == "true" and "PYTEST_XDIST_WORKER" not in os.environ:
+    """Name a test at once if its worker has died, and in CI every failure: an interrupted run prints no summary."""
+    has_died = report.when not in ("setup", "call", "teardown")
+    if report.failed and (has_died or os.environ.get("CI") == "true") and "PYTEST_XDIST_WORKER" not in os.environ:
         crash = getattr(report.longrepr, "reprcrash", None)
         reason = (crash.message if crash else report.longreprtext).partition("\n")[0]
         print(f"\nFAILED {report.nodeid} ({report.when}): {reason[:300]}", flush=True)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_exception_interact(node: pytest.Item | pytest.Collector) -> None:
+    """Restart the watchdog of `make test`. pytest stops it when a test fails, but the teardown may still hang."""
+    if isinstance(node, pytest.Item) and (seconds := float(node.config.getini("faulthandler_timeout"))):
+        faulthandler.dump_traceback_later(seconds, exit=True, file=node.config.stash[fault_handler_stderr_fd_key])
 
 
 listener = secrets.Listener()

@@ -2,7 +2,7 @@
 
 Its standard input is a Unix socket. A request is one byte with four descriptors: a connection, and the child's standard
 streams. On that connection, the test sends the command as a line of JSON. It gets back one line with the process ID,
-and later one with the exit status. When the test process ends, all children are killed.
+and later one with the exit status. When the test process ends, all children are killed, with their own children.
 """
 
 import atexit
@@ -36,6 +36,9 @@ def serve() -> list[int]:
             if not descriptors:
                 for pid in connections:
                     os.kill(pid, signal.SIGKILL)
+                    # A child that has just been forked has no group of its own yet.
+                    with contextlib.suppress(OSError):
+                        os.killpg(pid, signal.SIGKILL)
                     os.waitpid(pid, 0)
                 os._exit(0)
             if (pid := os.fork()) == 0:
