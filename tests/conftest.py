@@ -13,7 +13,6 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from _pytest.faulthandler import fault_handler_stderr_fd_key
 from hypothesis import HealthCheck, given, settings, strategies
 
 from raftkv.system.build_info import COMPILED
@@ -28,6 +27,8 @@ settings.load_profile("repeat")
 
 pytest_generate_tests = event_loops.pytest_generate_tests
 pytest_pyfunc_call = event_loops.pytest_pyfunc_call
+_STDERR = pytest.StashKey[int]()
+"""A file descriptor of the standard error that pytest does not capture."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -38,6 +39,7 @@ def pytest_configure(config: pytest.Config) -> None:
     spend a quarter of their processor time compiling the same modules again. Some tests open thousands of connections,
     and most shells allow 1,024 files.
     """
+    config.stash[_STDERR] = os.dup(2)
     raise_file_limit()
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -158,7 +160,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 def pytest_exception_interact(node: pytest.Item | pytest.Collector) -> None:
     """Restart the watchdog of `make test`. pytest stops it when a test fails, but the teardown may still hang."""
     if isinstance(node, pytest.Item) and (seconds := float(node.config.getini("faulthandler_timeout"))):
-        faulthandler.dump_traceback_later(seconds, exit=True, file=node.config.stash[fault_handler_stderr_fd_key])
+        faulthandler.dump_traceback_later(seconds, exit=True, file=node.config.stash[_STDERR])
 
 
 listener = secrets.Listener()
