@@ -36,49 +36,55 @@ _CELL_CHARACTERS = 60
     default=f"{SECONDS // 60}m",
     metavar="DURATION",
     show_default=True,
-    help="Period over which the rates are averaged, up to 1h.",
+    help="Average the rates from this long ago, up to 1h.",
 )
+@click.option("--until", type=DURATION, default="0s", metavar="DURATION", help="End the period this long ago.")
 @click.option(
-    "--limit", type=click.IntRange(min=1), default=LIMIT, metavar="N", help=f"Clients per measure.  [default: {LIMIT}]"
+    "--limit", type=click.IntRange(min=1), default=LIMIT, metavar="N", help=f"Rows per measure.  [default: {LIMIT}]"
 )
-def top(*, since: float, limit: int) -> None:
+def top(*, since: float, until: float, limit: int) -> None:
     """Print the clients that cause the most load, with their keys.
 
-    A client is a host and a user. Behind a proxy, the host is the proxy's. Each row shows the client's share of the
-    measure, and the key or the prefix that explains most of its load.
+    A client is a host and a user. Behind a proxy, the host is the proxy's. Each row shows a client's load at one key or
+    prefix, and its share of the measure. A client can have several rows, and no load counts in two of them. Calls
+    without a key show their method, such as (Snapshot).
 
     \b
+      calls      all calls, and all requests on streams
       writes     successful calls that put or delete keys
       written    bytes of those calls
-      read       bytes of the responses to reads
-      watchers   watchers that exist now
+      read       bytes of all responses, including events and snapshots
+      watchers   watchers that exist now; none with --until
       grants     granted leases
       failures   calls, watches and renewals that failed with an unexpected error
 
-    Watchers are counted. The rates are estimated from samples, so small ones are rough. Reads are sampled at most about
-    once per 64 KiB, so light readers may be missing. Each member remembers the last hour, but nothing from before its
-    start. Members that cannot be reached are named below the table.
+    Watchers are counted. The rates are estimated from samples, so small ones are rough. At most about one in 32 calls
+    is sampled, and one response per 64 KiB, so light clients may be missing. Each member remembers the last hour, but
+    nothing from before its start. Members that cannot be reached are named below the table.
 
-    In a terminal, the table is refreshed until Ctrl-C. It is printed once into a pipe, or with -w. The command needs
-    raftkv and, with authentication, the role root.
+    In a terminal, the table is refreshed until Ctrl-C. It is printed once into a pipe, or with -w or --until. The
+    command needs raftkv and, with authentication, the role root.
 
     \b
     Examples:
       raftctl top
       raftctl top --since 10m --limit 10 --user root
+      raftctl top --since 42m --until 38m
       raftctl top -w json | jq -r '.measures.writes[0].host'
     """
     session().printer("simple", "json")
     if not 1 <= since <= MAX_SECONDS:
         raise Failure(f"--since {since:g}s is out of range: give a duration from 1s to 1h", BAD_ARGUMENTS)
+    if not 0 <= until < since:
+        raise Failure(f"--until {until:g}s is out of range: give less than --since, which is {since:g}s", BAD_ARGUMENTS)
     client = session().async_client()
     refreshes = sys.stdout.isatty() and not session().is_set("write-out") and os.environ.get("TERM") != "dumb"
 
     async def run() -> None:
         async with client:
             with waiting("asking the members"):
-                found = await gather(client, since, limit)
-            if refreshes:
+                found = await gather(client, since, limit, until)
+            if refreshes and not until:
                 await _refresh(found, partial(gather, client, since, limit))
             elif session().form == "json":
                 measures = {name: [one._asdict() for one in loads] for name, loads in found.measures.items()}
@@ -108,20 +114,21 @@ async def _refresh(found: Top, ask: Callable[[], Awaitable[Top]]) -> None:
 
 
 def _screen(console: "Console", found: Top, problems: list[str]) -> "Group":
-    """Return the table with as many clients as fit on the screen. Long keys and user names wrap in their columns."""
+    """Return the table with as many rows as fit on the screen. Long keys and user names wrap in their columns."""
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
 
     warnings = [Text(line, "yellow") for line in (*found.gaps(), *problems)]
-    for limit in range(min(console.height, max(1, *map(len, found.measures.values()))), 0, -1):
+    most = min(console.height, max(1, *map(len, found.measures.values())))
+    for limit, length in [*((rows, _CELL_CHARACTERS) for rows in range(most, 0, -1)), (1, _CELL_CHARACTERS // 2)]:
         table = Table(box=None, pad_edge=False)
         for number, heading in enumerate(HEADINGS):
             table.add_column(
                 heading, justify="right" if number in (1, 2) else "left", no_wrap=number < 3, overflow="fold"
             )
         for row in found.rows(limit):
-            cells = (cell if len(cell) <= _CELL_CHARACTERS else f"{cell[: _CELL_CHARACTERS - 3]}..." for cell in row)
+            cells = (cell if len(cell) <= length else f"{cell[: length - 3]}..." for cell in row)
             # Unlike a string, a `Text` is not parsed as markup.
             table.add_row(*map(Text, cells), style="" if row[0] else "dim")
         screen = Group(table, Text(found.summary()), *warnings)

@@ -8,10 +8,12 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class TopRequest(_message.Message):
-    __slots__ = ("seconds",)
+    __slots__ = ("seconds", "until_seconds")
     SECONDS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_SECONDS_FIELD_NUMBER: _ClassVar[int]
     seconds: float
-    def __init__(self, seconds: _Optional[float] = ...) -> None: ...
+    until_seconds: float
+    def __init__(self, seconds: _Optional[float] = ..., until_seconds: _Optional[float] = ...) -> None: ...
 
 class TopResponse(_message.Message):
     __slots__ = ("header", "seconds", "activities")
@@ -33,12 +35,14 @@ class Activity(_message.Message):
         WATCHERS: _ClassVar[Activity.Measure]
         GRANTS: _ClassVar[Activity.Measure]
         FAILURES: _ClassVar[Activity.Measure]
+        CALLS: _ClassVar[Activity.Measure]
     WRITES: Activity.Measure
     WRITTEN_BYTES: Activity.Measure
     READ_BYTES: Activity.Measure
     WATCHERS: Activity.Measure
     GRANTS: Activity.Measure
     FAILURES: Activity.Measure
+    CALLS: Activity.Measure
     MEASURE_FIELD_NUMBER: _ClassVar[int]
     HOST_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]

@@ -146,7 +146,8 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
 
         def on_request(context: Context, request: object, code: Code) -> None:
             """Record a request, but not the successful renewals of a lease after the first."""
-            assert isinstance(request, Message)
+            if not isinstance(request, Message):
+                return
             lease = request.ID if isinstance(request, rpc_pb2.LeaseKeepAliveRequest) and code is Code.OK else None
             if lease in renewed:
                 return

@@ -1,5 +1,7 @@
 """Observes each call of a client as it ends: samples it for `Members.Top`, and logs it if it was slow.
 
+A stream may never end, so its requests and responses are sampled as they pass.
+
 Samples and lines contain keys and sizes, but never values, because they may be secret, nor any part of an Auth request.
 """
 
@@ -41,8 +43,6 @@ _EXPECTED: Final = (Code.CANCELED, Code.NOT_FOUND, Code.FAILED_PRECONDITION)
 SEPARATOR: Final = b"\xff"
 """Separates the host, the user and the key in a label. UTF-8 never contains it."""
 _MAX_NAME_BYTES: Final = 56
-_BARE_RESPONSE_BYTES: Final = 128
-"""Size up to which the response to a write does not count as read, because it may consist of headers."""
 
 
 def is_failure(method: str, error: StatusError) -> bool:
@@ -63,20 +63,6 @@ def client_label(context: Context) -> bytes:
     return b"".join([name[:_MAX_NAME_BYTES].encode(errors="replace")[:_MAX_NAME_BYTES] + SEPARATOR for name in names])
 
 
-def count_refusal(samples: Samples, context: Context, request: object, code: Code) -> None:
-    """Count a refused watch or renewal as a failure. The status of its stream is not counted again.
-
-    Args:
-        samples: receives the failure.
-        context, request, code: as for the observer of `Context.report_request`.
-    """
-    # OUT_OF_RANGE is a compacted revision.
-    is_expected = code in (Code.OK, Code.OUT_OF_RANGE) or code in _EXPECTED
-    if not is_expected and samples.failures.is_due(now := samples.clock(), 1):
-        key = request.create_request.key if isinstance(request, WatchRequest) else b""
-        samples.failures.add(now, 1, client_label(context) + key[: request_keys.MAX_KEY_BYTES])
-
-
 class CallObserver:
     """Observes the calls of one method."""
 
@@ -91,7 +77,7 @@ class CallObserver:
         log_limit: LogLimit,
         on_error: Callable[[Context, StatusError], None],
     ) -> None:
-        """Prepare `ended`, which is meant for `Method.on_end`.
+        """Prepare `ended` for `Method.on_end`, `sent` for `Method.on_sent` and `requested` for `Method.on_request`.
 
         Args:
             path, method: the method. The durations of its calls are measured if it has a histogram for them.
@@ -104,7 +90,9 @@ class CallObserver:
         self._name = name = path.rpartition("/")[2]
         self._durations: Histogram | None = method.calls.durations
         self._is_observed = method.kind is not Kind.BIDI and not path.startswith("/grpc.")
-        self._is_range = name in ("Range", "RangeStream")
+        self._has_plain_response = method.kind is Kind.UNARY and name != "Txn"
+        """Whether the response counts under the first key, instead of by `sent` or by `_count_txn`."""
+        self._no_key = f"({name})".encode()
         self._is_long = name in _WAITING or name in _LONG
         self._samples = samples
         self._slow_seconds = slow_seconds
@@ -113,7 +101,7 @@ class CallObserver:
         self._on_error = on_error
 
     def ended(self, context: Context, result: UnaryResult, size: int) -> None:
-        """Observe a call whose responses have `size` bytes. Most gets only advance a countdown."""
+        """Observe a call whose responses have `size` bytes. Most gets only advance two countdowns."""
         samples = self._samples
         now = samples.clock()
         took = now - context.phases.arrived
@@ -122,22 +110,38 @@ class CallObserver:
         error = result if isinstance(result, StatusError) else None
         if error is not None:
             self._on_error(context, error)
+        # `_count` is inlined here, because two more calls would take the sampling above 2% of a get.
+        if samples.calls.is_due(now, 1):
+            self._add(samples.calls, now, 1, context)
+        if self._has_plain_response and samples.read_bytes.is_due(now, size):
+            self._add(samples.read_bytes, now, size, context)
         if not self._is_observed:
             return
-        if self._is_range:
-            self._count(samples.read_bytes, now, size, context)
         if result is None or error is not None:
             self._failed(context, error or _cancellation(context, now), now, size)
             return
         if self._name == "Txn":
             self._count_txn(context, result, now, size)
-        elif self._name == "LeaseGrant":
-            self._count(samples.grants, now, 1, context)
+        elif self._name == "LeaseGrant" and samples.grants.is_due(now, 1):
+            samples.grants.add(now, 1, client_label(context))
         elif context.writes and self._name in _KEY_FIELDS:
             self._count(samples.writes, now, 1, context)
             self._count(samples.written_bytes, now, len(context.message), context)
         if took > self._slow_seconds and not self._is_long:
             self._log("a request took too long", context, Code.OK, now, size)
+
+    def sent(self, context: Context, size: int, key: bytes) -> None:
+        """Observe `size` bytes of a stream's responses. `key` is empty unless they are the events of a watcher."""
+        self._count(self._samples.read_bytes, self._samples.clock(), size, context, key)
+
+    def requested(self, context: Context, request: object, code: Code) -> None:
+        """Observe a request on a stream. If it was refused, the status of the stream is not counted again."""
+        samples, now = self._samples, self._samples.clock()
+        key = request.create_request.key if isinstance(request, WatchRequest) else b""
+        self._count(samples.calls, now, 1, context, key)
+        # OUT_OF_RANGE is a compacted revision.
+        if code not in (Code.OK, Code.OUT_OF_RANGE) and code not in _EXPECTED:
+            self._count(samples.failures, now, 1, context, key)
 
     def _failed(self, context: Context, error: StatusError, now: float, size: int) -> None:
         failed = is_failure(self._name, error)
@@ -148,9 +152,13 @@ class CallObserver:
         elif now - context.phases.arrived > self._slow_seconds and not (self._is_long or isinstance(error, Drained)):
             self._log("a request took too long", context, error.code, now, size)
 
-    def _count(self, sampler: Sampler, now: float, amount: int, context: Context) -> None:
+    def _count(self, sampler: Sampler, now: float, amount: int, context: Context, key: bytes = b"") -> None:
         if sampler.is_due(now, amount):
-            sampler.add(now, amount, client_label(context) + self._first_key(context))
+            self._add(sampler, now, amount, context, key)
+
+    def _add(self, sampler: Sampler, now: float, amount: int, context: Context, key: bytes = b"") -> None:
+        key = key[: request_keys.MAX_KEY_BYTES] or self._first_key(context) or self._no_key
+        sampler.add(now, amount, client_label(context) + key)
 
     def _first_key(self, context: Context) -> bytes:
         if self._name == "Txn":
@@ -166,8 +174,7 @@ class CallObserver:
         if writes:
             self._count_branch(samples.writes, now, 1, context, branch)
             self._count_branch(samples.written_bytes, now, len(context.message), context, branch)
-        if not writes or size > _BARE_RESPONSE_BYTES:
-            self._count_branch(samples.read_bytes, now, size, context, branch)
+        self._count_branch(samples.read_bytes, now, size, context, branch)
 
     def _count_branch(self, sampler: Sampler, now: float, amount: int, context: Context, branch: int) -> None:
         """Count a transaction under a random key of the branch that has run, which gives each key its share."""

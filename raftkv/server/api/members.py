@@ -36,9 +36,10 @@ class MembersService:
         return [self._replica.status.header(revision=0), RelayResponse(response=response).SerializeToString()]
 
     async def top(self, request: bytes, context: Context) -> list[bytes]:
-        """Return what this member's clients have done recently. Raise StatusError if the period is negative."""
-        seconds = decode(TopRequest, request).seconds
-        if not seconds >= 0:
-            raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: the period is {seconds} seconds: give 0 or more")
-        chunks = await self._replica.scheduler.run(partial(self._report, seconds), context.allocation)
+        """Return what this member's clients have done recently. Raise StatusError if an age is negative."""
+        wanted = decode(TopRequest, request)
+        for seconds in (wanted.seconds, wanted.until_seconds):
+            if not seconds >= 0:
+                raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: an age is {seconds} seconds: give 0 or more")
+        chunks = await self._replica.scheduler.run(partial(self._report, wanted), context.allocation)
         return [self._replica.status.header(revision=0), *chunks]

@@ -18,9 +18,11 @@ PERIOD_SECONDS: Final = 10.0
 """Length of a new period. Periods merge as they age, so the recent past has the most samples."""
 MAX_PERIODS: Final = 12
 PERIOD_SAMPLES: Final = 128
-"""Maximum samples per period. One takes up to 470 bytes, so five full samplers take 3.5 MiB."""
+"""Maximum samples per period. One takes up to 470 bytes, and six full samplers take 3.8 MiB."""
 READ_STEP_BYTES: Final = 64 << 10
 """Minimum mean number of bytes read between two samples. With cold CPU caches, a sample costs a sixth of a get."""
+CALL_STEP: Final = 32
+"""Minimum mean number of calls between two samples."""
 
 
 class _Period(NamedTuple):
@@ -48,7 +50,7 @@ class Sampler:
         if now >= self._period_ends:
             self._begin_period(now)
         self._countdown -= amount
-        return amount > 0 and self._countdown <= 0
+        return self._countdown <= 0.0 and amount > 0
 
     def add(self, now: float, amount: int, label: bytes) -> None:
         """Keep a call that is due, in place of the one with the highest rank. An empty label is never reported."""
@@ -73,11 +75,13 @@ class Sampler:
             heap = sorted(periods[at].heap + periods[at + 1].heap)[-PERIOD_SAMPLES:]
             periods[at : at + 2] = [_Period(periods[at].began, heap)]
 
-    def estimates(self, since: float) -> Iterator[list[tuple[bytes, float]]]:
-        """Yield the labels and estimated amounts of the calls from a time on, one period at a time."""
+    def estimates(self, since: float, until: float = math.inf) -> Iterator[list[tuple[bytes, float]]]:
+        """Yield the labels and estimated amounts of the calls between two times, one period at a time."""
         for period in self._periods.copy():
             limit = self._rank_limit(period)
-            kept = [(label, amount) for rank, at, amount, label in period.heap if at >= since and -rank < limit]
+            kept = [
+                (label, amount) for rank, at, amount, label in period.heap if since <= at <= until and -rank < limit
+            ]
             yield [(label, amount / -math.expm1(-amount * limit)) for label, amount in kept if label]
 
 
@@ -88,6 +92,7 @@ class Samples:
         self.clock = clock
         self.began = clock()
         self.rng = Random(seed)
+        self.calls = Sampler(self.rng, 1 / CALL_STEP)
         self.writes = Sampler(self.rng)
         self.written_bytes = Sampler(self.rng)
         self.read_bytes = Sampler(self.rng, 1 / READ_STEP_BYTES)

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from random import Random
 
 from raftkv.load.tasks import OPERATION_COST, SORT_COST, Task, batches
-from raftkv.pb.members_pb2 import Activity, TopResponse
+from raftkv.pb.members_pb2 import Activity, TopRequest, TopResponse
 from raftkv.server.api.call_ends import SEPARATOR, client_label
 from raftkv.server.api.request_keys import MAX_KEY_BYTES
 from raftkv.server.api.samples import HISTORY_SECONDS, Samples
@@ -18,12 +18,13 @@ MAX_WATCHED_KEYS = 2000
 """Number of watchers above which their keys are sampled. The total of each client remains exact."""
 
 
-def report(samples: Samples, streams: Mapping[WatchStream, Context], seconds: float) -> Task[list[bytes]]:
-    """Return the chunks of a TopResponse without its header, for the last `seconds`; 0: as many as possible."""
-    now = samples.clock()
-    seconds = min(seconds or HISTORY_SECONDS, HISTORY_SECONDS, now - samples.began)
-    totals = {Activity.WATCHERS: (yield from _count_watchers(streams, samples.rng))}
+def report(samples: Samples, streams: Mapping[WatchStream, Context], request: TopRequest) -> Task[list[bytes]]:
+    """Return the chunks of a TopResponse without its header."""
+    now, until = samples.clock(), request.until_seconds
+    since = min(request.seconds or HISTORY_SECONDS, HISTORY_SECONDS, now - samples.began)
+    totals = {Activity.WATCHERS: (yield from _count_watchers({} if until else streams, samples.rng))}
     for measure, sampler in (
+        (Activity.CALLS, samples.calls),
         (Activity.WRITES, samples.writes),
         (Activity.WRITTEN_BYTES, samples.written_bytes),
         (Activity.READ_BYTES, samples.read_bytes),
@@ -31,11 +32,11 @@ def report(samples: Samples, streams: Mapping[WatchStream, Context], seconds: fl
         (Activity.FAILURES, samples.failures),
     ):
         amounts = totals[measure] = defaultdict(float)
-        for estimates in sampler.estimates(now - seconds):
+        for estimates in sampler.estimates(now - since, now - until):
             for label, amount in estimates:
                 amounts[label] += amount
             yield len(estimates)
-    chunks = [TopResponse(seconds=seconds).SerializeToString()]
+    chunks = [TopResponse(seconds=max(since - until, 0)).SerializeToString()]
     for measure, amounts in totals.items():
         for labels in batches(list(amounts)):
             part = TopResponse()

@@ -176,8 +176,10 @@ class _Stream:
                 if request.cancel_request.watch_id in self._watches.watchers:
                     self.uncanceled -= 1
                 self._watches.cancel(request.cancel_request.watch_id)
-            elif kind == "progress_request":
-                self._watches.request_progress()
+            else:
+                self._context.report_request(None, Code.OK)
+                if kind == "progress_request":
+                    self._watches.request_progress()
         self.outlet.half_close()
 
     async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> bool:

@@ -93,5 +93,5 @@ class Outlet(Holder):
             self.stalled_since = 0.0
             self._bytes.spend(len(data) // WRITTEN_BYTES_PER_UNIT)
             before, self._sent = self._sent, self.watches.queue.responses
-            responses.write_framed(data, self._sent - before)
+            responses.write_framed(data, self._sent - before, self.watches.busy_key)
             self._needed_task = responses.congested

@@ -14,7 +14,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.call_checks import AUTHENTICATE, call_after
-from raftkv.server.api.call_ends import CallObserver, count_refusal
+from raftkv.server.api.call_ends import CallObserver
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.local_calls import RELAY, STATUS, TOP
@@ -92,7 +92,8 @@ class ClientGate:
         observer = partial(CallObserver, log_limit=LogLimit(), on_error=self._record_refused_token)
         slow_seconds = config.warning_apply_duration_seconds
         for path, method in self.methods.items():
-            method.on_end = observer(path, method, self._samples, slow_seconds, self._last_fsync).ended
+            calls = observer(path, method, self._samples, slow_seconds, self._last_fsync)
+            method.on_end, method.on_request, method.on_sent = calls.ended, calls.requested, calls.sent
         current.subscribe(self._follow_state)
         self._follow_state()
 
@@ -103,7 +104,6 @@ class ClientGate:
             return call_after(before, lambda: self._served[path].call_unary(request, context))
 
         def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
-            context.observe_requests(partial(count_refusal, self._samples))
             if self._serves_all or (before := self._check(path, request, context)) is None:
                 return self._served[path].call_streaming(request, context)
             return respond_after(before, lambda: self._served[path].call_streaming(request, context))

@@ -111,6 +111,7 @@ class WatchStream:
         "_ids",
         "_progress_due",
         "_send_now",
+        "busy_key",
         "closed",
         "events_sent",
         "future",
@@ -152,6 +153,8 @@ class WatchStream:
         """The watchers that `progress_steps` has yet to visit, in reverse order."""
         self.closed = False
         self.events_sent = 0
+        self.busy_key = b""
+        """First key of the watcher that has queued the latest events. What is sent next counts as its load."""
         self.watcher_bytes = 0
         """Memory of this stream's watchers."""
         self.on_watcher_bytes: Callable[[int], None] | None = None
@@ -258,6 +261,8 @@ class WatchStream:
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
         self.future.pop(watcher, None)
+        # A key can be large, and its memory is no longer counted.
+        self.busy_key = b""
         self._count(-watcher.held_bytes)
         self._hub.leave(watcher)
 
@@ -276,7 +281,7 @@ class WatchStream:
 
     def send(self, watcher: Watcher, batch: EventBatch) -> None:
         """Queue events for a watcher. The queue must not be full."""
-        watcher.quiet = False
+        watcher.quiet, self.busy_key = False, watcher.span[0]
         self.events_sent += batch.count
         messages = batch.fragments if watcher.fragment else len(batch.responses)
         for buffer in batch.encode(watcher.id, watcher.fragment):

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 from raftkv.client import AsyncClient, ClientError, Refused
 from raftkv.client._core.endpoints import with_scheme
-from raftkv.pb.members_pb2 import TopResponse
+from raftkv.pb.members_pb2 import TopRequest, TopResponse
 from raftkv.protocol.status import Code
 from raftkv.tools.doctor.facts import Facts, MemberFacts
 from raftkv.tools.doctor.report import Finding, Report
-from raftkv.tools.doctor.top import MAX_SECONDS, Top, amount_text, ask, merge, period
+from raftkv.tools.doctor.top import MAX_SECONDS, Load, Top, amount_text, ask, merge, period
 
 RECENT_SECONDS = 60
 CAUSES = {
@@ -19,10 +19,11 @@ CAUSES = {
     "full-link": (RECENT_SECONDS, ["written"]),
     "slow-disk": (RECENT_SECONDS, ["written", "writes"]),
     "stalled-disk": (RECENT_SECONDS, ["written", "writes"]),
-    "lagging": (RECENT_SECONDS, ["written", "writes", "read"]),
+    "lagging": (RECENT_SECONDS, ["written", "writes", "read", "calls"]),
 }
 """The period and the measures that can explain a finding, by its code."""
 _LOADS = {
+    "calls": ("calls", 100),
     "writes": ("writes", 10),
     "written": ("bytes written", 10 << 10),
     "read": ("bytes read", 1 << 20),
@@ -36,7 +37,7 @@ async def name_culprits(client: AsyncClient, facts: Facts, report: Report) -> Re
 
     async def answer(one: MemberFacts, seconds: int) -> TopResponse | ClientError:
         if one.seen.is_raftkv and one.seen.status:
-            return await ask(client, one.member, [with_scheme(one.seen.endpoint)], seconds)
+            return await ask(client, one.member, [with_scheme(one.seen.endpoint)], TopRequest(seconds=seconds))
         return Refused(
             Code.UNAVAILABLE, "it does not run raftkv" if one.seen.status else "it did not report its status"
         )
@@ -44,7 +45,7 @@ async def name_culprits(client: AsyncClient, facts: Facts, report: Report) -> Re
     tops, started = {}, [one for one in facts.members if one.member.name]
     for seconds in {CAUSES[one.code][0] for one in report.findings if one.code in CAUSES}:
         answers = await asyncio.gather(*(answer(one, seconds) for one in started))
-        tops[seconds] = merge(zip((one.member for one in started), answers, strict=True))
+        tops[seconds] = merge(zip((one.member for one in started), answers, strict=True), None)
     return replace(report, findings=[with_culprits(tops, one) for one in report.findings])
 
 
@@ -56,12 +57,16 @@ def with_culprits(tops: dict[int, Top], finding: Finding) -> Finding:
     evidence = []
     for measure in measures:
         noun, lowest = _LOADS[measure]
+        clients: dict[str, list[Load]] = {}
         for one in top.measures[measure]:
-            if one.share > 0.5 and one.amount >= lowest:
-                client = one.host + (f" (user {one.user})" if one.user else "")
-                load = amount_text(measure, one.amount) + (f", mostly at {one.prefix}" if one.prefix else "")
+            clients.setdefault(one.host + (f" (user {one.user})" if one.user else ""), []).append(one)
+        for client, rows in clients.items():
+            share, amount = sum(one.share for one in rows), sum(one.amount for one in rows)
+            if share > 0.5 and amount >= lowest:
+                mostly = rows[0].prefix if rows[0].amount > amount / 2 else ""
+                load = amount_text(measure, amount) + (f", mostly at {mostly}" if mostly else "")
                 when = f"in the last {period(top.seconds)}"
-                evidence.append(f"The client {client} caused {one.share:.0%} of the {noun} {when}: {load}.")
+                evidence.append(f"The client {client} caused {share:.0%} of the {noun} {when}: {load}.")
     if not evidence:
         return finding
     evidence += top.gaps()

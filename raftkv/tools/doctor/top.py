@@ -1,11 +1,13 @@
 """Finds the clients that cause the most load, for `raftctl top`, the console and the doctor.
 
-Each member reports the activity of its own clients. A client is a host together with a user.
+Each member reports the activity of its own clients. A client is a host together with a user. A row of the table is a
+client together with a key or a prefix.
 """
 
 import asyncio
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from raftkv import errors
@@ -20,12 +22,16 @@ TOP = Rpc("/raftkvpb.Members/Top", TopRequest, TopResponse, repeatable=True, lea
 SECONDS, MAX_SECONDS = 300, 3600
 """Default period, and the longest one that members remember."""
 LIMIT = 3
-"""Default number of clients for each measure. The table then fits into 24 lines."""
-EXPLAINED_SHARE = 0.7
-"""Share of a client's load that a prefix must have to explain it."""
+"""Default number of rows for each measure. The table then fits into 24 lines."""
+KEY_SHARE, FOLDER_SHARE = 0.4, 0.1
+"""Share of a client's remaining load from which a key or prefix gets its own row, and from which a folder may."""
+_PATH_SEGMENT = re.compile(rb"[^/:]*[/:]")
+_NAME_SEGMENT = re.compile(rb"[A-Za-z]+(?=\d)|.*?[-_.|#/: ]", re.DOTALL)
+"""The next part of a key that is no path, such as `job-17` or `user42`."""
 RELAY_DELAY_SECONDS = 0.5
 """Time for which a member's own URL is tried alone."""
 MEASURES = {
+    Activity.CALLS: "calls",
     Activity.WRITES: "writes",
     Activity.WRITTEN_BYTES: "written",
     Activity.READ_BYTES: "read",
@@ -38,12 +44,12 @@ HEADINGS = ("MEASURE", "LOAD", "SHARE", "HOST", "USER", "KEY OR PREFIX")
 
 
 class Load(NamedTuple):
-    """What one client adds to one measure. All texts are safe to print. The fields are part of the JSON."""
+    """What one client adds to one measure at one prefix. All texts are safe to print. The fields are in the JSON."""
 
     host: str
     user: str
     prefix: str
-    """The key or the prefix that explains the load; empty if there is none."""
+    """The key, the prefix or the method in parentheses; empty if the keys have nothing in common."""
     amount: float
     """Estimated calls or bytes per second. For watchers, their exact number."""
     share: float
@@ -60,10 +66,12 @@ class Top(NamedTuple):
     unreached: dict[str, str]
     """Why each of the other members is missing, by name."""
     measures: dict[str, list[Load]]
-    """The clients by measure, the heaviest first."""
+    """The rows by measure, the heaviest first."""
+    until: float = 0.0
+    """Seconds since the end of the period."""
 
     def rows(self, limit: int | None = None) -> list[tuple[str, ...]]:
-        """Return the cells below `HEADINGS`, with at most `limit` clients for each measure."""
+        """Return the cells below `HEADINGS`, with at most `limit` rows for each measure."""
         rows: list[tuple[str, ...]] = []
         for measure, loads in self.measures.items():
             for rank, one in enumerate(loads[:limit]):
@@ -77,7 +85,10 @@ class Top(NamedTuple):
         """Return the sentences that say what the table covers."""
         members = plural(len(self.members) + len(self.unreached), "member")
         covered = f"{len(self.members)} of {members}" if self.unreached else members
-        return f"Clients of {covered} in the last {period(self.seconds)}. ~ marks an estimate."
+        return f"Clients of {covered} in {self._period(self.seconds)}. ~ marks an estimate."
+
+    def _period(self, seconds: float) -> str:
+        return f"the {period(seconds)} until {period(self.until)} ago" if self.until else f"the last {period(seconds)}"
 
     def gaps(self) -> list[str]:
         """Return a sentence for each member whose clients are missing, entirely or in part."""
@@ -85,7 +96,7 @@ class Top(NamedTuple):
         late = {name: seconds for name, seconds in self.members.items() if seconds < 0.9 * self.seconds - 5}
         return [
             *(f"Could not reach {name}, so its clients are missing: {why}." for name, why in self.unreached.items()),
-            *(f"{name} remembers only the last {period(seconds)}." for name, seconds in late.items()),
+            *(f"{name} remembers only {self._period(seconds)}." for name, seconds in late.items()),
         ]
 
 
@@ -107,28 +118,41 @@ def amount_text(measure: str, amount: float) -> str:
     return f"~{amount:,.0f}/s" if amount >= 10 else f"~{amount:.2g}/s"
 
 
-def explain(keys: Mapping[bytes, float]) -> bytes:
-    """Return the key, or else the longest prefix up to a slash, that has `EXPLAINED_SHARE` of the amounts.
+def split(keys: Mapping[bytes, float], others: float) -> Iterator[tuple[bytes, float]]:
+    """Divide a client's load among keys and prefixes, and yield each with its amount. No load counts twice.
 
-    >>> explain({b"/a/b/1": 5, b"/a/b/2": 4, b"/c": 1}), explain({b"/a/b/1": 9, b"/a/b/2": 1})
-    (b'/a/b/', b'/a/b/1')
+    `others` is the load of all other clients.
+
+    >>> list(split({b"/a/hot": 60, b"/b/1": 14, b"/b/2": 13, b"/b/3": 13}, others=0))
+    [(b'/a/hot', 60), (b'/b/', 40)]
     """
-    prefix, needed = b"", EXPLAINED_SHARE * sum(keys.values())
+    while keys:
+        prefix, part = _heaviest_part(keys, others)
+        yield prefix, sum(part.values())
+        keys = {key: amount for key, amount in keys.items() if key not in part}
+
+
+def _heaviest_part(keys: Mapping[bytes, float], others: float) -> tuple[bytes, Mapping[bytes, float]]:
+    """Follow the heaviest branch of the keys for as long as it stands out. Return its prefix and its keys."""
+    prefix, whole = b"", sum(keys.values())
+    total, needed = whole + others, KEY_SHARE * whole
     while True:
-        children: defaultdict[bytes, float] = defaultdict(float)
+        children: defaultdict[bytes, dict[bytes, float]] = defaultdict(dict)
         for key, amount in keys.items():
-            if key.startswith(prefix):
-                children[key[: key.find(b"/", len(prefix)) + 1 or None]] += amount
-        child = max(children, key=children.__getitem__)
-        if child == prefix or children[child] < needed:
-            return prefix
-        if not child.endswith(b"/"):
-            return child
-        prefix = child
+            segment = (_PATH_SEGMENT if _PATH_SEGMENT.match(key, 1) else _NAME_SEGMENT).match(key, len(prefix))
+            children[key[: segment.end()] if segment else key][key] = amount
+        amount, child = max((sum(part.values()), child) for child, part in children.items())
+        # A row with nearly all load, such as /registry/, explains nothing. Its folders may replace it, but only if no
+        # bystander can then overtake them.
+        if child.endswith(b"/") and needed > amount >= max(FOLDER_SHARE * whole, total - sum(keys.values())):
+            needed = KEY_SHARE * amount
+        if child == prefix or amount < needed:
+            return prefix, keys
+        prefix, keys = child, children[child]
 
 
-def merge(results: Iterable[tuple[Member, TopResponse | ClientError]], limit: int = LIMIT) -> Top:
-    """Rank the clients in the responses of the members. Keep `limit` clients for each measure."""
+def merge(results: Iterable[tuple[Member, TopResponse | ClientError]], limit: int | None = LIMIT) -> Top:
+    """Rank the rows in the responses of the members. Keep `limit` for each measure; None: all."""
     answers: dict[str, TopResponse | ClientError] = {}
     for member, answer in results:
         # Members may have the same name, such as "default".
@@ -151,17 +175,19 @@ def merge(results: Iterable[tuple[Member, TopResponse | ClientError]], limit: in
     )
 
 
-def _rank(activities: Iterable[Activity], divisor: float, limit: int) -> list[Load]:
+def _rank(activities: Iterable[Activity], divisor: float, limit: int | None) -> list[Load]:
     clients: defaultdict[tuple[str, str], defaultdict[bytes, float]] = defaultdict(lambda: defaultdict(float))
     for one in activities:
         if one.amount > 0:
             clients[one.host, one.user][one.key] += one.amount
-    # Sorted, so that clients with equal loads keep their places in each refresh.
-    amounts = Counter({client: sum(clients[client].values()) for client in sorted(clients)})
-    total = amounts.total()
+    totals = {client: sum(keys.values()) for client, keys in clients.items()}
+    total = sum(totals.values())
+    rows = [(client, *part) for client, keys in clients.items() for part in split(keys, total - totals[client])]
+    # Rows with equal loads keep their places in each refresh.
+    rows.sort(key=lambda row: (-row[2], row))
     return [
-        Load(_safe(host), _safe(user), printable(explain(clients[host, user])), amount / divisor, amount / total)
-        for (host, user), amount in amounts.most_common(limit)
+        Load(_safe(host), _safe(user), printable(prefix), amount / divisor, amount / total)
+        for (host, user), prefix, amount in rows[:limit]
     ]
 
 
@@ -169,14 +195,20 @@ def _safe(text: str) -> str:
     return printable(text.encode())
 
 
-async def gather(client: AsyncClient, seconds: float = SECONDS, limit: int = LIMIT) -> Top:
-    """Ask all members about the last `seconds`. Each request may take the client's timeout.
+async def gather(client: AsyncClient, seconds: float = SECONDS, limit: int = LIMIT, until: float = 0.0) -> Top:
+    """Ask all members about a period.
+
+    Args:
+        client: the client whose credentials are used. Each request may take its timeout.
+        seconds, until: the ages at which the period begins and ends (seconds).
+        limit: the number of rows for each measure.
 
     Raises:
         ClientError: no endpoint responds, the user lacks the role root, or the cluster is not raftkv.
     """
+    request = TopRequest(seconds=seconds, until_seconds=until)
     try:
-        first = await client.call(TOP, TopRequest(seconds=seconds))
+        first = await client.call(TOP, request)
     except (errors.PermissionDenied, errors.UserEmpty) as error:
         problem = "top needs the role root, because it shows the keys of all users: give such a user with --user"
         raise Refused(error.code, problem) from error
@@ -189,24 +221,26 @@ async def gather(client: AsyncClient, seconds: float = SECONDS, limit: int = LIM
     routes = await relays.routes(client, members)
 
     async def answer(member: Member) -> TopResponse | ClientError:
-        return first if member.id == first.header.member_id else await ask(client, member, routes[member.id], seconds)
+        return first if member.id == first.header.member_id else await ask(client, member, routes[member.id], request)
 
-    return merge(zip(members, await asyncio.gather(*map(answer, members)), strict=True), limit)
+    return merge(zip(members, await asyncio.gather(*map(answer, members)), strict=True), limit)._replace(until=until)
 
 
-async def ask(client: AsyncClient, member: Member, urls: Sequence[str], seconds: float) -> TopResponse | ClientError:
+async def ask(
+    client: AsyncClient, member: Member, urls: Sequence[str], request: TopRequest
+) -> TopResponse | ClientError:
     """Return a member's response at the first of its URLs that works, or else the error at its first URL.
 
     Args:
         client: the client whose credentials and timeout are used.
         member: the member that must respond.
         urls: where to ask, the preferred one first.
-        seconds: length of the period.
+        request: the period.
     """
 
     async def call(rank: int, url: str) -> TopResponse:
         await asyncio.sleep(rank * RELAY_DELAY_SECONDS)
-        response = await client.call(TOP, TopRequest(seconds=seconds), endpoint=url)
+        response = await client.call(TOP, request, endpoint=url)
         if (other := response.header.member_id) != member.id:
             raise Refused(Code.FAILED_PRECONDITION, f"another member, {other:x}, responds at its URL")
         return response

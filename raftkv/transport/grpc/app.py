@@ -124,6 +124,9 @@ class App:
         responses = StreamResponses(self._settings.max_send_bytes, method.calls, response_allocation, call.sink)
         cancel_scope = TaskCancelScope()
         context = Context(request, response_allocation, cancel_scope, responses)
+        if method.on_request is not None:
+            context.observe_requests(method.on_request)
+        responses.observe(None if method.on_sent is None else partial(method.on_sent, context))
         self._count_start(method, context)
         code = Code.CANCELED
         result: UnaryResult = None
@@ -150,7 +153,8 @@ class App:
             method.calls.handled[code] += 1
             if method.on_end is not None:
                 method.on_end(context, result, responses.sent_bytes)
-            # The traceback of an error refers to this frame, so keeping it would create a reference cycle.
+            # The observer refers to the context, and an error's traceback to this frame. Both are reference cycles.
+            responses.observe(None)
             result = None
 
     async def _run_handler(self, call: Call, method: Method, context: Context, cancel_scope: TaskCancelScope) -> None:

@@ -101,7 +101,10 @@ class Context:
         self._observers = (*self._observers, observer)
 
     def report_request(self, request: object, code: Code) -> None:
-        """Pass one request of a stream and its status to each observer. Their errors propagate."""
+        """Pass one request of a stream and its status to each observer. Their errors propagate.
+
+        `request` is None if it only counts as load, such as a request for progress.
+        """
         for observer in self._observers:
             observer(self, request, code)
 
@@ -173,6 +176,10 @@ class Method:
         self.max_receive_bytes, self.limited = max_receive_bytes, limited
         self.on_end: Callable[[Context, UnaryResult, int], None] | None = None
         """Receives each call as it ends, its result (empty for a successful stream), and the bytes of its responses."""
+        self.on_request: Callable[[Context, object, Code], None] | None = None
+        """Observes the requests that the handler of a stream passes to `Context.report_request`."""
+        self.on_sent: Callable[[Context, int, bytes], None] | None = None
+        """Receives a streaming call whenever it sends, with the bytes and the key of `StreamResponses.observe`."""
 
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.

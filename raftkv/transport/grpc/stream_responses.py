@@ -1,6 +1,6 @@
 """The sending side of a streaming call."""
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from raftkv.load.allocations import ResponseAllocation
@@ -35,7 +35,12 @@ class StreamResponses:
     _allocation: ResponseAllocation
     _sink: Stream | Sink
     _frames: Deframer | None = None
+    _observer: Callable[[int, bytes], None] | None = None
     sent_bytes: int = 0
+
+    def observe(self, observer: Callable[[int, bytes], None] | None) -> None:
+        """Pass the bytes of each write to `observer`, with the key of `write_framed` or else an empty one."""
+        self._observer = observer
 
     async def send(self, message: Response) -> None:
         """Send a message and wait until the server has taken it.
@@ -66,10 +71,13 @@ class StreamResponses:
         drained = self._sink.drain(MAX_UNSENT_BYTES)
         return within(READ_SECONDS, drained) if size > CHUNK_BYTES else drained
 
-    def _count(self, size: int, count: int) -> None:
-        self.sent_bytes += size - count * PREFIX_BYTES
+    def _count(self, size: int, count: int, key: bytes = b"") -> None:
+        size -= count * PREFIX_BYTES
+        self.sent_bytes += size
         self._calls.sent += count
-        self._calls.sent_bytes += size - count * PREFIX_BYTES
+        self._calls.sent_bytes += size
+        if self._observer is not None:
+            self._observer(size, key)
 
     @property
     def is_direct(self) -> bool:
@@ -93,7 +101,7 @@ class StreamResponses:
             self._sink.write(count * [message], at_once=False)
         self._count(count * (PREFIX_BYTES + len(message)), count)
 
-    def write_framed(self, data: bytes, count: int) -> None:
+    def write_framed(self, data: bytes, count: int, key: bytes = b"") -> None:
         """Like `write`, for watches, which add the prefixes once for all streams. `data` may end inside a message."""
         if isinstance(self._sink, Stream):
             self._sink.write(data)
@@ -101,7 +109,7 @@ class StreamResponses:
             frames = self._frames = self._frames or Deframer(b"identity", max_bytes=1 << 32)
             at_once = not frames.waiting_bytes and len(data) < self._sink.available_window()
             self._sink.write(list(frames.feed(data)), at_once=at_once and not frames.waiting_bytes)
-        self._count(len(data), count)
+        self._count(len(data), count, key)
 
     async def drain(self) -> None:
         """Wait until the written responses are sent.

@@ -7,6 +7,8 @@ import select
 import signal
 import subprocess
 import sys
+import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -15,15 +17,16 @@ import pytest
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
-from tests.support.incident import FIVE, LEAKED_WATCHERS, Host, Incident
+from tests.support.incident import KINDS, LEAKED_WATCHERS, Host, Incident, measure_of
 from tests.support.paths import ROOT
+from tests.support.programs.control_plane import ControlPlane
 from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, Cluster, cluster, free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 from tests.support.programs.servers import ETCD, serve
 from tests.support.programs.zygote import raftctl
 from tests.support.remedies import doctor
 from tests.support.terminal import CURSOR_UP, TERMINAL
-from tests.support.users import PASSWORD, set_up
+from tests.support.users import CHEAP, PASSWORD, set_up
 
 AS_ROOT = f"--user=root:{PASSWORD}"
 
@@ -40,12 +43,15 @@ def first_hosts(found: dict[str, Any]) -> dict[str, Host]:
     return {measure: Host(one["host"], one["user"], one["prefix"]) for measure, one in firsts.items()}
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only on Linux are all of 127.0.0.0/8 local")
+many_hosts = pytest.mark.skipif(sys.platform != "linux", reason="only on Linux are all of 127.0.0.0/8 local")
+
+
+@many_hosts
 def test_each_culprit_of_an_incident_is_named_first(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *STABLE_LEADER) as members:
+    with cluster(tmp_path, 3, *STABLE_LEADER, *CHEAP) as members:
         given, lost = members.serving_members(members.leader())
-        incident = Incident(members, 1, [*FIVE, "failures"])
-        culprits = incident.culprits
+        incident = Incident(members, 1, [kinds[0] for kinds in KINDS.values()])
+        culprits = {measure_of(kind): host for kind, host in incident.culprits.items()}
         with incident.watching():
             incident.load()
             found = top(given.endpoint, AS_ROOT, *LONG_TIMEOUTS)
@@ -80,6 +86,45 @@ def test_each_culprit_of_an_incident_is_named_first(tmp_path: Path) -> None:
 
         until(without_one_member, "only the killed member is missing", START_SECONDS)
         assert first_hosts(found) == culprits
+
+
+@many_hosts
+def test_every_form_of_load_is_named(tmp_path: Path) -> None:
+    kinds = [kind for kinds in KINDS.values() for kind in kinds[1:]]
+    with cluster(tmp_path, 1, *CHEAP) as members:
+        incident = Incident(members, 1, kinds)
+        for kind, host in incident.culprits.items():
+            incident.misbehave(kind, host)
+        found = top(members.endpoints, AS_ROOT, "--limit=100", *LONG_TIMEOUTS)
+        earlier = top(members.endpoints, AS_ROOT, "--until=59m", *LONG_TIMEOUTS)
+        later = top(members.endpoints, AS_ROOT, "--until=1ms", *LONG_TIMEOUTS)
+    for kind, host in incident.culprits.items():
+        measure = measure_of(kind)
+        row = next(one for one in found["measures"][measure] if one["host"] == host.address)
+        assert Host(row["host"], row["user"], row["prefix"]) == host, kind
+        assert row["amount"] * found["seconds"] > (1e6 if measure == "read" else 150), kind
+    assert (len(earlier["measures"]["failures"]), len(later["measures"]["failures"])) == (0, 1)
+
+
+@pytest.mark.soak
+def test_under_an_api_server_the_rows_name_a_key_and_resources(tmp_path: Path) -> None:
+    with cluster(tmp_path / "members", 1) as members:
+        plane = ControlPlane(tmp_path / "plane", members.endpoints)
+
+        def objects(kind: str, names: Iterable[str]) -> list[dict[str, Any]]:
+            return [
+                {"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "labels": {"n": f"n{number}"}}}
+                for number, name in enumerate(names)
+            ]
+
+        with plane.api_server():
+            began, many = time.monotonic(), [f"n{number}" for number in range(120)]
+            items = objects("ConfigMap", ["hot"] * 360) + objects("Secret", many) + objects("ServiceAccount", many)
+            plane.kubectl("apply", "--server-side", "-f-", stdin="\n".join(map(json.dumps, items)))
+            found = top(members.endpoints, f"--since={time.monotonic() - began:f}s", *LONG_TIMEOUTS)
+    hot, *others = found["measures"]["writes"]
+    assert (hot["prefix"], hot["share"]) == ("/registry/configmaps/default/hot", pytest.approx(0.6, abs=0.15))
+    assert {one["prefix"] for one in others} == {"/registry/secrets/default/", "/registry/serviceaccounts/default/"}
 
 
 def test_the_doctor_names_the_client_that_fills_the_quota_only_to_root(tmp_path: Path) -> None:
@@ -174,3 +219,9 @@ def test_on_etcd_it_says_that_it_needs_raftkv(kind: str, tmp_path: Path) -> None
 def test_a_period_that_members_do_not_remember_is_refused(since: str) -> None:
     done = raftctl("top", f"--since={since}")
     assert (done.status, "from 1s to 1h" in done.stderr) == (128, True)
+
+
+@pytest.mark.parametrize("until", ["-1s", "5m"])
+def test_a_period_must_end_between_its_start_and_now(until: str) -> None:
+    done = raftctl("top", f"--until={until}")
+    assert (done.status, "give less than --since, which is 300s" in done.stderr) == (128, True)

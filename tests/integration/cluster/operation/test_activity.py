@@ -65,22 +65,32 @@ def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quor
             watching: Any = method(iter([watch] * 5), timeout=60, metadata=(("token", ann),))
             for _ in range(5):
                 next(watching)
+            assert post(member, "127.0.0.5", "kv/deleterange", {"key": key, "prev_kv": True}, ann) == 200
+            large = {"key": encoded("/ann/watched"), "value": encoded("x" * 1_000_000)}
+            assert post(member, "127.0.0.5", "kv/put", large, ann) == 200
+            for _ in range(5):
+                next(watching)
             relay = RelayRequest(member_id=member.member_id, path=TOP).SerializeToString()
             top = RelayResponse.FromString(unary(other, RELAY, relay, root)).response
         assert listed(top, Activity.WRITES) == {
             ("127.0.0.2", "ann", b"/ann/pod"): 1,
             ("127.0.0.5", "ann", b"/ann/put"): 1,
+            ("127.0.0.5", "ann", b"/ann/pod"): 1,
+            ("127.0.0.5", "ann", b"/ann/watched"): 1,
         }
         assert 1_000_000 < listed(top, Activity.WRITTEN_BYTES)["127.0.0.2", "ann", b"/ann/pod"] < 1_000_100
         assert 1_000_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/"] < 1_000_200
+        assert 1_000_000 < listed(top, Activity.READ_BYTES)["127.0.0.5", "ann", b"/ann/pod"] < 1_100_000
+        # The stream was still open. Its events are sampled in pieces, so their sum is rougher.
+        assert 3_500_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/watched"] < 6_500_000
         assert listed(top, Activity.WATCHERS) == {("127.0.0.1", "ann", b"/ann/watched"): 5}
         assert listed(top, Activity.GRANTS) == {("127.0.0.3", "ann", b""): 3}
         failures = {one: count for one, count in listed(top, Activity.FAILURES).items() if one[0] != "127.0.0.1"}
         assert failures == {("127.0.0.4", "ann", b"/secret"): 3}
 
         assert call(other.endpoint, RELAY, ann, relay)[1] == errors.PermissionDenied.TEXT
-        negative = TopRequest(seconds=-1).SerializeToString()
-        assert call(member.endpoint, TOP, root, negative)[0] is grpc.StatusCode.INVALID_ARGUMENT
+        for negative in (TopRequest(seconds=-1), TopRequest(until_seconds=-1)):
+            assert call(member.endpoint, TOP, root, negative.SerializeToString())[0] is grpc.StatusCode.INVALID_ARGUMENT
         until(lambda: not listed(unary(member, TOP, b"", root), Activity.WATCHERS), "the watchers have ended")
         other.kill()
         assert listed(unary(member, TOP, b"", root), Activity.GRANTS) == listed(top, Activity.GRANTS)
@@ -107,7 +117,9 @@ def test_refused_watches_and_renewals_are_failures_unlike_compacted_or_closed_on
                 method = channel.stream_stream(f"/etcdserverpb.{path}", None, None)
                 return method((one.SerializeToString() for one in requests), timeout=60, metadata=(("token", ann),))
 
-            watching = stream("Watch/Watch", *(pb.WatchRequest(create_request=one) for one in creates))
+            # The empty request only counts as a call, and the audit log must skip it.
+            requests = [pb.WatchRequest(), *(pb.WatchRequest(create_request=one) for one in creates)]
+            watching = stream("Watch/Watch", *requests)
             assert sum(pb.WatchResponse.FromString(next(watching)).canceled for _ in range(6)) == 4
             watching.cancel()
             renewing = stream("Lease/LeaseKeepAlive", *(pb.LeaseKeepAliveRequest(ID=one) for one in (8, 9, 7)))
@@ -115,7 +127,7 @@ def test_refused_watches_and_renewals_are_failures_unlike_compacted_or_closed_on
                 list(renewing)
         until(lambda: not listed(unary(member, TOP, b"", root), Activity.WATCHERS), "the watchers have ended")
         failures = listed(unary(member, TOP, b"", root), Activity.FAILURES)
-    assert failures == {("127.0.0.1", "ann", b"/secret"): 2, ("127.0.0.1", "ann", b""): 1}
+    assert failures == {("127.0.0.1", "ann", b"/secret"): 2, ("127.0.0.1", "ann", b"(LeaseKeepAlive)"): 1}
 
 
 def test_a_slow_call_and_one_that_times_out_are_logged_once(tmp_path: Path) -> None:

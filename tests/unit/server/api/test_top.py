@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from raftkv import errors
 from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.pb.members_pb2 import Activity, TopResponse
+from raftkv.pb.members_pb2 import Activity, TopRequest, TopResponse
 from raftkv.protocol.caller import Caller
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api import top
@@ -82,8 +82,9 @@ class Member:
         context.phases.arrived, context.writes = self.now - took, writes or method == "Put"
         self._observers[method].ended(context, result, size)
 
-    def top(self, seconds: float = 0.0) -> TopResponse:
-        return TopResponse.FromString(b"".join(finish(top.report(self.samples, self.streams, seconds))))
+    def top(self, seconds: float = 0.0, until: float = 0.0) -> TopResponse:
+        request = TopRequest(seconds=seconds, until_seconds=until)
+        return TopResponse.FromString(b"".join(finish(top.report(self.samples, self.streams, request))))
 
     def totals(self, measure: int, by: str = "key") -> dict[Any, float]:
         return totals(self.top(), measure, by)
@@ -149,6 +150,19 @@ def test_a_call_after_a_burst_is_kept_and_only_the_requested_period_is_reported(
     assert member.top(1e9) == TopResponse(seconds=3600)
 
 
+def test_a_burst_40_minutes_ago_leads_in_its_own_period() -> None:
+    member, get, steady, burst = Member(), GET.SerializeToString(), client("steady"), client("burst")
+    for second in range(3600):
+        member.now += 1
+        for context in [steady] * 5 + [burst] * 50 * (1140 <= second < 1200):
+            member.call("Range", get, OK, context)
+    hour, then = (totals(member.top(*ages), Activity.CALLS, "host") for ages in ((3600, 0), (42 * 60, 39 * 60)))
+    assert hour["steady"] > hour["burst"]
+    # Old periods have few samples: the standard deviations are about 260 and 420.
+    assert then == {"steady": pytest.approx(900, abs=750), "burst": pytest.approx(3000, abs=1200)}
+    assert [member.top(*ages).seconds for ages in ((120, 20), (20, 120))] == [100, 0]
+
+
 def test_few_small_gets_are_sampled_even_at_a_low_rate_but_their_estimate_is_unbiased() -> None:
     member, context, get, count, total = Member(), client(), GET.SerializeToString(), 0, 0.0
     for _ in range(100):
@@ -158,6 +172,7 @@ def test_few_small_gets_are_sampled_even_at_a_low_rate_but_their_estimate_is_unb
         amounts = [amount for period in member.samples.read_bytes.estimates(member.now - 99.95) for _, amount in period]
         count, total = count + len(amounts), total + sum(amounts)
     assert count < 1000
+    assert sum(map(len, member.samples.calls.estimates(member.now - 100))) < 50
     assert total == pytest.approx(100_000 * 500, rel=0.1)
 
 
@@ -190,6 +205,8 @@ def test_each_of_five_culprits_is_first_among_100_calm_hosts() -> None:
 
 def test_samples_take_less_than_4_mib_however_many_and_long_the_names_are() -> None:
     member, denied = Member(), errors.PermissionDenied()
+    # Sampling every call fills this sampler with fewer calls.
+    member.samples.calls = Sampler(member.samples.rng)
     tracemalloc.start()
     try:
         for number in range(PERIOD_SAMPLES * (MAX_PERIODS + 4)):
@@ -199,11 +216,12 @@ def test_samples_take_less_than_4_mib_however_many_and_long_the_names_are() -> N
             member.call("Put", request, OK, context)
             member.call("Range", request, denied, context, size=LARGE + number)
             member.call("LeaseGrant", b"", OK, context)
+            member.call("Range", request, OK, context, size=LARGE + number)
         traces = tracemalloc.take_snapshot().traces
     finally:
         tracemalloc.stop()
     # Python's allocator rounds each object up to 16 bytes.
-    assert 2 << 20 < sum(-(-trace.size // 16) * 16 for trace in traces) < 4 << 20
+    assert 3 << 20 < sum(-(-trace.size // 16) * 16 for trace in traces) < 4 << 20
     assert sum(map(len, member.samples.writes.estimates(0))) <= MAX_PERIODS * PERIOD_SAMPLES
 
 
@@ -224,6 +242,23 @@ def test_a_transaction_counts_under_the_keys_of_the_branch_that_has_run() -> Non
     assert member.totals(Activity.WRITES) == {b"updated": 1, b"created": 1, b"nested": 1}
     assert member.totals(Activity.READ_BYTES)[b"read"] == LARGE
     assert member.totals(Activity.FAILURES) == {b"compared": 1}
+
+
+@pytest.mark.parametrize(
+    ("method", "message", "result", "key"),
+    [
+        ("Txn", pb.TxnRequest(compare=[pb.Compare(key=b"lock")], success=[put(b"lock")]), COMPARE_FAILED, b"lock"),
+        ("Range", GET, errors.Compacted(), b"k"),
+        ("Lock", GET, None, b"k"),
+        ("Watch", b"", errors.NoLeader(), b"(Watch)"),
+        ("Authenticate", pb.AuthenticateRequest(name="ann"), OK, b"(Authenticate)"),
+    ],
+)
+def test_every_call_counts_however_it_ends(method: str, message: Message, result: UnaryResult, key: bytes) -> None:
+    member, context = Member(), client()
+    for _ in range(2000):
+        member.call(method, message, result, context)
+    assert member.totals(Activity.CALLS) == pytest.approx({key: 2000}, rel=0.3)
 
 
 def test_the_reads_of_a_write_and_the_writes_after_many_compares_count() -> None:
@@ -289,7 +324,7 @@ def test_neither_values_nor_auth_requests_are_kept_or_logged(caplog: pytest.LogC
                 member.now += 1
                 member.call(path.rpartition("/")[2], request[:end], result, size=1, took=1, writes=True)
     for keys in ({one.key.decode() for one in member.top().activities}, {one["key"] for one in logged(caplog)}):
-        assert keys == {"", "<key>", "<name>"}
+        assert keys - {f"({path.rpartition('/')[2]})" for path in KINDS} == {"", "<key>", "<name>"}
     assert not any(one["key"] for one in logged(caplog) if one["method"].startswith(("Auth", "User", "Role")))
     assert "s3cret" not in str(logged(caplog))
 
@@ -375,7 +410,7 @@ async def test_100_000_watchers_give_exact_totals_in_a_small_response_and_small_
                 request = pb.WatchCreateRequest(key=b"/%s/%d" % (host.encode(), number))
                 stream.watchers[number] = Watcher(stream, number, request)
         with counting_lines() as lines:
-            for _ in top.report(member.samples, member.streams, 0):
+            for _ in top.report(member.samples, member.streams, TopRequest()):
                 assert lines[0] < 50_000
                 lines[0] = 0
         response = member.top()

@@ -882,7 +882,11 @@ def test_only_a_client_with_most_of_a_real_load_is_named(
 ) -> None:
     world.syncs(2, [], [0.3] * 8)
     (plain,) = world.findings()
-    loads = {"written": [Load("10.0.0.7", "ann", "/a/", rate, share)], "writes": []}
+    rows = [
+        Load("10.0.0.7", "ann", prefix, rate * part, share * part)
+        for prefix, part in (("/a/", 0.53125), ("/b/", 0.46875))
+    ]
+    loads = {"written": rows, "writes": []}
     found = with_culprits({60: Top(60, {}, {}, loads)}, plain)
     added = [
         "The client 10.0.0.7 (user ann) caused 90% of the bytes written in the last 60 s: ~1.0 MiB/s, mostly at /a/.",

@@ -9,7 +9,7 @@ from raftctl.top import _screen
 from raftkv.client import Member, Refused
 from raftkv.pb.members_pb2 import Activity, TopResponse
 from raftkv.protocol.status import Code
-from raftkv.tools.doctor.top import MEASURES, Load, explain, merge
+from raftkv.tools.doctor.top import MEASURES, Load, merge, split
 
 
 def member(number: int, name: str = "") -> Member:
@@ -21,26 +21,62 @@ def writes(seconds: float, *rows: tuple[str, str, bytes, float]) -> TopResponse:
     return TopResponse(seconds=seconds, activities=found)
 
 
+def spread(pattern: str, count: int, total: float) -> dict[bytes, float]:
+    return {pattern.format(number).encode(): total / count for number in range(count)}
+
+
+PODS, EVENTS = spread("/r/pods/n{}/a", 20, 20), spread("/r/events/shop/{}", 10, 20)
+
+
 @pytest.mark.parametrize(
-    ("keys", "expected"),
+    ("keys", "others", "expected"),
     [
-        ({b"/r/pods/shop/a": 4, b"/r/pods/shop/b": 4, b"/r/pods/blog/a": 2}, b"/r/pods/shop/"),
-        ({b"/r/pods/shop/a": 5, b"/r/pods/blog/a": 5}, b"/r/pods/"),
-        ({b"/r/a": 8, b"/r/ab": 1, b"/r/a/b": 1}, b"/r/a"),
-        ({b"/r/": 8, b"/r/a": 2}, b"/r/"),
-        ({b"a": 1, b"b": 1}, b""),
-        ({b"": 1}, b""),
+        (
+            {b"/r/maps/shop/hot": 60} | PODS | EVENTS,
+            0,
+            {b"/r/maps/shop/hot": 60, b"/r/pods/": 20, b"/r/events/shop/": 20},
+        ),
+        (
+            {b"/r/maps/shop/hot": 60} | PODS | EVENTS,
+            200,
+            {b"/r/maps/shop/hot": 60, b"/r/pods/": 20, b"/r/events/shop/": 20},
+        ),
+        (spread("/r/kind{}/a", 4, 100), 0, spread("/r/kind{}/a", 4, 100)),
+        (spread("/r/kind{}/a", 4, 100), 30, {b"/r/": 100}),
+        (spread("/r/maps/shop/{}", 8, 80) | {b"/r/leases/a": 20}, 0, {b"/r/maps/shop/": 80, b"/r/leases/a": 20}),
+        (spread("/r/maps/n{}/a", 8, 80) | {b"/r/leases/a": 20}, 0, {b"/r/maps/": 80, b"/r/leases/a": 20}),
+        ({b"/r/a": 8, b"/r/ab": 1, b"/r/a/b": 1}, 0, {b"/r/a": 8, b"/r/ab": 1, b"/r/a/b": 1}),
+        ({b"/r/": 8, b"/r/a": 2}, 0, {b"/r/": 10}),
+        ({b"a": 1, b"b": 1, b"(Put)": 1}, 0, {b"": 3}),
+        ({b"": 1}, 0, {b"": 1}),
     ],
 )
-def test_the_longest_prefix_with_most_of_the_load_explains_it(keys: dict[bytes, float], expected: bytes) -> None:
-    assert explain(keys) == expected
+def test_a_load_is_divided_unless_that_would_hide_it_behind_a_bystander(
+    keys: dict[bytes, float], others: float, expected: dict[bytes, float]
+) -> None:
+    assert dict(split(keys, others)) == expected
 
 
-def test_a_client_is_a_host_and_a_user_at_all_members() -> None:
-    one = writes(100, ("proxy", "ann", b"/a/1", 300), ("proxy", "bob", b"/b/1", 400))
-    two = writes(100, ("proxy", "ann", b"/a/2", 300))
+@pytest.mark.parametrize("prefix", ["session:", "app:user:", "/session_", "job-", "a.b.", "user", "/a/b:", "größe-"])
+def test_keys_that_are_no_paths_have_prefixes(prefix: str) -> None:
+    assert list(split(spread(prefix + "{}", 50, 100), 0)) == [(prefix.encode(), 100)]
+
+
+def test_a_past_period_is_named() -> None:
+    found = merge([(member(1), writes(180)), (member(2), writes(60))])._replace(until=2340)
+    assert found.summary() == "Clients of 2 members in the 3 minutes until 39 minutes ago. ~ marks an estimate."
+    assert found.gaps() == ["m2 remembers only the 60 s until 39 minutes ago."]
+
+
+def test_a_row_is_a_host_a_user_and_a_prefix_at_all_members() -> None:
+    one = writes(100, ("proxy", "ann", b"/a/1", 150), ("proxy", "bob", b"/b/1", 400), ("proxy", "ann", b"/c", 100))
+    two = writes(100, ("proxy", "ann", b"/a/2", 175), ("proxy", "ann", b"/a/3", 175))
     found = merge([(member(1, "default"), one), (member(2, "default"), two)])
-    assert found.measures["writes"] == [Load("proxy", "ann", "/a/", 6, 0.6), Load("proxy", "bob", "/b/1", 4, 0.4)]
+    assert found.measures["writes"] == [
+        Load("proxy", "ann", "/a/", 5, 0.5),
+        Load("proxy", "bob", "/b/1", 4, 0.4),
+        Load("proxy", "ann", "/c", 1, 0.1),
+    ]
     assert found.gaps() == []
 
 
@@ -56,7 +92,7 @@ def test_missing_and_restarted_members_are_named() -> None:
 
 
 @pytest.mark.parametrize(
-    ("user", "key", "clients"), [("ann", b"/registry/pods/shop/", 3), ("[/b]\x1b[2J\n\u202e", b"\xff\r" * 99, 1)]
+    ("user", "key", "clients"), [("ann", b"/registry/pods/shop/", 2), ("[/b]\x1b[2J\n\u202e", b"\xff\r" * 99, 1)]
 )
 def test_all_measures_fit_on_one_screen_whatever_the_names(user: str, key: bytes, clients: int) -> None:
     activities = [

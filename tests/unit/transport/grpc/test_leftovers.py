@@ -38,6 +38,12 @@ def data(body: bytes) -> Callable[[int], bytes]:
     return lambda stream: frames.frame(frames.DATA, frames.END_STREAM, stream, body)
 
 
+def observed(app: GrpcApp) -> GrpcApp:
+    for method in app.methods.values():
+        method.on_sent = lambda *_: None
+    return app
+
+
 TALKS: dict[str, tuple[Callable[[Exchange], Awaitable[None]] | GrpcApp, bytes, bool]] = {
     "answered": (plain(b"ok"), HANDSHAKE + requests(5, GET), True),
     "gone before the application runs": (plain(b"ok"), HANDSHAKE + requests(5, GET), False),
@@ -51,7 +57,7 @@ TALKS: dict[str, tuple[Callable[[Exchange], Awaitable[None]] | GrpcApp, bytes, b
     "HTTP/1.1, gone in the midst of an answer": (begin, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", True),
     "streams that end amid a message": (Service().app(), HANDSHAKE + requests(5, TALK, data(message(b"x")[:-1])), True),
     "calls that are refused": (Service().app(), HANDSHAKE + requests(5, ECHO, data(message(b"refuse"))), True),
-    "a stream of calls": (Service().app(), HANDSHAKE + requests(5, TALK), True),
+    "a stream of calls": (observed(Service().app()), HANDSHAKE + requests(5, TALK), True),
 }
 
 
