@@ -176,7 +176,10 @@ tests:
     input_series:
       - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OutOfRange"}', values: 0+100x20}
+      - {series: 'raftkv_future_revisions_total{job="raftkv", instance="a"}', values: 0+0x20}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="Unauthenticated"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OK"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Auth", grpc_method="Authenticate", grpc_code="OK"}', values: 0+50x20}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Lease", grpc_method="LeaseRevoke", grpc_code="NotFound"}', values: 0+100x20}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Lease", grpc_method="LeaseGrant", grpc_code="FailedPrecondition"}', values: 0+100x20}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Lease", grpc_method="LeaseKeepAlive", grpc_code="Unavailable"}', values: 0+100x20}
@@ -187,6 +190,28 @@ tests:
       - expr: *ever
         eval_time: 20m
         exp_samples: []
+
+  - name: stale tokens fail unless a login cures them, and so do future revisions
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'grpc_server_handled_total{job="raftkv-all", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="Unauthenticated"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-one", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="Unauthenticated"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-one", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OK"}', values: 0+1000x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-one", instance="a", grpc_service="etcdserverpb.Auth", grpc_method="Authenticate", grpc_code="OK"}', values: 0+10x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-in-vain", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="Unauthenticated"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-in-vain", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OK"}', values: 0+0x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-in-vain", instance="a", grpc_service="etcdserverpb.Auth", grpc_method="Authenticate", grpc_code="OK"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="raftkv-future", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OutOfRange"}', values: 0+100x20}
+      - {series: 'raftkv_future_revisions_total{job="raftkv-future", instance="a"}', values: 0+100x20}
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-all"}', value: 1}
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-one"}', value: 1}
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-in-vain"}', value: 1}
+          - {labels: '{alertname="RaftkvCallsFailing", job="raftkv-future"}', value: 1}
 
   - name: drained calls fail only if all members drain
     interval: 1m

@@ -168,6 +168,7 @@ class ClientPort:
         drains = drain.outage is not None or self._load.prefaces.withheld
         text = gauge("raftkv_draining_clients", "1 while clients are drained to the other members.", drains)
         text += counter("raftkv_drained_calls_total", "Calls that were drained to the other members.", drain.calls)
+        text += counter("raftkv_future_revisions_total", "Calls for a future revision.", self._gate.future_revisions)
         text += gauge("raftkv_audit_log_blocked", "1 while calls are refused because of the audit log.", blocked)
         text += gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())
         return self._replica_metrics() + b"".join(part.render() for part in parts) + text.encode()

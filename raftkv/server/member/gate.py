@@ -88,8 +88,10 @@ class ClientGate:
         self.methods = {path: self._method(path, kind) for path, kind in method_kinds().items()}
         """The methods by path."""
         self.app = make_app(self.methods, load)
+        self.future_revisions = 0
+        """Number of calls that failed with `FutureRev`, whose status code is also that of a compacted revision."""
         self._samples = Samples(self.app.clock)
-        observer = partial(CallObserver, log_limit=LogLimit(), on_error=self._record_refused_token)
+        observer = partial(CallObserver, log_limit=LogLimit(), on_error=self._record_error)
         slow_seconds = config.warning_apply_duration_seconds
         for path, method in self.methods.items():
             calls = observer(path, method, self._samples, slow_seconds, self._last_fsync)
@@ -115,7 +117,8 @@ class ClientGate:
             method.calls.measure_durations(DURATION_BOUNDS)
         return method
 
-    def _record_refused_token(self, context: Context, error: StatusError) -> None:
+    def _record_error(self, context: Context, error: StatusError) -> None:
+        self.future_revisions += error.message == errors.FutureRev.TEXT
         if self._replica is not None:
             self._replica.authenticator.record_refused_token(context.peer, error)
 

@@ -21,8 +21,10 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import USER_AGENT
 from raftkv.testing import MemberProcess, until
 from tests.packaging.deploy.alert_rules import PROMTOOL, RULES, RULES_FILE, needs_prometheus
+from tests.support.load.grpc_protocol import RANGE
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster
+from tests.support.users import CHEAP, call, set_up
 
 pytestmark = needs_prometheus
 
@@ -91,6 +93,20 @@ def test_every_put_is_refused_among_many_gets(tmp_path: Path) -> None:
             for _ in range(3):
                 with pytest.raises(errors.RequestTooLarge):
                     client.put("key", bytes(1_600_000))
+        recording.expect("RaftkvCallsFailing")
+
+
+@pytest.mark.parametrize("error", [errors.InvalidAuthToken, errors.FutureRev])
+def test_every_get_has_a_stale_token_or_a_future_revision(tmp_path: Path, error: type[errors.EtcdError]) -> None:
+    with cluster(tmp_path, 1, *CHEAP) as one, one.client() as client:
+        if error is errors.InvalidAuthToken:
+            set_up(client)
+        token = "stale.1" if error is errors.InvalidAuthToken else ""
+        get = rpc_pb2.RangeRequest(key=b"key", revision=1000).SerializeToString()
+        recording = Recording(tmp_path, one.members)
+        for _ in recording.minutes(8):
+            for _ in range(3):
+                assert call(one.members[0].endpoint, RANGE, token, get)[1] == error.TEXT
         recording.expect("RaftkvCallsFailing")
 
 

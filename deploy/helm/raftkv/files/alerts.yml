@@ -70,13 +70,25 @@ groups:
           runbook: docs/guides/runbook.md#frequent-elections
 
       # Each method counts separately, so that gets cannot hide failing puts. Watches, keep-alives and locks are left
-      # out, because they wait until they are ended. The ignored codes are part of normal work, such as a compacted
-      # revision or an expired lease or token. Canceled counts, because clients cancel their calls at the deadline.
+      # out, because they wait until they are ended. The ignored codes are part of normal work, such as an expired
+      # lease. Canceled counts, because clients cancel their calls at the deadline. OutOfRange is ignored if it can only
+      # be a compacted revision. Expired tokens are ignored while clients log in about as often, and then succeed.
       # A drained call is repeated on another member, unless all members drain.
       - alert: RaftkvCallsFailing
         expr: |
           (sum by (job, grpc_method) (
-            increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_service=~"etcdserverpb.(KV|Lease|Auth)", grpc_method!="LeaseKeepAlive", grpc_code!~"OK|OutOfRange|NotFound|FailedPrecondition|Unauthenticated"}[3m])
+            increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_service=~"etcdserverpb.(KV|Lease|Auth)", grpc_method!="LeaseKeepAlive", grpc_code!~"OK|NotFound|FailedPrecondition"}[3m])
+            unless (
+              grpc_server_handled_total{job=~".*raftkv.*", grpc_code="OutOfRange"}
+              unless on (job, instance) increase(raftkv_future_revisions_total{job=~".*raftkv.*"}[3m]) > 0
+            )
+            unless (
+              grpc_server_handled_total{job=~".*raftkv.*", grpc_code="Unauthenticated"}
+              and on (job, grpc_method) increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_code="OK"}[3m]) > 0
+              and on (job)
+                sum by (job) (increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_code="Unauthenticated"}[3m]))
+                <= 3 * sum by (job) (increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_method="Authenticate", grpc_code="OK"}[3m]))
+            )
             unless (
               grpc_server_handled_total{job=~".*raftkv.*", grpc_code="Unavailable"}
               and on (job, instance) increase(raftkv_drained_calls_total{job=~".*raftkv.*"}[3m]) > 0
