@@ -176,7 +176,7 @@ tests:
     input_series:
       - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OutOfRange"}', values: 0+100x20}
-      - {series: 'raftkv_future_revisions_total{job="raftkv", instance="a"}', values: 0+0x20}
+      - {series: 'raftkv_future_revisions_total{job="raftkv", instance="a"}', values: 0+1x20}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="Unauthenticated"}', values: 0+100x20}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OK"}', values: 0+100x20}
       - {series: 'grpc_server_handled_total{job="raftkv", instance="a", grpc_service="etcdserverpb.Auth", grpc_method="Authenticate", grpc_code="OK"}', values: 0+50x20}

@@ -71,8 +71,8 @@ groups:
 
       # Each method counts separately, so that gets cannot hide failing puts. Watches, keep-alives and locks are left
       # out, because they wait until they are ended. The ignored codes are part of normal work, such as an expired
-      # lease. Canceled counts, because clients cancel their calls at the deadline. OutOfRange is ignored if it can only
-      # be a compacted revision. Expired tokens are ignored while clients log in about as often, and then succeed.
+      # lease. Canceled counts, because clients cancel their calls at the deadline. OutOfRange is ignored if nine in ten
+      # are compacted revisions. Expired tokens are ignored while clients log in about as often, and then succeed.
       # A drained call is repeated on another member, unless all members drain.
       - alert: RaftkvCallsFailing
         expr: |
@@ -80,7 +80,9 @@ groups:
             increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_service=~"etcdserverpb.(KV|Lease|Auth)", grpc_method!="LeaseKeepAlive", grpc_code!~"OK|NotFound|FailedPrecondition"}[3m])
             unless (
               grpc_server_handled_total{job=~".*raftkv.*", grpc_code="OutOfRange"}
-              unless on (job, instance) increase(raftkv_future_revisions_total{job=~".*raftkv.*"}[3m]) > 0
+              unless on (job, instance)
+                10 * sum by (job, instance) (increase(raftkv_future_revisions_total{job=~".*raftkv.*"}[3m]))
+                > sum by (job, instance) (increase(grpc_server_handled_total{job=~".*raftkv.*", grpc_code="OutOfRange"}[3m]))
             )
             unless (
               grpc_server_handled_total{job=~".*raftkv.*", grpc_code="Unauthenticated"}
