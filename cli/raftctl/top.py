@@ -33,34 +33,33 @@ _CELL_CHARACTERS = 60
 @click.option(
     "--since",
     type=DURATION,
-    default=f"{SECONDS // 60}m",
     metavar="DURATION",
-    show_default=True,
-    help="Average the rates from this long ago, up to 1h.",
+    help=f"Start the period this long ago, up to 1h.  [default: {SECONDS // 60}m before its end]",
 )
 @click.option("--until", type=DURATION, default="0s", metavar="DURATION", help="End the period this long ago.")
 @click.option(
     "--limit", type=click.IntRange(min=1), default=LIMIT, metavar="N", help=f"Rows per measure.  [default: {LIMIT}]"
 )
-def top(*, since: float, until: float, limit: int) -> None:
+def top(*, since: float | None, until: float, limit: int) -> None:
     """Print the clients that cause the most load, with their keys.
 
     A client is a host and a user. Behind a proxy, the host is the proxy's. Each row shows a client's load at one key or
-    prefix, and its share of the measure. A client can have several rows, and no load counts in two of them. Calls
-    without a key show their method, such as (Snapshot).
+    prefix, and its share of the measure. A client can have several rows, and no load counts in two of them. The
+    heaviest client comes first, even if its rows are small. Calls without a key show their method, such as (Snapshot).
 
     \b
-      calls      all calls, and all requests on streams
+      calls      all calls and requests on streams, but no HTTP pages such as /metrics
       writes     successful calls that put or delete keys
-      written    bytes of those calls
-      read       bytes of all responses, including events and snapshots
+      written    bytes of those calls, and of writes whose comparison failed
+      read       bytes of responses, watch events and snapshots
       watchers   watchers that exist now; none with --until
       grants     granted leases
       failures   calls, watches and renewals that failed with an unexpected error
 
     Watchers are counted. The rates are estimated from samples, so small ones are rough. At most about one in 32 calls
     is sampled, and one response per 64 KiB, so light clients may be missing. Each member remembers the last hour, but
-    nothing from before its start. Members that cannot be reached are named below the table.
+    nothing from before its start. Older samples are fewer, so a short period long ago is rough. Members that cannot be
+    reached are named below the table.
 
     In a terminal, the table is refreshed until Ctrl-C. It is printed once into a pipe, or with -w or --until. The
     command needs raftkv and, with authentication, the role root.
@@ -73,9 +72,12 @@ def top(*, since: float, until: float, limit: int) -> None:
       raftctl top -w json | jq -r '.measures.writes[0].host'
     """
     session().printer("simple", "json")
+    if not 0 <= until < MAX_SECONDS:
+        raise Failure(f"--until {until:g}s is out of range: give a duration from 0s to less than 1h", BAD_ARGUMENTS)
+    since = min(until + SECONDS, MAX_SECONDS) if since is None else since
     if not 1 <= since <= MAX_SECONDS:
         raise Failure(f"--since {since:g}s is out of range: give a duration from 1s to 1h", BAD_ARGUMENTS)
-    if not 0 <= until < since:
+    if until >= since:
         raise Failure(f"--until {until:g}s is out of range: give less than --since, which is {since:g}s", BAD_ARGUMENTS)
     client = session().async_client()
     refreshes = sys.stdout.isatty() and not session().is_set("write-out") and os.environ.get("TERM") != "dumb"

@@ -77,7 +77,7 @@ class CallObserver:
         log_limit: LogLimit,
         on_error: Callable[[Context, StatusError], None],
     ) -> None:
-        """Prepare `ended` for `Method.on_end`, `sent` for `Method.on_sent` and `requested` for `Method.on_request`.
+        """Prepare `ended` for `Method.on_end`, `sent` for `Method.on_sent` and `requested` for `observe_requests`.
 
         Args:
             path, method: the method. The durations of its calls are measured if it has a histogram for them.
@@ -91,7 +91,7 @@ class CallObserver:
         self._durations: Histogram | None = method.calls.durations
         self._is_observed = method.kind is not Kind.BIDI and not path.startswith("/grpc.")
         self._has_plain_response = method.kind is Kind.UNARY and name != "Txn"
-        """Whether the response counts under the first key, instead of by `sent` or by `_count_txn`."""
+        """Whether `ended` counts the response itself. Streams use `sent`, and transactions `_count_txn`."""
         self._no_key = f"({name})".encode()
         self._is_long = name in _WAITING or name in _LONG
         self._samples = samples
@@ -110,7 +110,7 @@ class CallObserver:
         error = result if isinstance(result, StatusError) else None
         if error is not None:
             self._on_error(context, error)
-        # `_count` is inlined here, because two more calls would take the sampling above 2% of a get.
+        # `_count` is inlined here, because every get passes here.
         if samples.calls.is_due(now, 1):
             self._add(samples.calls, now, 1, context)
         if self._has_plain_response and samples.read_bytes.is_due(now, size):
@@ -173,6 +173,8 @@ class CallObserver:
             writes = bool(request_keys.operations(memoryview(context.message), branch, only_writes=True))
         if writes:
             self._count_branch(samples.writes, now, 1, context, branch)
+        # The request enters the log whichever branch runs.
+        if context.writes:
             self._count_branch(samples.written_bytes, now, len(context.message), context, branch)
         self._count_branch(samples.read_bytes, now, size, context, branch)
 
@@ -186,7 +188,7 @@ class CallObserver:
             sizes = [len(request) + 1 for _, request in found] if sampler is samples.written_bytes else None
             kind, request = samples.rng.choices(found, sizes)[0]
             sampler.add(now, amount, client_label(context) + request_keys.operation_key(kind, request))
-        elif only_writes and not request_keys.is_too_long(txn):
+        elif sampler is samples.writes and not request_keys.is_too_long(txn):
             # Without any write in its branch, it was no write after all.
             sampler.add(now, amount, b"")
         else:

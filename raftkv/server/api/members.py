@@ -38,8 +38,8 @@ class MembersService:
     async def top(self, request: bytes, context: Context) -> list[bytes]:
         """Return what this member's clients have done recently. Raise StatusError if an age is negative."""
         wanted = decode(TopRequest, request)
-        for seconds in (wanted.seconds, wanted.until_seconds):
-            if not seconds >= 0:
-                raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: an age is {seconds} seconds: give 0 or more")
+        if not (wanted.seconds >= 0 and wanted.until_seconds >= 0):
+            problem = f"seconds is {wanted.seconds} and until_seconds is {wanted.until_seconds}"
+            raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: {problem}: give 0 or more for both")
         chunks = await self._replica.scheduler.run(partial(self._report, wanted), context.allocation)
         return [self._replica.status.header(revision=0), *chunks]

@@ -39,6 +39,7 @@ class Outlet(Holder):
         # A conversion to JSON must not delay the notification of other watchers, so such a stream queues more instead.
         send_now = self._write_queue if responses.is_direct else None
         self.watches: WatchStream = hub.open(self._on_ready, send_now, deep=send_now is None)
+        self.watches.on_events = responses.on_sent
 
     def _on_ready(self) -> None:
         # The scheduler would only wake the task, but an iteration later, so a busy stream would fall behind.
@@ -93,5 +94,5 @@ class Outlet(Holder):
             self.stalled_since = 0.0
             self._bytes.spend(len(data) // WRITTEN_BYTES_PER_UNIT)
             before, self._sent = self._sent, self.watches.queue.responses
-            responses.write_framed(data, self._sent - before, self.watches.busy_key)
+            responses.write_framed(data, self._sent - before)
             self._needed_task = responses.congested

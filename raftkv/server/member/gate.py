@@ -92,10 +92,11 @@ class ClientGate:
         """Number of calls that failed with `FutureRev`, whose status code is also that of a compacted revision."""
         self._samples = Samples(self.app.clock)
         observer = partial(CallObserver, log_limit=LogLimit(), on_error=self._record_error)
-        slow_seconds = config.warning_apply_duration_seconds
-        for path, method in self.methods.items():
-            calls = observer(path, method, self._samples, slow_seconds, self._last_fsync)
-            method.on_end, method.on_request, method.on_sent = calls.ended, calls.requested, calls.sent
+        shared = self._samples, config.warning_apply_duration_seconds, self._last_fsync
+        self._observers = {path: observer(path, method, *shared) for path, method in self.methods.items()}
+        for path, calls in self._observers.items():
+            self.methods[path].on_end, self.methods[path].on_sent = calls.ended, calls.sent
+        self.app.on_unknown = observer("unknown method", self._method("", Kind.UNARY), *shared).ended
         current.subscribe(self._follow_state)
         self._follow_state()
 
@@ -106,6 +107,7 @@ class ClientGate:
             return call_after(before, lambda: self._served[path].call_unary(request, context))
 
         def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
+            context.observe_requests(self._observers[path].requested)
             if self._serves_all or (before := self._check(path, request, context)) is None:
                 return self._served[path].call_streaming(request, context)
             return respond_after(before, lambda: self._served[path].call_streaming(request, context))

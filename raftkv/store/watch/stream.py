@@ -17,6 +17,8 @@ from raftkv.store.watch.queue import ResponseQueue, WatchMemory
 
 WATCHER_BYTES: Final = 1 << 10
 """Memory of a watcher without its keys. Measured with many watchers on one stream: 0.9 KiB."""
+REPORT_BYTES: Final = 1 << 10
+"""Step in which queued events are reported. It spares the fan-out a call for each small event."""
 
 _FILTERS: dict[int, int] = {
     rpc_pb2.WatchCreateRequest.NOPUT: NO_PUT,
@@ -111,11 +113,12 @@ class WatchStream:
         "_ids",
         "_progress_due",
         "_send_now",
-        "busy_key",
+        "_unreported_bytes",
         "closed",
         "events_sent",
         "future",
         "lag",
+        "on_events",
         "on_watcher_bytes",
         "progress_requested",
         "queue",
@@ -153,8 +156,9 @@ class WatchStream:
         """The watchers that `progress_steps` has yet to visit, in reverse order."""
         self.closed = False
         self.events_sent = 0
-        self.busy_key = b""
-        """First key of the watcher that has queued the latest events. What is sent next counts as its load."""
+        self.on_events: Callable[[int, bytes], None] | None = None
+        """Receives the bytes of queued events, with the first key of the watcher that completes `REPORT_BYTES`."""
+        self._unreported_bytes = 0
         self.watcher_bytes = 0
         """Memory of this stream's watchers."""
         self.on_watcher_bytes: Callable[[int], None] | None = None
@@ -253,7 +257,7 @@ class WatchStream:
         """Remove all watchers and drop all responses. Safe to call twice."""
         self.closed = True
         self.queue.close()
-        self._send_now = None
+        self._send_now = self.on_events = None
         self._hub.closed(self)
         self._count(-self.watcher_bytes)
         self.watchers, self.future, self._progress_due = {}, {}, []
@@ -261,8 +265,6 @@ class WatchStream:
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
         self.future.pop(watcher, None)
-        # A key can be large, and its memory is no longer counted.
-        self.busy_key = b""
         self._count(-watcher.held_bytes)
         self._hub.leave(watcher)
 
@@ -281,12 +283,16 @@ class WatchStream:
 
     def send(self, watcher: Watcher, batch: EventBatch) -> None:
         """Queue events for a watcher. The queue must not be full."""
-        watcher.quiet, self.busy_key = False, watcher.span[0]
+        watcher.quiet = False
         self.events_sent += batch.count
         messages = batch.fragments if watcher.fragment else len(batch.responses)
         for buffer in batch.encode(watcher.id, watcher.fragment):
             self.queue.add(buffer, messages)
+            self._unreported_bytes += len(buffer)
             messages = 0
+        if self._unreported_bytes >= REPORT_BYTES and self.on_events is not None:
+            steps, self._unreported_bytes = divmod(self._unreported_bytes, REPORT_BYTES)
+            self.on_events(steps * REPORT_BYTES, watcher.span[0])
 
     def make_room(self) -> None:
         """Send what the client accepts if the queue is filling up. Within `take`, this would reorder the data."""

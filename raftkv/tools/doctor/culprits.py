@@ -9,7 +9,7 @@ from raftkv.pb.members_pb2 import TopRequest, TopResponse
 from raftkv.protocol.status import Code
 from raftkv.tools.doctor.facts import Facts, MemberFacts
 from raftkv.tools.doctor.report import Finding, Report
-from raftkv.tools.doctor.top import MAX_SECONDS, Load, Top, amount_text, ask, merge, period
+from raftkv.tools.doctor.top import MAX_SECONDS, Top, amount_text, ask, merge, period
 
 RECENT_SECONDS = 60
 CAUSES = {
@@ -57,16 +57,15 @@ def with_culprits(tops: dict[int, Top], finding: Finding) -> Finding:
     evidence = []
     for measure in measures:
         noun, lowest = _LOADS[measure]
-        clients: dict[str, list[Load]] = {}
-        for one in top.measures[measure]:
-            clients.setdefault(one.host + (f" (user {one.user})" if one.user else ""), []).append(one)
-        for client, rows in clients.items():
-            share, amount = sum(one.share for one in rows), sum(one.amount for one in rows)
-            if share > 0.5 and amount >= lowest:
-                mostly = rows[0].prefix if rows[0].amount > amount / 2 else ""
-                load = amount_text(measure, amount) + (f", mostly at {mostly}" if mostly else "")
-                when = f"in the last {period(top.seconds)}"
-                evidence.append(f"The client {client} caused {share:.0%} of the {noun} {when}: {load}.")
+        # The first row belongs to the heaviest client.
+        loads = top.measures[measure]
+        rows = [one for one in loads if (one.host, one.user) == (loads[0].host, loads[0].user)]
+        share, amount = sum(one.share for one in rows), sum(one.amount for one in rows)
+        if share > 0.5 and amount >= lowest:
+            client = rows[0].host + (f" (user {rows[0].user})" if rows[0].user else "")
+            mostly = "".join(f", mostly at {one.prefix}" for one in rows if one.prefix and one.amount > amount / 2)
+            load = f"{noun} in the last {period(top.seconds)}: {amount_text(measure, amount)}{mostly}"
+            evidence.append(f"The client {client} caused {share:.0%} of the {load}.")
     if not evidence:
         return finding
     evidence += top.gaps()

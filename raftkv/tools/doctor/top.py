@@ -7,7 +7,8 @@ client together with a key or a prefix.
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import accumulate
 from typing import NamedTuple
 
 from raftkv import errors
@@ -23,11 +24,13 @@ SECONDS, MAX_SECONDS = 300, 3600
 """Default period, and the longest one that members remember."""
 LIMIT = 3
 """Default number of rows for each measure. The table then fits into 24 lines."""
-KEY_SHARE, FOLDER_SHARE = 0.4, 0.1
-"""Share of a client's remaining load from which a key or prefix gets its own row, and from which a folder may."""
-_PATH_SEGMENT = re.compile(rb"[^/:]*[/:]")
-_NAME_SEGMENT = re.compile(rb"[A-Za-z]+(?=\d)|.*?[-_.|#/: ]", re.DOTALL)
-"""The next part of a key that is no path, such as `job-17` or `user42`."""
+ROW_SHARE = 1 / 8
+"""Minimum share of a client's load for which a key or prefix gets its own row."""
+_SEGMENT = re.compile(rb"[^/:]*[/:]|[^/:]+")
+_WORD = re.compile(rb"/?[A-Za-z]+(?=\d)|.+?[-_.|# ]|.+", re.DOTALL)
+"""A part of a key's first segment, such as `job-` in `job-17`, or `user` in `user42`."""
+_MAX_DEPTH = 10
+"""Maximum number of parts in a prefix. It bounds the work per key."""
 RELAY_DELAY_SECONDS = 0.5
 """Time for which a member's own URL is tried alone."""
 MEASURES = {
@@ -66,7 +69,7 @@ class Top(NamedTuple):
     unreached: dict[str, str]
     """Why each of the other members is missing, by name."""
     measures: dict[str, list[Load]]
-    """The rows by measure, the heaviest first."""
+    """The rows by measure. The first one belongs to the heaviest client."""
     until: float = 0.0
     """Seconds since the end of the period."""
 
@@ -85,10 +88,15 @@ class Top(NamedTuple):
         """Return the sentences that say what the table covers."""
         members = plural(len(self.members) + len(self.unreached), "member")
         covered = f"{len(self.members)} of {members}" if self.unreached else members
-        return f"Clients of {covered} in {self._period(self.seconds)}. ~ marks an estimate."
+        if self.until and not self.seconds:
+            return f"There are no samples of this period: {covered} started less than {period(self.until)} ago."
+        return f"Clients of {covered} {self._period(self.seconds)}. ~ marks an estimate."
 
     def _period(self, seconds: float) -> str:
-        return f"the {period(seconds)} until {period(self.until)} ago" if self.until else f"the last {period(seconds)}"
+        if not self.until:
+            return f"in the last {period(seconds)}"
+        start, end = period(seconds + self.until), period(self.until)
+        return f"from {start.removesuffix(end.lstrip('0123456789'))} to {end} ago"
 
     def gaps(self) -> list[str]:
         """Return a sentence for each member whose clients are missing, entirely or in part."""
@@ -96,7 +104,7 @@ class Top(NamedTuple):
         late = {name: seconds for name, seconds in self.members.items() if seconds < 0.9 * self.seconds - 5}
         return [
             *(f"Could not reach {name}, so its clients are missing: {why}." for name, why in self.unreached.items()),
-            *(f"{name} remembers only {self._period(seconds)}." for name, seconds in late.items()),
+            *(f"{name} covers only {period(seconds)} of this period." for name, seconds in late.items()),
         ]
 
 
@@ -118,37 +126,37 @@ def amount_text(measure: str, amount: float) -> str:
     return f"~{amount:,.0f}/s" if amount >= 10 else f"~{amount:.2g}/s"
 
 
-def split(keys: Mapping[bytes, float], others: float) -> Iterator[tuple[bytes, float]]:
-    """Divide a client's load among keys and prefixes, and yield each with its amount. No load counts twice.
+def split(keys: Mapping[bytes, float]) -> list[tuple[bytes, float]]:
+    """Divide a client's load among keys and prefixes, and return each with its amount. No load counts twice.
 
-    `others` is the load of all other clients.
+    These are hierarchical heavy hitters: the deepest prefix with `ROW_SHARE` of the load gets a row, and its keys are
+    removed. Rows are ordered by amount times depth, so that a hot key precedes a vague remainder such as `/registry/`.
 
-    >>> list(split({b"/a/hot": 60, b"/b/1": 14, b"/b/2": 13, b"/b/3": 13}, others=0))
-    [(b'/a/hot', 60), (b'/b/', 40)]
+    >>> split({b"/a/hot": 40} | {b"/a/%d" % number: 6 for number in range(10)})
+    [(b'/a/hot', 40.0), (b'/a/', 60.0)]
     """
-    while keys:
-        prefix, part = _heaviest_part(keys, others)
-        yield prefix, sum(part.values())
-        keys = {key: amount for key, amount in keys.items() if key not in part}
+    needed, rows = ROW_SHARE * sum(keys.values()), []
+    left = [(_prefixes(key), amount) for key, amount in keys.items()]
+    while left:
+        sums: defaultdict[tuple[int, bytes], float] = defaultdict(float)
+        for prefixes, amount in left:
+            for one in prefixes:
+                sums[one] += amount
+        # A small remainder gets one row, with the prefix that all its keys share.
+        needed = min(needed, sums[0, b""])
+        depth, amount, prefix = max((one[0], total, one[1]) for one, total in sums.items() if total >= needed)
+        rows.append((depth * amount, prefix, amount))
+        left = [one for one in left if (depth, prefix) not in one[0]]
+    return [row[1:] for row in sorted(rows, reverse=True)]
 
 
-def _heaviest_part(keys: Mapping[bytes, float], others: float) -> tuple[bytes, Mapping[bytes, float]]:
-    """Follow the heaviest branch of the keys for as long as it stands out. Return its prefix and its keys."""
-    prefix, whole = b"", sum(keys.values())
-    total, needed = whole + others, KEY_SHARE * whole
-    while True:
-        children: defaultdict[bytes, dict[bytes, float]] = defaultdict(dict)
-        for key, amount in keys.items():
-            segment = (_PATH_SEGMENT if _PATH_SEGMENT.match(key, 1) else _NAME_SEGMENT).match(key, len(prefix))
-            children[key[: segment.end()] if segment else key][key] = amount
-        amount, child = max((sum(part.values()), child) for child, part in children.items())
-        # A row with nearly all load, such as /registry/, explains nothing. Its folders may replace it, but only if no
-        # bystander can then overtake them.
-        if child.endswith(b"/") and needed > amount >= max(FOLDER_SHARE * whole, total - sum(keys.values())):
-            needed = KEY_SHARE * amount
-        if child == prefix or amount < needed:
-            return prefix, keys
-        prefix, keys = child, children[child]
+def _prefixes(key: bytes) -> set[tuple[int, bytes]]:
+    """Return a key and its prefixes, each with its depth. `/registry/*/shop/` is a namespace in all resources."""
+    first, *rest = _SEGMENT.findall(key, 1) or [b""]
+    parts = _WORD.findall(key[:1] + first) + rest
+    parts[_MAX_DEPTH:] = [b"".join(parts[_MAX_DEPTH:])] if parts[_MAX_DEPTH:] else []
+    found = set(enumerate(accumulate(parts, initial=b"")))
+    return found | {(2, b"/registry/*/" + parts[2])} if parts[:1] == [b"/registry/"] and len(parts) > 3 else found
 
 
 def merge(results: Iterable[tuple[Member, TopResponse | ClientError]], limit: int | None = LIMIT) -> Top:
@@ -180,14 +188,16 @@ def _rank(activities: Iterable[Activity], divisor: float, limit: int | None) -> 
     for one in activities:
         if one.amount > 0:
             clients[one.host, one.user][one.key] += one.amount
-    totals = {client: sum(keys.values()) for client, keys in clients.items()}
-    total = sum(totals.values())
-    rows = [(client, *part) for client, keys in clients.items() for part in split(keys, total - totals[client])]
-    # Rows with equal loads keep their places in each refresh.
-    rows.sort(key=lambda row: (-row[2], row))
+    total, rows = sum(sum(keys.values()) for keys in clients.values()), []
+    for client, keys in clients.items():
+        # A row ranks by the load that its client's earlier rows leave, so a client cannot hide by spreading its load.
+        left = sum(keys.values())
+        for prefix, amount in split(keys):
+            rows.append((-left, client, prefix, amount))
+            left -= amount
     return [
         Load(_safe(host), _safe(user), printable(prefix), amount / divisor, amount / total)
-        for (host, user), prefix, amount in rows[:limit]
+        for _, (host, user), prefix, amount in sorted(rows)[:limit]
     ]
 
 

@@ -62,6 +62,8 @@ class App:
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path and its context."""
         self._stopping = False
+        self.on_unknown: Callable[[Context, UnaryResult, int], None] | None = None
+        """Like `Method.on_end`, for the calls of unknown methods."""
 
     def running_calls(self) -> list[tuple[CancelScope, Context]]:
         """Return the calls whose handlers run in a task. Any other call waits for a future that its handler owns."""
@@ -99,7 +101,12 @@ class App:
         request = call.request
         method = self.methods.get(request.path)
         if method is None:
-            return call.end(self._unknown_method(request.path))
+            error = self._unknown_method(request.path)
+            if self.on_unknown is not None:
+                context = Context(request, ResponseAllocation(request.connection.account))
+                context.phases.arrived = self.clock()
+                self.on_unknown(context, error, 0)
+            return call.end(error)
         if method.kind is not _UNARY:
             return self._serve_stream(call, method)
         context = Context(request, ResponseAllocation(request.connection.account))
@@ -124,9 +131,7 @@ class App:
         responses = StreamResponses(self._settings.max_send_bytes, method.calls, response_allocation, call.sink)
         cancel_scope = TaskCancelScope()
         context = Context(request, response_allocation, cancel_scope, responses)
-        if method.on_request is not None:
-            context.observe_requests(method.on_request)
-        responses.observe(None if method.on_sent is None else partial(method.on_sent, context))
+        responses.on_sent = None if method.on_sent is None else partial(method.on_sent, context)
         self._count_start(method, context)
         code = Code.CANCELED
         result: UnaryResult = None
@@ -153,9 +158,8 @@ class App:
             method.calls.handled[code] += 1
             if method.on_end is not None:
                 method.on_end(context, result, responses.sent_bytes)
-            # The observer refers to the context, and an error's traceback to this frame. Both are reference cycles.
-            responses.observe(None)
-            result = None
+            # `on_sent` refers to the context, and an error's traceback to this frame. Both are reference cycles.
+            responses.on_sent = result = None
 
     async def _run_handler(self, call: Call, method: Method, context: Context, cancel_scope: TaskCancelScope) -> None:
         if self._stopping:

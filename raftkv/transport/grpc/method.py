@@ -176,10 +176,8 @@ class Method:
         self.max_receive_bytes, self.limited = max_receive_bytes, limited
         self.on_end: Callable[[Context, UnaryResult, int], None] | None = None
         """Receives each call as it ends, its result (empty for a successful stream), and the bytes of its responses."""
-        self.on_request: Callable[[Context, object, Code], None] | None = None
-        """Observes the requests that the handler of a stream passes to `Context.report_request`."""
         self.on_sent: Callable[[Context, int, bytes], None] | None = None
-        """Receives a streaming call whenever it sends, with the bytes and the key of `StreamResponses.observe`."""
+        """Receives a streaming call whenever it sends, with the bytes and the key of `StreamResponses.on_sent`."""
 
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.

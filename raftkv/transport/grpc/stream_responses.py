@@ -35,12 +35,9 @@ class StreamResponses:
     _allocation: ResponseAllocation
     _sink: Stream | Sink
     _frames: Deframer | None = None
-    _observer: Callable[[int, bytes], None] | None = None
     sent_bytes: int = 0
-
-    def observe(self, observer: Callable[[int, bytes], None] | None) -> None:
-        """Pass the bytes of each write to `observer`, with the key of `write_framed` or else an empty one."""
-        self._observer = observer
+    on_sent: Callable[[int, bytes], None] | None = None
+    """Receives the bytes of each write and an empty key. Watches call it themselves instead, with their keys."""
 
     async def send(self, message: Response) -> None:
         """Send a message and wait until the server has taken it.
@@ -71,13 +68,13 @@ class StreamResponses:
         drained = self._sink.drain(MAX_UNSENT_BYTES)
         return within(READ_SECONDS, drained) if size > CHUNK_BYTES else drained
 
-    def _count(self, size: int, count: int, key: bytes = b"") -> None:
+    def _count(self, size: int, count: int, *, report: bool = True) -> None:
         size -= count * PREFIX_BYTES
         self.sent_bytes += size
         self._calls.sent += count
         self._calls.sent_bytes += size
-        if self._observer is not None:
-            self._observer(size, key)
+        if report and self.on_sent is not None:
+            self.on_sent(size, b"")
 
     @property
     def is_direct(self) -> bool:
@@ -101,7 +98,7 @@ class StreamResponses:
             self._sink.write(count * [message], at_once=False)
         self._count(count * (PREFIX_BYTES + len(message)), count)
 
-    def write_framed(self, data: bytes, count: int, key: bytes = b"") -> None:
+    def write_framed(self, data: bytes, count: int) -> None:
         """Like `write`, for watches, which add the prefixes once for all streams. `data` may end inside a message."""
         if isinstance(self._sink, Stream):
             self._sink.write(data)
@@ -109,7 +106,7 @@ class StreamResponses:
             frames = self._frames = self._frames or Deframer(b"identity", max_bytes=1 << 32)
             at_once = not frames.waiting_bytes and len(data) < self._sink.available_window()
             self._sink.write(list(frames.feed(data)), at_once=at_once and not frames.waiting_bytes)
-        self._count(len(data), count, key)
+        self._count(len(data), count, report=False)
 
     async def drain(self) -> None:
         """Wait until the written responses are sent.

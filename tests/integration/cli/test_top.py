@@ -98,6 +98,8 @@ def test_every_form_of_load_is_named(tmp_path: Path) -> None:
         found = top(members.endpoints, AS_ROOT, "--limit=100", *LONG_TIMEOUTS)
         earlier = top(members.endpoints, AS_ROOT, "--until=59m", *LONG_TIMEOUTS)
         later = top(members.endpoints, AS_ROOT, "--until=1ms", *LONG_TIMEOUTS)
+        before_start = raftctl("top", "--endpoints", members.endpoints, AS_ROOT, "--until=58m", *LONG_TIMEOUTS)
+    assert b"There are no samples of this period" in before_start.stdout
     for kind, host in incident.culprits.items():
         measure = measure_of(kind)
         row = next(one for one in found["measures"][measure] if one["host"] == host.address)
@@ -221,7 +223,14 @@ def test_a_period_that_members_do_not_remember_is_refused(since: str) -> None:
     assert (done.status, "from 1s to 1h" in done.stderr) == (128, True)
 
 
-@pytest.mark.parametrize("until", ["-1s", "5m"])
-def test_a_period_must_end_between_its_start_and_now(until: str) -> None:
-    done = raftctl("top", f"--until={until}")
-    assert (done.status, "give less than --since, which is 300s" in done.stderr) == (128, True)
+@pytest.mark.parametrize(
+    ("flags", "advice"),
+    [
+        (["--until=-1s"], "from 0s to less than 1h"),
+        (["--until=1h"], "from 0s to less than 1h"),
+        (["--since=5m", "--until=5m"], "give less than --since, which is 300s"),
+    ],
+)
+def test_a_period_must_end_between_its_start_and_now(flags: list[str], advice: str) -> None:
+    done = raftctl("top", *flags)
+    assert (done.status, advice in done.stderr) == (128, True)

@@ -11,6 +11,7 @@ import grpc
 import pytest
 
 from raftkv import errors
+from raftkv.client import Put
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.members_pb2 import Activity, RelayRequest, RelayResponse, TopRequest, TopResponse
 from raftkv.server.api.local_calls import RANGE_STREAM, RELAY, TOP
@@ -78,11 +79,11 @@ def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quor
             ("127.0.0.5", "ann", b"/ann/pod"): 1,
             ("127.0.0.5", "ann", b"/ann/watched"): 1,
         }
-        assert 1_000_000 < listed(top, Activity.WRITTEN_BYTES)["127.0.0.2", "ann", b"/ann/pod"] < 1_000_100
+        assert 3_000_000 < listed(top, Activity.WRITTEN_BYTES)["127.0.0.2", "ann", b"/ann/pod"] < 3_000_300
         assert 1_000_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/"] < 1_000_200
         assert 1_000_000 < listed(top, Activity.READ_BYTES)["127.0.0.5", "ann", b"/ann/pod"] < 1_100_000
-        # The stream was still open. Its events are sampled in pieces, so their sum is rougher.
-        assert 3_500_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/watched"] < 6_500_000
+        # The stream was still open.
+        assert 4_990_000 < listed(top, Activity.READ_BYTES)["127.0.0.1", "ann", b"/ann/watched"] < 5_010_000
         assert listed(top, Activity.WATCHERS) == {("127.0.0.1", "ann", b"/ann/watched"): 5}
         assert listed(top, Activity.GRANTS) == {("127.0.0.3", "ann", b""): 3}
         failures = {one: count for one, count in listed(top, Activity.FAILURES).items() if one[0] != "127.0.0.1"}
@@ -94,6 +95,24 @@ def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quor
         until(lambda: not listed(unary(member, TOP, b"", root), Activity.WATCHERS), "the watchers have ended")
         other.kill()
         assert listed(unary(member, TOP, b"", root), Activity.GRANTS) == listed(top, Activity.GRANTS)
+
+
+def test_each_watcher_of_a_stream_has_its_own_bytes_and_unknown_methods_count(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1) as running, running.client() as client:
+        (member,) = running.members
+        with client.watch("/a/big") as big, client.watch("/b/small") as small:
+            for _ in range(3):
+                client.txn(then=[Put("/a/big", bytes(1_000_000)), Put("/b/small", "1")])
+                assert next(big)
+                assert next(small)
+        with grpc.insecure_channel(member.endpoint) as channel:
+            for _ in range(400):
+                with pytest.raises(grpc.RpcError, match="unknown method"):
+                    channel.unary_unary("/etcdserverpb.KV/Nope")(b"", timeout=60)
+        top = unary(member, TOP, b"", "")
+    assert listed(top, Activity.READ_BYTES)["127.0.0.1", "", b"/a/big"] == pytest.approx(3_000_000, rel=0.01)
+    for measure in (Activity.CALLS, Activity.FAILURES):
+        assert ("127.0.0.1", "", b"(unknown method)") in listed(top, measure)
 
 
 @pytest.mark.parametrize("audited", [False, True])

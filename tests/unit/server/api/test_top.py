@@ -261,6 +261,12 @@ def test_every_call_counts_however_it_ends(method: str, message: Message, result
     assert member.totals(Activity.CALLS) == pytest.approx({key: 2000}, rel=0.3)
 
 
+def test_a_failed_comparison_is_no_write_but_its_bytes_enter_the_log() -> None:
+    member, txn = Member(), pb.TxnRequest(compare=[pb.Compare(key=b"lock")], success=[put(b"lock", 15_000)])
+    member.call("Txn", txn, COMPARE_FAILED, writes=True)
+    assert (member.totals(Activity.WRITES), member.totals(Activity.WRITTEN_BYTES)) == ({}, {b"lock": txn.ByteSize()})
+
+
 def test_the_reads_of_a_write_and_the_writes_after_many_compares_count() -> None:
     member, get = Member(), pb.RequestOp(request_range=pb.RangeRequest(key=b"read"))
     member.call("Txn", pb.TxnRequest(success=[get], failure=[put(b"created")]), size=LARGE, writes=True)

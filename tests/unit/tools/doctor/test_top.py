@@ -25,52 +25,68 @@ def spread(pattern: str, count: int, total: float) -> dict[bytes, float]:
     return {pattern.format(number).encode(): total / count for number in range(count)}
 
 
-PODS, EVENTS = spread("/r/pods/n{}/a", 20, 20), spread("/r/events/shop/{}", 10, 20)
+def calm(total: float) -> dict[bytes, float]:
+    """Return a load that is spread evenly over ten resources and ten namespaces."""
+    return {b"/registry/r%d/n%d/a" % divmod(number, 10): total / 100 for number in range(100)}
+
+
+def first_rows(*clients: dict[bytes, float]) -> list[tuple[str, str]]:
+    rows = [(f"h{number}", "", *one) for number, keys in enumerate(clients) for one in keys.items()]
+    return [(one.host, one.prefix) for one in merge([(member(1), writes(1, *rows))]).measures["writes"]]
 
 
 @pytest.mark.parametrize(
-    ("keys", "others", "expected"),
+    ("keys", "expected"),
     [
+        (calm(65) | {b"/registry/maps/shop/hot": 35}, {b"/registry/maps/shop/hot": 35, b"/registry/": 65}),
+        (calm(65) | spread("/registry/pods/ci/{}", 50, 35), {b"/registry/pods/ci/": 35, b"/registry/": 65}),
+        (calm(40) | spread("/registry/r{}/evil/a", 10, 60), {b"/registry/*/evil/": 60, b"/registry/": 40}),
+        (spread("/r/maps/n{}/a", 20, 80) | {b"/r/leases/a": 20}, {b"/r/maps/": 80, b"/r/leases/a": 20}),
         (
-            {b"/r/maps/shop/hot": 60} | PODS | EVENTS,
-            0,
-            {b"/r/maps/shop/hot": 60, b"/r/pods/": 20, b"/r/events/shop/": 20},
+            spread("session:{}", 50, 34) | spread("cart:{}", 50, 33) | spread("user:{}", 50, 32),
+            {b"session:": 34, b"cart:": 33, b"user:": 32},
         ),
-        (
-            {b"/r/maps/shop/hot": 60} | PODS | EVENTS,
-            200,
-            {b"/r/maps/shop/hot": 60, b"/r/pods/": 20, b"/r/events/shop/": 20},
-        ),
-        (spread("/r/kind{}/a", 4, 100), 0, spread("/r/kind{}/a", 4, 100)),
-        (spread("/r/kind{}/a", 4, 100), 30, {b"/r/": 100}),
-        (spread("/r/maps/shop/{}", 8, 80) | {b"/r/leases/a": 20}, 0, {b"/r/maps/shop/": 80, b"/r/leases/a": 20}),
-        (spread("/r/maps/n{}/a", 8, 80) | {b"/r/leases/a": 20}, 0, {b"/r/maps/": 80, b"/r/leases/a": 20}),
-        ({b"/r/a": 8, b"/r/ab": 1, b"/r/a/b": 1}, 0, {b"/r/a": 8, b"/r/ab": 1, b"/r/a/b": 1}),
-        ({b"/r/": 8, b"/r/a": 2}, 0, {b"/r/": 10}),
-        ({b"a": 1, b"b": 1, b"(Put)": 1}, 0, {b"": 3}),
-        ({b"": 1}, 0, {b"": 1}),
+        ({b"lock": 34, b"leader": 33, b"config": 32}, {b"lock": 34, b"leader": 33, b"config": 32}),
+        (spread("session-{}/data", 50, 100), {b"session-": 100}),
+        ({b"/r/a": 90, b"/r/ab": 5, b"/r/a/b": 5}, {b"/r/a": 90, b"/r/": 10}),
+        ({b"/" * 100: 1}, {b"/" * 100: 1}),
+        (spread("{}", 10, 100), {b"": 100}),
+        ({b"": 1}, {b"": 1}),
     ],
 )
-def test_a_load_is_divided_unless_that_would_hide_it_behind_a_bystander(
-    keys: dict[bytes, float], others: float, expected: dict[bytes, float]
+def test_a_load_is_divided_among_its_deepest_heavy_prefixes(
+    keys: dict[bytes, float], expected: dict[bytes, float]
 ) -> None:
-    assert dict(split(keys, others)) == expected
+    assert split(keys) == [(prefix, pytest.approx(amount)) for prefix, amount in expected.items()]
 
 
 @pytest.mark.parametrize("prefix", ["session:", "app:user:", "/session_", "job-", "a.b.", "user", "/a/b:", "größe-"])
 def test_keys_that_are_no_paths_have_prefixes(prefix: str) -> None:
-    assert list(split(spread(prefix + "{}", 50, 100), 0)) == [(prefix.encode(), 100)]
+    assert split(spread(prefix + "{}", 50, 100)) == [(prefix.encode(), 100)]
+
+
+@pytest.mark.parametrize("others", [1, 2])
+def test_a_hot_key_is_shown_beside_other_api_servers(others: int) -> None:
+    hot = calm(64) | {b"/registry/maps/shop/hot": 35}
+    assert ("h0", "/registry/maps/shop/hot") in first_rows(hot, *[calm(100)] * others)
+
+
+def test_a_client_that_spreads_its_load_is_first_and_leaves_rows_to_others() -> None:
+    assert [host for host, _ in first_rows({b"k": 70}, spread("/{}/a", 5, 100))] == ["h1", "h1", "h0"]
 
 
 def test_a_past_period_is_named() -> None:
-    found = merge([(member(1), writes(180)), (member(2), writes(60))])._replace(until=2340)
-    assert found.summary() == "Clients of 2 members in the 3 minutes until 39 minutes ago. ~ marks an estimate."
-    assert found.gaps() == ["m2 remembers only the 60 s until 39 minutes ago."]
+    found = merge([(member(1), writes(240)), (member(2), writes(60))])._replace(until=2280)
+    assert found.summary() == "Clients of 2 members from 42 to 38 minutes ago. ~ marks an estimate."
+    assert found.gaps() == ["m2 covers only 60 s of this period."]
+    assert "from 4 minutes to 10 s ago" in found._replace(until=10).summary()
+    early = merge([(member(1), writes(0))])._replace(until=2280)
+    assert early.summary() == "There are no samples of this period: 1 member started less than 38 minutes ago."
 
 
 def test_a_row_is_a_host_a_user_and_a_prefix_at_all_members() -> None:
-    one = writes(100, ("proxy", "ann", b"/a/1", 150), ("proxy", "bob", b"/b/1", 400), ("proxy", "ann", b"/c", 100))
-    two = writes(100, ("proxy", "ann", b"/a/2", 175), ("proxy", "ann", b"/a/3", 175))
+    one = writes(100, ("proxy", "ann", b"/a/1", 50), ("proxy", "bob", b"/b/1", 400), ("proxy", "ann", b"/c", 100))
+    two = writes(100, *(("proxy", "ann", b"/a/%d" % number, 50) for number in range(2, 11)))
     found = merge([(member(1, "default"), one), (member(2, "default"), two)])
     assert found.measures["writes"] == [
         Load("proxy", "ann", "/a/", 5, 0.5),
@@ -87,7 +103,7 @@ def test_missing_and_restarted_members_are_named() -> None:
     assert found.summary() == "Clients of 2 of 3 members in the last 5 minutes. ~ marks an estimate."
     assert found.gaps() == [
         "Could not reach m3, so its clients are missing: gone\\x1b.",
-        "m2 remembers only the last 2 s.",
+        "m2 covers only 2 s of this period.",
     ]
 
 
