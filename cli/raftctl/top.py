@@ -31,10 +31,7 @@ _CELL_CHARACTERS = 60
 
 @click.command("top", cls=Command)
 @click.option(
-    "--since",
-    type=DURATION,
-    metavar="DURATION",
-    help=f"Start the period this long ago, up to 1h.  [default: {SECONDS // 60}m before its end]",
+    "--since", type=DURATION, metavar="DURATION", help="Start the period this long ago.  [default: 5m before its end]"
 )
 @click.option("--until", type=DURATION, default="0s", metavar="DURATION", help="End the period this long ago.")
 @click.option(
@@ -48,7 +45,7 @@ def top(*, since: float | None, until: float, limit: int) -> None:
     heaviest client comes first, even if its rows are small. Calls without a key show their method, such as (Snapshot).
 
     \b
-      calls      all calls and requests on streams, but no HTTP pages such as /metrics
+      calls      calls, watch requests and renewals
       writes     successful calls that put or delete keys
       written    bytes of those calls, and of writes whose comparison failed
       read       bytes of responses, watch events and snapshots
@@ -56,10 +53,9 @@ def top(*, since: float | None, until: float, limit: int) -> None:
       grants     granted leases
       failures   calls, watches and renewals that failed with an unexpected error
 
-    Watchers are counted. The rates are estimated from samples, so small ones are rough. At most about one in 32 calls
-    is sampled, and one response per 64 KiB, so light clients may be missing. Each member remembers the last hour, but
-    nothing from before its start. Older samples are fewer, so a short period long ago is rough. Members that cannot be
-    reached are named below the table.
+    Unknown methods and HTTP pages, such as /metrics, do not count. The rates are estimated from at most about one in 32
+    calls, and one response per 64 KiB, so light clients may be missing. Short periods long ago are rough. Each member
+    remembers the last hour, but nothing from before its start. Unreachable members are named below the table.
 
     In a terminal, the table is refreshed until Ctrl-C. It is printed once into a pipe, or with -w or --until. The
     command needs raftkv and, with authentication, the role root.
@@ -72,13 +68,11 @@ def top(*, since: float | None, until: float, limit: int) -> None:
       raftctl top -w json | jq -r '.measures.writes[0].host'
     """
     session().printer("simple", "json")
-    if not 0 <= until < MAX_SECONDS:
-        raise Failure(f"--until {until:g}s is out of range: give a duration from 0s to less than 1h", BAD_ARGUMENTS)
-    since = min(until + SECONDS, MAX_SECONDS) if since is None else since
+    since = min(max(until, 0) + SECONDS, MAX_SECONDS) if since is None else since
     if not 1 <= since <= MAX_SECONDS:
         raise Failure(f"--since {since:g}s is out of range: give a duration from 1s to 1h", BAD_ARGUMENTS)
-    if until >= since:
-        raise Failure(f"--until {until:g}s is out of range: give less than --since, which is {since:g}s", BAD_ARGUMENTS)
+    if not 0 <= until < since:
+        raise Failure(f"--until {until:g}s is out of range: give 0s or more, and less than {since:g}s", BAD_ARGUMENTS)
     client = session().async_client()
     refreshes = sys.stdout.isatty() and not session().is_set("write-out") and os.environ.get("TERM") != "dumb"
 

@@ -91,12 +91,12 @@ class ClientGate:
         self.future_revisions = 0
         """Number of calls that failed with `FutureRev`, whose status code is also that of a compacted revision."""
         self._samples = Samples(self.app.clock)
+        self._observers: dict[str, CallObserver] = {}
         observer = partial(CallObserver, log_limit=LogLimit(), on_error=self._record_error)
-        shared = self._samples, config.warning_apply_duration_seconds, self._last_fsync
-        self._observers = {path: observer(path, method, *shared) for path, method in self.methods.items()}
-        for path, calls in self._observers.items():
-            self.methods[path].on_end, self.methods[path].on_sent = calls.ended, calls.sent
-        self.app.on_unknown = observer("unknown method", self._method("", Kind.UNARY), *shared).ended
+        slow_seconds = config.warning_apply_duration_seconds
+        for path, method in self.methods.items():
+            calls = self._observers[path] = observer(path, method, self._samples, slow_seconds, self._last_fsync)
+            method.on_end, method.on_sent = calls.ended, calls.sent
         current.subscribe(self._follow_state)
         self._follow_state()
 

@@ -9,6 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
+from string import digits
 from typing import NamedTuple
 
 from raftkv import errors
@@ -29,8 +30,6 @@ ROW_SHARE = 1 / 8
 _SEGMENT = re.compile(rb"[^/:]*[/:]|[^/:]+")
 _WORD = re.compile(rb"/?[A-Za-z]+(?=\d)|.+?[-_.|# ]|.+", re.DOTALL)
 """A part of a key's first segment, such as `job-` in `job-17`, or `user` in `user42`."""
-_MAX_DEPTH = 10
-"""Maximum number of parts in a prefix. It bounds the work per key."""
 RELAY_DELAY_SECONDS = 0.5
 """Time for which a member's own URL is tried alone."""
 MEASURES = {
@@ -88,15 +87,11 @@ class Top(NamedTuple):
         """Return the sentences that say what the table covers."""
         members = plural(len(self.members) + len(self.unreached), "member")
         covered = f"{len(self.members)} of {members}" if self.unreached else members
+        start, end = period(self.seconds + self.until), period(self.until)
         if self.until and not self.seconds:
-            return f"There are no samples of this period: {covered} started less than {period(self.until)} ago."
-        return f"Clients of {covered} {self._period(self.seconds)}. ~ marks an estimate."
-
-    def _period(self, seconds: float) -> str:
-        if not self.until:
-            return f"in the last {period(seconds)}"
-        start, end = period(seconds + self.until), period(self.until)
-        return f"from {start.removesuffix(end.lstrip('0123456789'))} to {end} ago"
+            return f"There are no samples of this period: {covered} started less than {end} ago."
+        when = f"from {start.removesuffix(end.lstrip(digits))} to {end} ago" if self.until else f"in the last {start}"
+        return f"Clients of {covered} {when}. ~ marks an estimate."
 
     def gaps(self) -> list[str]:
         """Return a sentence for each member whose clients are missing, entirely or in part."""
@@ -142,8 +137,7 @@ def split(keys: Mapping[bytes, float]) -> list[tuple[bytes, float]]:
         for prefixes, amount in left:
             for one in prefixes:
                 sums[one] += amount
-        # A small remainder gets one row, with the prefix that all its keys share.
-        needed = min(needed, sums[0, b""])
+        needed = min(needed, sums[0, b""])  # A small remainder gets one row, too.
         depth, amount, prefix = max((one[0], total, one[1]) for one, total in sums.items() if total >= needed)
         rows.append((depth * amount, prefix, amount))
         left = [one for one in left if (depth, prefix) not in one[0]]
@@ -154,8 +148,8 @@ def _prefixes(key: bytes) -> set[tuple[int, bytes]]:
     """Return a key and its prefixes, each with its depth. `/registry/*/shop/` is a namespace in all resources."""
     first, *rest = _SEGMENT.findall(key, 1) or [b""]
     parts = _WORD.findall(key[:1] + first) + rest
-    parts[_MAX_DEPTH:] = [b"".join(parts[_MAX_DEPTH:])] if parts[_MAX_DEPTH:] else []
-    found = set(enumerate(accumulate(parts, initial=b"")))
+    # Ten parts bound the work per key.
+    found = {*enumerate(accumulate(parts[:10], initial=b"")), (len(parts), key)}
     return found | {(2, b"/registry/*/" + parts[2])} if parts[:1] == [b"/registry/"] and len(parts) > 3 else found
 
 

@@ -62,8 +62,6 @@ class App:
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path and its context."""
         self._stopping = False
-        self.on_unknown: Callable[[Context, UnaryResult, int], None] | None = None
-        """Like `Method.on_end`, for the calls of unknown methods."""
 
     def running_calls(self) -> list[tuple[CancelScope, Context]]:
         """Return the calls whose handlers run in a task. Any other call waits for a future that its handler owns."""
@@ -101,12 +99,7 @@ class App:
         request = call.request
         method = self.methods.get(request.path)
         if method is None:
-            error = self._unknown_method(request.path)
-            if self.on_unknown is not None:
-                context = Context(request, ResponseAllocation(request.connection.account))
-                context.phases.arrived = self.clock()
-                self.on_unknown(context, error, 0)
-            return call.end(error)
+            return call.end(self._unknown_method(request.path))
         if method.kind is not _UNARY:
             return self._serve_stream(call, method)
         context = Context(request, ResponseAllocation(request.connection.account))

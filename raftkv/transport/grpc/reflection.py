@@ -18,7 +18,6 @@ def methods(services: Iterable[str]) -> dict[str, Method]:
 
     async def info(requests: Requests, context: Context) -> AsyncIterator[bytes]:
         async for request in requests:
-            context.report_request(None, Code.OK)
             yield _respond(decode(pb.ServerReflectionRequest, request), names).SerializeToString()
 
     return {

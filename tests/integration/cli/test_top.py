@@ -226,9 +226,9 @@ def test_a_period_that_members_do_not_remember_is_refused(since: str) -> None:
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [
-        (["--until=-1s"], "from 0s to less than 1h"),
-        (["--until=1h"], "from 0s to less than 1h"),
-        (["--since=5m", "--until=5m"], "give less than --since, which is 300s"),
+        (["--until=-10m"], "--until -600s is out of range: give 0s or more"),
+        (["--until=1h"], "less than 3600s"),
+        (["--since=5m", "--until=5m"], "less than 300s"),
     ],
 )
 def test_a_period_must_end_between_its_start_and_now(flags: list[str], advice: str) -> None:

@@ -97,7 +97,7 @@ def test_top_names_host_user_and_key_for_root_through_a_relay_and_without_a_quor
         assert listed(unary(member, TOP, b"", root), Activity.GRANTS) == listed(top, Activity.GRANTS)
 
 
-def test_each_watcher_of_a_stream_has_its_own_bytes_and_unknown_methods_count(tmp_path: Path) -> None:
+def test_each_watcher_of_a_stream_has_its_own_bytes(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as running, running.client() as client:
         (member,) = running.members
         with client.watch("/a/big") as big, client.watch("/b/small") as small:
@@ -105,14 +105,8 @@ def test_each_watcher_of_a_stream_has_its_own_bytes_and_unknown_methods_count(tm
                 client.txn(then=[Put("/a/big", bytes(1_000_000)), Put("/b/small", "1")])
                 assert next(big)
                 assert next(small)
-        with grpc.insecure_channel(member.endpoint) as channel:
-            for _ in range(400):
-                with pytest.raises(grpc.RpcError, match="unknown method"):
-                    channel.unary_unary("/etcdserverpb.KV/Nope")(b"", timeout=60)
         top = unary(member, TOP, b"", "")
     assert listed(top, Activity.READ_BYTES)["127.0.0.1", "", b"/a/big"] == pytest.approx(3_000_000, rel=0.01)
-    for measure in (Activity.CALLS, Activity.FAILURES):
-        assert ("127.0.0.1", "", b"(unknown method)") in listed(top, measure)
 
 
 @pytest.mark.parametrize("audited", [False, True])
