@@ -53,7 +53,7 @@ def top(*, since: float | None, until: float, limit: int) -> None:
       grants     granted leases
       failures   calls, watches and renewals that failed with an unexpected error
 
-    Unknown methods and HTTP pages, such as /metrics, do not count. The rates are estimated from at most about one in 32
+    HTTP pages, such as /metrics, do not count. The rates are estimated from at most about one in 32
     calls, and one response per 64 KiB, so light clients may be missing. Short periods long ago are rough. Each member
     remembers the last hour, but nothing from before its start. Unreachable members are named below the table.
 

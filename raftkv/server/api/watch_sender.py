@@ -39,7 +39,7 @@ class Outlet(Holder):
         # A conversion to JSON must not delay the notification of other watchers, so such a stream queues more instead.
         send_now = self._write_queue if responses.is_direct else None
         self.watches: WatchStream = hub.open(self._on_ready, send_now, deep=send_now is None)
-        self.watches.on_events = responses.on_sent
+        self.watches.on_queued = responses.on_sent
 
     def _on_ready(self) -> None:
         # The scheduler would only wake the task, but an iteration later, so a busy stream would fall behind.

@@ -97,6 +97,8 @@ class ClientGate:
         for path, method in self.methods.items():
             calls = self._observers[path] = observer(path, method, self._samples, slow_seconds, self._last_fsync)
             method.on_end, method.on_sent = calls.ended, calls.sent
+        unknown = observer("unknown method", self.methods[STATUS], self._samples, slow_seconds, self._last_fsync)
+        self.app.on_unknown = lambda context: unknown.requested(context, None, Code.UNIMPLEMENTED)
         current.subscribe(self._follow_state)
         self._follow_state()
 

@@ -443,7 +443,7 @@ class WatchHub(StreamHub):
                 return
             if not self._queue_all_events(stream):
                 return
-            stream.queue.add(wire.encode_response(self.header(), wire.NO_ID))
+            stream.respond(wire.encode_response(self.header(), wire.NO_ID))
             stream.reported_revision = self.revision
         stream.progress_requested = False
 

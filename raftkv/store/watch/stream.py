@@ -118,7 +118,7 @@ class WatchStream:
         "events_sent",
         "future",
         "lag",
-        "on_events",
+        "on_queued",
         "on_watcher_bytes",
         "progress_requested",
         "queue",
@@ -156,8 +156,8 @@ class WatchStream:
         """The watchers that `progress_steps` has yet to visit, in reverse order."""
         self.closed = False
         self.events_sent = 0
-        self.on_events: Callable[[int, bytes], None] | None = None
-        """Receives the bytes of queued events, with the first key of the watcher that completes `REPORT_BYTES`."""
+        self.on_queued: Callable[[int, bytes], None] | None = None
+        """Receives the bytes of queued responses, and for events the key of the watcher that fills `REPORT_BYTES`."""
         self._unreported_bytes = 0
         self.watcher_bytes = 0
         """Memory of this stream's watchers."""
@@ -191,13 +191,19 @@ class WatchStream:
         watcher.rely_on(permit)
         self.watchers[watcher.id] = watcher
         self._count(watcher.held_bytes)
-        self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
+        self.respond(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
         self._hub.join(watcher, request.start_revision)
         return Code.OK
 
+    def respond(self, response: bytes) -> None:
+        """Queue a response without events."""
+        self.queue.add(response)
+        if self.on_queued is not None:
+            self.on_queued(len(response), b"")
+
     def reject(self, reason: str) -> None:
         """Tell the client why a watcher was not created."""
-        self.queue.add(wire.encode_canceled(self._hub.header(), wire.NO_ID, created=True, reason=reason))
+        self.respond(wire.encode_canceled(self._hub.header(), wire.NO_ID, created=True, reason=reason))
 
     def _check(self, request: rpc_pb2.WatchCreateRequest, bounded: bool, connection_bytes: int) -> tuple[Code, str]:
         if request.start_revision < 0:
@@ -221,7 +227,7 @@ class WatchStream:
             self._remove(watcher)
             # When history is compacted, etcd omits the revision from the header.
             header = self._hub.header(0 if compact_revision else None)
-            self.queue.add(wire.encode_canceled(header, watch_id, compact_revision=compact_revision, reason=reason))
+            self.respond(wire.encode_canceled(header, watch_id, compact_revision=compact_revision, reason=reason))
 
     def request_progress(self) -> None:
         """Report the store's revision as soon as all watchers are synced."""
@@ -240,7 +246,7 @@ class WatchStream:
             watcher = self._progress_due.pop()
             wanted = watcher.progress_notify and watcher.quiet and self.watchers.get(watcher.id) is watcher
             if wanted and not self.queue.full and self._hub.is_synced(watcher):
-                self.queue.add(wire.encode_response(self._hub.header(), watcher.id))
+                self.respond(wire.encode_response(self._hub.header(), watcher.id))
             watcher.quiet = True
             yield OPERATION_COST if wanted else 1
 
@@ -257,7 +263,7 @@ class WatchStream:
         """Remove all watchers and drop all responses. Safe to call twice."""
         self.closed = True
         self.queue.close()
-        self._send_now = self.on_events = None
+        self._send_now = self.on_queued = None
         self._hub.closed(self)
         self._count(-self.watcher_bytes)
         self.watchers, self.future, self._progress_due = {}, {}, []
@@ -290,9 +296,9 @@ class WatchStream:
             self.queue.add(buffer, messages)
             self._unreported_bytes += len(buffer)
             messages = 0
-        if self._unreported_bytes >= REPORT_BYTES and self.on_events is not None:
+        if self._unreported_bytes >= REPORT_BYTES and self.on_queued is not None:
             steps, self._unreported_bytes = divmod(self._unreported_bytes, REPORT_BYTES)
-            self.on_events(steps * REPORT_BYTES, watcher.span[0])
+            self.on_queued(steps * REPORT_BYTES, watcher.span[0])
 
     def make_room(self) -> None:
         """Send what the client accepts if the queue is filling up. Within `take`, this would reorder the data."""

@@ -62,6 +62,8 @@ class App:
         self._streams: dict[TaskCancelScope, tuple[str, Context]] = {}
         """The streaming calls, each with its path and its context."""
         self._stopping = False
+        self.on_unknown: Callable[[Context], None] | None = None
+        """Receives each call of an unknown method."""
 
     def running_calls(self) -> list[tuple[CancelScope, Context]]:
         """Return the calls whose handlers run in a task. Any other call waits for a future that its handler owns."""
@@ -99,6 +101,8 @@ class App:
         request = call.request
         method = self.methods.get(request.path)
         if method is None:
+            if self.on_unknown is not None:
+                self.on_unknown(Context(request, ResponseAllocation(request.connection.account)))
             return call.end(self._unknown_method(request.path))
         if method.kind is not _UNARY:
             return self._serve_stream(call, method)

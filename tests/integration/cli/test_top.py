@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 
 from raftkv.client import rpcs
@@ -19,7 +20,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from tests.support.incident import KINDS, LEAKED_WATCHERS, Host, Incident, measure_of
 from tests.support.paths import ROOT
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, Cluster, cluster, free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 from tests.support.programs.servers import ETCD, serve
@@ -108,9 +109,18 @@ def test_every_form_of_load_is_named(tmp_path: Path) -> None:
     assert (len(earlier["measures"]["failures"]), len(later["measures"]["failures"])) == (0, 1)
 
 
+def test_calls_of_unknown_methods_count(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1) as members, grpc.insecure_channel(members.endpoints) as channel:
+        for _ in range(500):
+            with pytest.raises(grpc.RpcError, match="unknown service"):
+                channel.unary_unary("/etcdserverpb.Old/Get")(b"", timeout=START_SECONDS)
+        found = top(members.endpoints, *LONG_TIMEOUTS)["measures"]
+    assert found["failures"][0]["prefix"] == "(unknown method)"
+
+
 @pytest.mark.soak
 def test_under_an_api_server_the_rows_name_a_key_and_resources(tmp_path: Path) -> None:
-    with cluster(tmp_path / "members", 1) as members:
+    with cluster(tmp_path / "members", 1, *STORE_FLAGS) as members:
         plane = ControlPlane(tmp_path / "plane", members.endpoints)
 
         def objects(kind: str, names: Iterable[str]) -> list[dict[str, Any]]:

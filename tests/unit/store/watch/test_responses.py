@@ -119,3 +119,13 @@ def test_a_client_loses_no_ground_through_old_revisions(world: WatchedStore, beh
         world.catch_up()
     world.settle()
     assert len(revisions(behind)) == len(flat(behind))
+
+
+def test_responses_without_events_are_reported_too(world: WatchedStore) -> None:
+    client, sizes = world.client(), []
+    client.stream.on_queued = lambda size, _: sizes.append(size)
+    client.create(watching(b"k"))
+    client.stream.request_progress()
+    client.stream.cancel(0)
+    client.read_all()
+    assert len(sizes) == len(client.responses) == 3
