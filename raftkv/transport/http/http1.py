@@ -199,6 +199,7 @@ class Http1(asyncio.Protocol):
         self._on_upgrade(socket)
         self._on_close(self)
         self._transport.set_protocol(socket)
+        self._transport.resume_reading()
         self._account.set_input(0)
         self._account.count_fixed(self._header_bytes)
         if data:

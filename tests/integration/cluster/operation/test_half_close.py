@@ -18,6 +18,10 @@ from tests.support.programs.processes import CALL_SECONDS, Process, cluster
 WAYS = ("plain", "TLSv1_3 FIN", "TLSv1_3 close_notify", "TLSv1_3 close_notify FIN", "TLSv1_2 close_notify FIN")
 """The protocol of a connection, and what ends its sending half."""
 WATCH = ("/v3/watch", {"create_request": {"key": "YQ=="}})
+WEBSOCKET = (
+    b"GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+)
 
 
 class Connection:
@@ -109,9 +113,10 @@ def test_complete_gets_are_answered(
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_watch_after_a_get_ends(members: tuple[Process, Process], way: str) -> None:
+@pytest.mark.parametrize("watch", [post(*WATCH), WEBSOCKET], ids=["POST", "WebSocket"])
+def test_a_watch_after_a_get_ends(members: tuple[Process, Process], way: str, watch: bytes) -> None:
     with connect(members, way) as connection:
-        connection.send(b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n" + post(*WATCH), last=True)
+        connection.send(b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n" + watch, last=True)
         assert connection.read_to_end().startswith(b"HTTP/1.1 200 ")
 
 
