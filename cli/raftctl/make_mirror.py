@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
-from itertools import groupby
+from itertools import count, groupby
 from typing import NamedTuple, TypeVar
 
 import click
@@ -38,6 +38,8 @@ REPORT_SECONDS = 30.0
 BATCH_BYTES = 1 << 20
 """Maximum size of a transaction of the initial copy, except for a single larger key."""
 PAUSE_SECONDS = 0.5
+_PROGRESS_ROUNDS = 20
+"""Number of idle rounds between two requests for progress."""
 _TRANSIENT = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.INTERNAL})
 """Codes of errors after which a request is repeated."""
 _OMITTED_LEASES = (
@@ -180,10 +182,11 @@ class Mirror:
             else:
                 watch = self._copy(stack, show)
             show(self._position())
-            while True:
+            for number in count():
                 self._keep_leases()
                 if not watch.wait(ROUND_SECONDS):
-                    watch.request_progress()
+                    if number % _PROGRESS_ROUNDS == 0:
+                        watch.request_progress()
                     continue
                 batch = watch.next_batch()
                 for revision, events in groupby(batch.events, key=lambda event: event.revision):

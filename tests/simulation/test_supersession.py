@@ -196,7 +196,7 @@ def test_the_last_member_of_a_forced_history_does_not_stop_a_restore(site: Deplo
         datacenter.start(forced)
     # The others ask at once when they meet a stranger, and then every second.
     datacenter.run_for(30)
-    assert all(map(datacenter.strangers_of, chosen))
+    assert all(one.process.transport.authenticator.refused_strangers for one in chosen)
     assert all(map(serves, chosen))
     assert not any(State.SUPERSEDED in one.states for one in chosen)
 

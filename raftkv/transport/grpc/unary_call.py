@@ -146,6 +146,7 @@ class UnaryCall(CancelScope):
         """End the call at its deadline, unless it is a write of etcd's Go client, which cancels the call itself.
 
         If our clock is faster, that client gets DEADLINE_EXCEEDED before its own deadline, and then repeats any call.
+        The header of its interceptor identifies it.
         """
         if not (self.context.writes and b"client-api-version" in self.context.request.fields):
             super().expire()

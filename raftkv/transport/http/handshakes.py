@@ -206,7 +206,7 @@ class Handshake(asyncio.Protocol):
             self._handshakes.schedule(self)
 
     def eof_received(self) -> bool:
-        """Stay open for a step that may find a request. It resumes reading, which reports the end again."""
+        """Stay open if a pending step may find a request. That step resumes reading, which reports the end again."""
         assert self._socket is not None
         self._socket.pause_reading()
         return self.scheduled and self._tls is not None

@@ -39,8 +39,8 @@ def steady_puts(
 ) -> Iterator[Puts]:
     """Send `rate` puts per second during the `with` block. The result is filled in when the last one has ended.
 
-    With `streams`, the client also keeps a watch and a lease on each endpoint. With `reads`, each put begins with a
-    get of the same key as all others. `timeout` is in seconds; 0: no deadline.
+    With `streams`, the client also keeps a watch and a lease on each endpoint. With `reads`, each put follows a
+    get of one fixed key. `timeout` is in seconds; 0: no deadline.
 
     Raises:
         CheckFailed: the client could not connect, or lost an event, a watch or a lease.

@@ -21,7 +21,7 @@ VERSION = "1.34.3"
 SERVICES = "10.96.0.0/16"
 TOKEN = "administrator"
 STORE_FLAGS = ("--watch-progress-notify-interval=5s",)
-"""Flags of the members below an API server, as kubeadm sets them."""
+"""Flags of the members that an API server uses, as kubeadm sets them."""
 _ENCRYPTION = {
     "apiVersion": "apiserver.config.k8s.io/v1",
     "kind": "EncryptionConfiguration",

@@ -188,16 +188,6 @@ class Datacenter:
         torn = {member for one, member in present.items() if one.disk.torn_log}
         return not can_elect({*machine.process.replica.node.conf_state.voters}, {*present.values()}, torn)
 
-    def strangers_of(self, machine: Machine) -> set[int]:
-        """Return the members of other histories that the replica on a machine has met recently."""
-        assert machine.process is not None
-        # The authenticator reads the clock of its process.
-        self.scheduler.bind(machine.process.loop)
-        try:
-            return set(machine.process.transport.authenticator.strangers())
-        finally:
-            self.scheduler.bind(None)
-
     def call(self, machine: Machine, path: str, request: Request) -> bytes | None:
         """Call the client port of a machine. Return the encoded response, or None if the call has failed."""
         call = self.client.try_call(machine.number, path, request.SerializeToString(), CALL_SECONDS)
