@@ -1,7 +1,10 @@
 """doctor --objects: applies the check of Kubernetes objects to stored keys."""
 
+from collections import defaultdict
+
 from raftctl.golang import name
 from raftctl.kubernetes.check import Check
+from raftctl.kubernetes.encryption import key_id, label
 from raftctl.kubernetes.rules import Rule
 from raftctl.revert.plan import Selection
 from raftctl.revert.sources import from_cluster
@@ -15,6 +18,7 @@ _FINDINGS = {
     Rule.KEY: ("object-key", "Objects are stored under other names than their own."),
     Rule.DAMAGE: ("object-damaged", "Values are damaged."),
     Rule.ENCRYPTION: ("object-encryption", "The API server may be unable to decrypt values."),
+    Rule.KMS: ("object-kms-keys", "Values are encrypted with several keys of one KMS plugin."),
     Rule.VERSION: ("object-version", "Objects have a version that their definition lacks."),
     Rule.ACCESS: ("object-unchecked", "Objects could not be checked."),
 }
@@ -34,14 +38,19 @@ def examine_objects(prefix: bytes) -> Report:
         from_cluster(client, Selection(prefix, prefix=True), 0, bars) as found,
     ):
         check, show = Check(client, keyring), bars.counter("checking")
+        plugins: dict[bytes, dict[str, list[bytes]]] = defaultdict(lambda: defaultdict(list))
         for done, kv in enumerate(found):
             check.add_stored(kv.key, kv.value)
+            if key_id(kv.value):
+                plugins[kv.value.split(b":", 5)[4]][label(kv.value)].append(kv.key)
             show(done, found.count)
+        for used, keys in (item for labels in plugins.values() if len(labels) > 1 for item in labels.items()):
+            check.refuse(keys[0], Rule.KMS, f"it is the first of {plural(len(keys), 'value')} with {used}")
         problems = check.problems()
     findings = []
     for rule, lines in problems.items():
         # Without the configuration, the first value after a rotation looks like one with a retired key.
-        is_unsure = rule is Rule.ACCESS or (rule is Rule.ENCRYPTION and not keyring.path)
+        is_unsure = rule in (Rule.ACCESS, Rule.KMS) or (rule is Rule.ENCRYPTION and not keyring.path)
         severity: Severity = "warning" if is_unsure else "critical"
         code, summary = _FINDINGS[rule]
         findings.append(Finding(severity, code, [], summary, lines, Advice(rule.value)))

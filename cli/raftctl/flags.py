@@ -58,6 +58,9 @@ lock_timeout = click.option("--timeout", type=DURATION, hidden=True, expose_valu
 
 
 skip_hash_check = switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
+match = click.option(
+    "--match", "globs", multiple=True, metavar="GLOB", help="Only keys that match a GLOB; * also matches slashes."
+)
 force = switch("--force", help="Write Kubernetes objects even if they break the rules of Kubernetes.")
 
 

@@ -12,13 +12,14 @@ from typing import NamedTuple
 from raftctl.failure import Failure, warn
 from raftctl.golang import name, raw
 from raftctl.kubernetes import rules
-from raftctl.kubernetes.encryption import Keyring, is_bound, label
+from raftctl.kubernetes.encryption import Keyring, is_bound, key_id, label
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, outline
-from raftctl.kubernetes.places import Place, group, is_built_in, locate, resource, storage_key
+from raftctl.kubernetes.places import Place, group, is_built_in, is_retired, locate, resource, storage_key
 from raftctl.kubernetes.resources import Resource, scan
 from raftctl.kubernetes.rules import Problem, Rule
 from raftkv import errors
 from raftkv.client import Client
+from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.tools.doctor.wording import plural
 
 _DEFINITIONS = b"apiextensions.k8s.io/customresourcedefinitions/"
@@ -33,6 +34,7 @@ class _Facts(NamedTuple):
     uid: object = None
     is_terminating: bool = False
     versions: set[str] | None = None
+    served: set[tuple[object, object]] | None = None
 
 
 class Check:
@@ -126,10 +128,12 @@ class Check:
     # The value itself
 
     def _contents(self, key: bytes, plain: bytes, present: bytes) -> Broken:
+        # A value that is only encrypted anew brings nothing back.
+        is_revert = self._is_revert and plain != present
         if label(plain):
             self.unreadable += 1
             self._planned[key] = _Facts()
-            self._postponed += [(key, partial(self._namespace, locate(key)))] if self._is_revert else []
+            self._postponed += [(key, partial(self._namespace, locate(key)))] if is_revert else []
             return
         try:
             shown = rules.read_object(plain)
@@ -149,7 +153,7 @@ class Check:
             self._postponed.append((key, partial(self._version, place, resource(key, shown), shown["apiVersion"])))
         if facts.versions is not None and (rules.versions(outline(present) or {}) or set()) - facts.versions:
             self._postponed.append((key, partial(self._definition, place, facts.versions)))
-        if self._is_revert:
+        if is_revert:
             if facts.is_terminating:
                 yield Rule.DELETION, "this version has a deletionTimestamp"
             self._postponed.append((key, partial(self._namespace, place)))
@@ -173,19 +177,31 @@ class Check:
         first = listed[0] if listed else None
         if label(present) and not label(value) and (first is None or first.kind == "kms"):
             yield Rule.PLAIN_TEXT, f"it is encrypted with {label(present)}, and would be stored in plain text"
-        elif self._keyring.path and label(plain).startswith("kms "):
-            yield Rule.KMS, f"it is encrypted with {label(plain)}"
+        elif label(value).startswith("kms "):
+            yield from self._reading(key, value, plain) if self._keyring.path else ()
+            if not (key_id(value) and self._is_stored(key, lambda kv: label(kv.value) == label(value))):
+                yield Rule.KMS, f"it is encrypted with {label(value)}, and no stored value shows that key's ID"
         elif self._keyring.path and label(value) and first is None:
             yield Rule.ENCRYPTION, self._lacking(value, plain)
         elif first is None:
             yield from self._like_the_others(key, value, present)
         elif first.kind == "kms":
-            yield Rule.KMS, f"its resource is encrypted with {label(first.prefix)}"
+            # A value from before KMS may stay as it was, as long as the API server lists its provider.
+            if (self._is_revert or present) and self._is_stored(key, lambda kv: first.has_written(kv.value)):
+                yield from self._reading(key, value, plain)
+            else:
+                yield Rule.KMS, f"its resource is encrypted with {label(first.prefix)}"
         elif first.kind != "identity":
-            stored = self._resource(locate(key, outline(plain)).folder)
-            if not stored.has(lambda kv: first.decrypt(kv.key, kv.value) is not None) and (used := stored.labels()):
+            place, fits = locate(key, outline(plain)), lambda kv: first.decrypt(kv.key, kv.value) is not None
+            stored = self._resource(place.folder)
+            # A rotation can leave a whole resource behind, so the values of the others count too.
+            if not stored.has(fits) and (used := stored.labels()) and not self._resource(place.root).has(fits):
                 own = f"{label(first.prefix)} of {self._keyring.path}"
                 yield Rule.ENCRYPTION, f"{own} decrypts no stored value of its resource, which use {', '.join(used)}"
+
+    def _is_stored(self, key: bytes, wanted: Callable[[KeyValue], bool]) -> bool:
+        """Return whether the encryption of a stored value is `wanted`, in the resource of `key` or any other."""
+        return any(self._resource(folder).has(wanted) for folder in (locate(key).folder, locate(key).root))
 
     def _reading(self, key: bytes, value: bytes, plain: bytes) -> Broken:
         """Check that the API server can decrypt a stored value."""
@@ -196,7 +212,8 @@ class Check:
         everywhere = [one for listed in self._keyring.resources.values() for one in listed]
         listed = everywhere if is_kms else rules.providers(self._keyring, key, plain)
         if (listed or label(value)) and not any(provider.has_written(value) for provider in listed):
-            yield Rule.ENCRYPTION, self._lacking(value, value if is_kms else plain)
+            internal = f"it is encrypted with {label(value)}, but the API server reads it only as plain text"
+            yield Rule.ENCRYPTION, internal if listed is rules.INTERNAL else self._lacking(value, plain)
 
     def _lacking(self, value: bytes, plain: bytes) -> str:
         if label(plain):
@@ -214,6 +231,8 @@ class Check:
             if used:
                 state = f"encrypted with {own}" if own else "not encrypted"
                 yield Rule.ENCRYPTION, f"it is {state}, but the stored values of its resource use {', '.join(used)}"
+            elif own and self._is_revert and not self._is_stored(key, lambda kv: label(kv.value) == own):
+                yield Rule.ENCRYPTION, f"it is encrypted with {own}, which no stored value uses"
 
     # Other objects
 
@@ -238,10 +257,18 @@ class Check:
             yield Rule.ORPHAN, f"its namespace {name(place.namespace)} {state}"
 
     def _owners(self, place: Place, owners: list[Json]) -> Broken:
-        # The garbage collector keeps an object as long as one of its owners exists.
-        if owners and not any(self._exists(place, owner) for owner in owners):
+        # The garbage collector keeps an object as long as one of its owners exists, or cannot be looked up.
+        if owners and not any(self._exists(place, owner) or not self._is_served(place, owner) for owner in owners):
             names = ", ".join(f"{owner.get('kind')} {owner.get('name')}" for owner in owners)
             yield Rule.ORPHAN, f"its owner is gone, was replaced or is being deleted: {names}"
+
+    def _is_served(self, place: Place, owner: Json) -> bool:
+        if is_built_in(owner):
+            return not is_retired(owner)
+        kind = str(owner.get("kind")), str(owner.get("apiVersion")).rpartition("/")[2]
+        named = self._keys_by_name(place.root + _DEFINITIONS).items()
+        found = (self._find(keys[0]) for full_name, keys in named if full_name.partition(b".")[2] == raw(group(owner)))
+        return any(facts.served is None or kind in facts.served for facts in filter(None, found))
 
     def _exists(self, place: Place, owner: Json) -> bool:
         root, owner_name = place.root.decode(errors="surrogateescape")[:-1], str(owner.get("name"))
@@ -284,4 +311,5 @@ def _moving(origin: bytes, key: bytes, value: bytes) -> Broken:
 
 def _facts(shown: Json) -> _Facts:
     metadata = shown["metadata"]
-    return _Facts(metadata.get("uid"), bool(metadata.get("deletionTimestamp")), rules.versions(shown))
+    is_terminating = bool(metadata.get("deletionTimestamp"))
+    return _Facts(metadata.get("uid"), is_terminating, rules.versions(shown), rules.served(shown))

@@ -2,7 +2,7 @@
 
 A value is `k8s:enc:PROVIDER:VERSION:NAME:`, a random nonce, and the ciphertext. aesgcm and KMS also authenticate the
 key under which the value is stored. No message of this module contains a secret, or any text of the configuration that
-could be one. YAML and the ciphers are imported on first use, because they would slow down every get.
+could be one. YAML, the ciphers and parts of protobuf are imported on first use, to keep every get fast.
 """
 
 import base64
@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+
+from google.protobuf.message import DecodeError
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.golang import quote
@@ -34,13 +36,28 @@ def may_be_object(plain: bytes) -> bool:
 def label(value: bytes) -> str:
     """Return the provider, its version and the name of the key with which a value is encrypted; empty if it is not.
 
+    For KMS, the name is that of the plugin, and the `key_id` follows.
+
     >>> label(b"k8s:enc:aescbc:v1:key1:..."), label(b"k8s:enc:"), label(b"{}")
     ('aescbc v1 key1', 'an unknown provider', '')
     """
     if not value.startswith(ENCRYPTED):
         return ""
     header = _HEADER.match(value)
-    return quote(b" ".join(header.groups()))[1:-1] if header else "an unknown provider"
+    return quote(b" ".join((*header.groups(), key_id(value))).rstrip())[1:-1] if header else "an unknown provider"
+
+
+def key_id(value: bytes) -> bytes:
+    """Return the ID of the plugin's key, which is field 2 of a value of KMS v2. Empty for any other value."""
+    if not value.startswith(ENCRYPTED + b"kms:v2:"):
+        return b""
+    from google.protobuf import empty_pb2, unknown_fields
+
+    try:
+        found: Any = unknown_fields.UnknownFieldSet(empty_pb2.Empty.FromString(value.split(b":", 5)[-1]))
+    except DecodeError:
+        return b""
+    return next((one.data for one in found if one.field_number == 2 and isinstance(one.data, bytes)), b"")
 
 
 def is_bound(value: bytes) -> bool:
@@ -125,7 +142,7 @@ def read_keyring(path: Path) -> Keyring:
     try:
         # Without types, a key that is named 1 keeps that name.
         match yaml.load(path.read_bytes(), yaml.BaseLoader):
-            case {"kind": "EncryptionConfiguration", "resources": list(entries)}:
+            case {"kind": "EncryptionConfiguration" | "EncryptionConfig", "resources": list(entries)}:
                 for number, entry in enumerate(entries):
                     names, providers = _entry(entry, f"resources[{number}]")
                     for name in names:

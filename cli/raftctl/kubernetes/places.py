@@ -78,6 +78,13 @@ def is_built_in(shown: Json) -> bool:
     return True
 
 
+def is_retired(shown: Json) -> bool:
+    """Return whether an object or an owner reference has an alpha or beta version that a stable one has replaced."""
+    version = str(shown.get("apiVersion")).rpartition("/")[2]
+    has_successor = group(shown) == "extensions" or is_built_in(shown | {"apiVersion": f"{group(shown)}/v1"})
+    return has_successor and ("alpha" in version or "beta" in version)
+
+
 def storage_key(shown: Json, root: str = ROOT) -> str:
     """Return the key at which the API server stores an object.
 

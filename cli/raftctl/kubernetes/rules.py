@@ -10,6 +10,9 @@ from raftctl.kubernetes.encryption import Keyring, Provider, label, may_be_objec
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, NotAnObject, decode, outline
 from raftctl.kubernetes.places import ROOT, group, is_built_in, locate, resource, storage_key
 
+INTERNAL = [Provider("identity")]
+"""The providers of a value that is no object of the API."""
+
 
 class Rule(enum.Enum):
     """A rule, and the remedy for breaking it."""
@@ -24,14 +27,20 @@ class Rule(enum.Enum):
     )
     ENCRYPTION = (
         "One value that the API server cannot decrypt stops all lists and watches of its resource. Give its "
-        "--encryption-config, with the old key added after the current one if the value needs that."
+        "--encryption-config, with the old key added after the current one if the value needs that. If no value "
+        "has the current key yet, write one with kubectl."
     )
-    PLAIN_TEXT = "Give the API server's --encryption-config. --force does not override this."
-    KMS = "raftctl cannot use KMS. Without --encryption-config, it writes the stored bytes to their own key."
+    PLAIN_TEXT = "Give the API server's --encryption-config, or use kubectl with KMS. --force does not override this."
+    KMS = (
+        "raftctl never calls KMS, and one value that the plugin cannot decrypt stops all lists of its resource. Make "
+        "sure that the plugin still has each key. Writing an object with kubectl encrypts it with the current one."
+    )
     VERSION = (
         "One object of an unknown version stops all lists of its resource. Keep that version in the "
-        "CustomResourceDefinition, or add it with `served: false`."
+        "CustomResourceDefinition, or add it with `served: false`. Or correct the object's apiVersion with "
+        "`raftctl put -f FILE --force`."
     )
+    LOSS = "Use kubectl if you can. Otherwise `raftctl put -f FILE --force` writes the object as the file has it."
     DELETION = "Kubernetes would delete it again. Go back to before its deletion began, with `revert --deleted`."
     ORPHAN = "Kubernetes would delete it again, or could not change it. Bring back its namespace and its owner first."
     FINALIZER = "Only the API server completes a deletion. Use the kubectl command instead."
@@ -93,8 +102,21 @@ def wrong_key(key: bytes, shown: Json, plain: bytes) -> str | None:
 
 def providers(keyring: Keyring, key: bytes, plain: bytes) -> list[Provider]:
     """Return the providers of the resource of a value; none if it is no object, or the keyring does not mention it."""
-    shown = outline(plain) if keyring.path else None
-    return [] if shown is None else keyring.providers(resource(key, shown), group(shown))
+    if (shown := outline(plain) if keyring.path else None) is None:
+        return []
+    # The API server keeps its internal values plain, such as the bitmap of node ports, even if it encrypts `*.*`.
+    metadata = shown["metadata"]
+    is_object = metadata.get("uid") or (metadata.get("namespace") and may_be_stored_by_kubernetes(key, plain))
+    return keyring.providers(resource(key, shown), group(shown)) if is_object else INTERNAL
+
+
+def is_stale(keyring: Keyring, key: bytes, value: bytes) -> bool:
+    """Return whether the first provider of its resource has not written a stored value. False where KMS is involved."""
+    listed = providers(keyring, key, keyring.decrypt(key, value))
+    if not keyring.path or label(value).startswith("kms ") or (listed and listed[0].kind == "kms"):
+        return False
+    # Two keys can have the same name.
+    return listed[0].decrypt(key, value) is None if listed and listed[0].secret else bool(label(value))
 
 
 def stored_form(keyring: Keyring, key: bytes, value: bytes) -> bytes:
@@ -109,6 +131,14 @@ def versions(shown: Json) -> set[str] | None:
     match shown:
         case {"kind": "CustomResourceDefinition", "spec": {"versions": list(listed)}}:
             return {str(one.get("name")) for one in listed if isinstance(one, dict)}
+    return None
+
+
+def served(shown: Json) -> set[tuple[object, object]] | None:
+    """Return the kind and each version that a CustomResourceDefinition serves; None for any other object."""
+    match shown:
+        case {"kind": "CustomResourceDefinition", "spec": {"names": {"kind": str(kind)}, "versions": list(listed)}}:
+            return {(kind, str(one.get("name"))) for one in listed if isinstance(one, dict) and one.get("served")}
     return None
 
 

@@ -12,13 +12,13 @@ from raftctl.backup import identity_option
 from raftctl.changes import ClusterChanges
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.files import Snapshot, opened
-from raftctl.flags import INT, Command, GoType, force, skip_hash_check, switch
+from raftctl.flags import INT, Command, GoType, force, match, skip_hash_check, switch
 from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.printers import write_line
 from raftctl.ranges import Spool
 from raftctl.revert import sources
-from raftctl.revert.deleted import Deletion, find_key, find_namespace
+from raftctl.revert.deleted import OTHER_KEYS, Deletion, find_key, find_namespace
 from raftctl.revert.diff import describe
 from raftctl.revert.plan import Change, Plan, Selection, make_plan, pairs, split
 from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_txn_ops_option
@@ -32,9 +32,7 @@ from raftkv.tools.doctor.wording import plural
 
 @click.command("revert", cls=Command, arguments="KEY")
 @switch("--prefix", help="Revert all keys with the prefix KEY.")
-@click.option(
-    "--match", "globs", multiple=True, metavar="GLOB", help="Only keys that match a GLOB; * also matches slashes."
-)
+@match
 @click.option("--rev", type=INT, metavar="N", help="Revision to go back to.  [default: that of a snapshot file]")
 @click.option(
     "--time",
@@ -83,7 +81,7 @@ def revert(
     The old values come from the history of the cluster, or from the backup in --from. The command prints a diff, asks,
     and writes them as new revisions, in the order in which the keys were created. It never overwrites a change that
     is made after the diff, and can be repeated after an interruption. Keys that have a lease, or had one then, are
-    skipped.
+    skipped. With --encryption-config, a value that has an older encryption key gets the current one.
 
     Nothing is written if a Kubernetes object would harm the API server, or would be deleted again.
 
@@ -194,7 +192,7 @@ def _check_deleted(*, rev: bool, delete_new: bool, needs_match: bool) -> None:
         raise Failure(f"--deleted and {'--rev' if rev else '--delete-new'} cannot be used together", BAD_ARGUMENTS)
     if needs_match:
         remedy = "select its Namespace, as in --match /registry/namespaces/shop"
-        raise Failure(f"--deleted with --prefix brings back one namespace: {remedy}", BAD_ARGUMENTS)
+        raise Failure(f"--deleted with --prefix brings back one namespace: {remedy}. {OTHER_KEYS}", BAD_ARGUMENTS)
 
 
 def _check_restore_point(revision: int | None, time_us: int | None, *, has_default: bool) -> None:

@@ -3,6 +3,7 @@
 Kubernetes first marks an object with a deletionTimestamp, and would delete a version with that mark again.
 """
 
+import shlex
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
 from typing import NamedTuple
@@ -21,7 +22,11 @@ from raftkv.client import Client
 from raftkv.pb.kv_pb2 import Event, KeyValue
 
 _OLDER_SOURCE = "use --from with an archive or an older snapshot"
-_WITHOUT_KEY = "give --encryption-config, or choose a revision"
+_WITHOUT_KEY = "give an --encryption-config with its key. Otherwise, as with KMS, replace --deleted with"
+OTHER_KEYS = (
+    "For other keys, such as the objects of a deleted definition, replace --deleted with --rev and a revision before "
+    "the first deletion in `raftctl history PREFIX --prefix --summary`"
+)
 
 
 class Deletion(NamedTuple):
@@ -34,11 +39,16 @@ class Deletion(NamedTuple):
     """Key of the Namespace, if its objects come back."""
 
     def missing(self, changes: Iterable[Change], view: View) -> Iterator[Change]:
-        """Keep the changes that undo the deletion. Print those keys of a namespace that were already being deleted."""
+        """Keep the changes that undo the deletion. Print those keys of a namespace that were already being deleted.
+
+        Raises:
+            Failure: the encryption of such a key hides whether it was.
+        """
         for change in changes:
             if not self.namespace:
                 yield change
             elif change.past is not None and change.present is None and self._contains(change.past, view):
+                _refuse_hidden(change.past, view, f"--rev {self.revision}" if self.revision else "", self.namespace)
                 if _is_terminating(change.past, view):
                     write_line(f"skipped {name(change.key)}: its deletion had begun before that of the namespace")
                 else:
@@ -65,16 +75,15 @@ def find_key(client: Client, changes: Changes, selection: Selection, view: View)
     key = name(selection.key)
     if (item := client.get(selection.key)) is not None:
         if label(view.plain(present := key_value(item)).value):
-            raise Failure(f"{key} exists, but its encryption hides whether it is being deleted: {_WITHOUT_KEY}")
+            raise Failure(f"{key} exists, but its encryption hides whether it is being deleted: {_WITHOUT_KEY} --rev")
         if not _is_terminating(present, view):
             return None
     if (found := _before_deletion(changes.history(selection.key), view)) is None:
-        raise Failure(f"no version of {key} from before a deletion is retained: {_OLDER_SOURCE}")
+        word, marks = shlex.quote(key), "'^  deletion(Timestamp|GracePeriodSeconds):'"
+        edit = f", or run `raftctl get {word} -w yaml | grep -vE {marks} | raftctl put {word} -f -`" if item else ""
+        raise Failure(f"no version of {key} from before a deletion is retained: {_OLDER_SOURCE}{edit}")
     kv, revision = found
-    # The first version cannot be marked, because the API server creates no terminating object.
-    if label(view.plain(kv).value) and kv.version > 1:
-        problem = f"the encryption of {key} hides whether its deletion had begun at revision {kv.mod_revision}"
-        raise Failure(f"{problem}: {_WITHOUT_KEY}, such as --rev {kv.mod_revision} if it had no finalizer")
+    _refuse_hidden(kv, view, f"--rev {revision or kv.mod_revision} if it had no finalizer")
     return Deletion(selection, revision)
 
 
@@ -90,29 +99,30 @@ def find_namespace(client: Client, changes: Changes, selection: Selection, view:
         view: decrypts the values.
 
     Raises:
-        Failure: they select no deleted Namespace whose history is retained, or several.
+        Failure: they select no deleted Namespace whose history is retained, or several, or it cannot be decrypted.
     """
 
     def is_wanted(key: bytes) -> bool:
         return key.rpartition(b"/")[0].endswith(b"/namespaces") and selection.contains(key)
 
-    deleted: dict[bytes, int] = {}
+    deleted: dict[bytes, tuple[KeyValue, int]] = {}
     for key, events in changes.histories(selection.key, is_wanted).items():
         item = client.get(key)
         earlier = (event for event in events if item is None or event.kv.create_revision != item.create_revision)
         if found := _before_deletion(earlier, view):
-            kv, revision = found
+            kv, _ = found
             if label(view.plain(kv).value) or (_outline(kv, view) or {}).get("kind") == "Namespace":
-                deleted[key] = revision
+                deleted[key] = found
     if len(deleted) > 1:
         names = ", ".join(sorted(name(key.rpartition(b"/")[2]) for key in deleted))
         raise Failure(f"--match selects several deleted Namespaces ({names}): select one")
     if not deleted:
         raise Failure(
             "--match selects no deleted Namespace: give its key, as in --match /registry/namespaces/shop. If it is "
-            f"still terminating, wait until it is gone. If its history is compacted, {_OLDER_SOURCE}"
+            f"still terminating, wait until it is gone. If its history is compacted, {_OLDER_SOURCE}. {OTHER_KEYS}"
         )
-    ((key, revision),) = deleted.items()
+    ((key, (kv, revision)),) = deleted.items()
+    _refuse_hidden(kv, view, f"--rev N, just before the deletion began in `raftctl history {name(key)}`", key)
     # Only globs that do not select the Namespace narrow its objects down.
     is_narrowed = not all(fnmatchcase(key, glob) for glob in selection.globs)
     return Deletion(selection if is_narrowed else selection._replace(globs=()), revision, key)
@@ -126,6 +136,14 @@ def _before_deletion(events: Iterable[Event], view: View) -> tuple[KeyValue, int
             return event.kv, revision
         revision = event.kv.mod_revision - 1
     return None
+
+
+def _refuse_hidden(kv: KeyValue, view: View, instead: str, namespace: bytes = b"") -> None:
+    # The first version cannot be marked, because the API server creates no terminating object.
+    if kv.version > 1 and label(view.plain(kv).value):
+        problem = f"the encryption of {name(kv.key)} hides whether its deletion had begun at revision {kv.mod_revision}"
+        objects = f"--match '*/{name(locate(namespace).name)}/*' " if namespace else ""
+        raise Failure(f"{problem}: {_WITHOUT_KEY} {objects}{instead}".rstrip())
 
 
 def _is_terminating(kv: KeyValue, view: View) -> bool:

@@ -43,4 +43,4 @@ def _diff(change: Change, revision: int, view: View) -> Iterator[str]:
     key, past, present = change
     yield f"--- {name(key)}\t" + ("missing" if present is None else f"mod revision {present.mod_revision}")
     yield f"+++ {name(key)}\t" + ("deleted" if past is None else f"as at revision {revision}")
-    yield from view.diff(present, past)
+    yield from [" (the same contents, with the current encryption)"] if past == present else view.diff(present, past)

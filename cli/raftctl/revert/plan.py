@@ -8,6 +8,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from raftctl.kubernetes.encryption import Keyring
+from raftctl.kubernetes.rules import is_stale
 from raftctl.ranges import Spool
 from raftkv.pb.kv_pb2 import Event, KeyValue
 from raftkv.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest
@@ -98,7 +99,11 @@ def make_plan(changes: Iterable[Change], spool: Spool, keyring: Keyring, *, dele
         key, old, new = change
         # Ignore revisions in the comparison, so that a repeated revert skips the keys that it has already written.
         if old is not None and new is not None and old.lease == new.lease and is_same(old, new, keyring):
-            plan.unchanged += 1
+            if is_stale(keyring, key, new.value):
+                # The contents and the lease stay, so no reason to skip a key applies.
+                plan.writes.append(Change(key, new, new))
+            else:
+                plan.unchanged += 1
         elif any(kv is not None and kv.lease for kv in (old, new)):
             plan.leased[key] = bool(new and new.lease)
         elif old is None and not delete_new:

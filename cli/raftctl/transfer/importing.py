@@ -22,6 +22,7 @@ from raftctl.flags import Command, force, switch
 from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.encryption import Keyring
+from raftctl.kubernetes.rules import is_stale
 from raftctl.printers import write_line
 from raftctl.revert.plan import Change, Selection, is_same, pairs, split
 from raftctl.revert.sources import from_cluster
@@ -212,6 +213,7 @@ def _action(
         present is not None
         and bool(present.lease) == bool(exported.lease)
         and is_same(present, exported, export.keyring)
+        and not is_stale(export.keyring, present.key, present.value)
     ):
         return Action.UNCHANGED
     if exported.lease and not export.ttls[exported.lease]:
@@ -240,9 +242,8 @@ def _preview(plan: Iterable[tuple[Action, Change]]) -> Counter[Action]:
         if action is not Action.UNCHANGED:
             write_line(f"{action.name.lower()} {name(key)}")
         if action in (Action.OVERWRITE, Action.CONFLICT):
-            write_line(
-                "\n".join(session().view.diff(present, exported)) or " (the same value, but only one side has a lease)"
-            )
+            hunks = "\n".join(session().view.diff(present, exported))
+            write_line(hunks or " (the same value, but its lease or encryption differs)")
     return counts
 
 

@@ -19,7 +19,7 @@ from raftctl.kubernetes.rules import Rule
 from raftkv.client import Client
 from raftkv.client._core.paging import Pages
 from tests.integration.cli.keys import ONLY_RAFTKV
-from tests.support.builders.registry import GONE, definition, provider, secret, stored, write_configuration
+from tests.support.builders.registry import GONE, definition, message, provider, secret, stored, write_configuration
 from tests.support.builders.sample_registry import SAMPLE
 from tests.support.programs import zygote
 from tests.support.programs.processes import CALL_SECONDS
@@ -87,6 +87,13 @@ def store(live: str, tmp_path: Path) -> Iterator[Store]:
 
 def widget(version: str = "v1", **metadata: object) -> bytes:
     return stored("Widget", "shop/w", f"example.com/{version}", **metadata)
+
+
+def kms(key_id: str, text: str = "x") -> bytes:
+    return b"k8s:enc:kms:v2:vault:" + message(text.encode(), key_id.encode(), b"seed")
+
+
+KMS = {"kms": {"name": "vault", "apiVersion": "v2"}}
 
 
 def owned(path: str, *owners: tuple[str, str, str]) -> bytes:
@@ -543,3 +550,120 @@ def test_an_error_about_the_configuration_quotes_none_of_it(store: Store, text: 
         True,
         False,
     )
+
+
+@ONLY_RAFTKV
+def test_internal_values_are_never_encrypted(store: Store) -> None:
+    ports, config = "/registry/ranges/servicenodeports", store.config(provider("aescbc", "k"), resource="*.*")
+    internal = {
+        ports: stored("RangeAllocation", "", uid=None),
+        "/registry/masterleases/192.0.2.1": stored("Endpoints", "", uid=None),
+    }
+    for key, value in internal.items():
+        then = store.put(key, value)
+    export = store.output("export /registry/").encode()
+    store.client.delete(prefix="")
+    store.output(f"import {config}", export)
+    assert ({key: store.value(key) for key in internal}, label(store.value(SHOP))) == (internal, "aescbc v1 k")
+    assert store.codes(config) == {}
+    (cipher,) = read_keyring(Path(config.split()[1])).providers("secrets", "")
+    store.put(ports, cipher.encrypt(ports.encode(), internal[ports]))
+    assert store.codes(config) == {"object-encryption": [ports]}
+    store.output(f"revert {ports} --rev {then} -y {config}")
+    assert store.value(ports) == internal[ports]
+
+
+@ONLY_RAFTKV
+def test_a_kms_value_comes_back_only_while_its_key_is_in_use(store: Store) -> None:
+    store.put(LOGIN, kms("one"))
+    store.client.delete(LOGIN)
+    config, revert = store.config(KMS, provider("identity"), resource="*.*"), f"revert {LOGIN} --deleted -y"
+    store.put(MAP + "a", kms("two"))
+    for flags in ("", config):
+        assert "kms v2 vault one, and no stored value shows" in store.refusal(f"{revert} {flags}")
+    store.output(f"{revert} --force")
+    assert store.codes(config) == {"object-kms-keys": [MAP + "a", LOGIN]}
+    store.client.delete(LOGIN)
+    store.put(MAP + "a", kms("one"))
+    assert "cannot decrypt it" in store.refusal(f"{revert} {store.config(provider('identity'))}")
+    store.output(f"{revert} {config}")
+    assert (store.value(LOGIN), store.codes(config)) == (kms("one"), {})
+
+    # KMS v1 stores no ID.
+    for key in (MAP + "a", LOGIN):
+        then = store.put(key, b"k8s:enc:kms:v1:vault:x")
+    store.client.delete(LOGIN)
+    assert "no stored value shows" in store.refusal(f"revert {LOGIN} --rev {then} -y")
+
+
+@ONLY_RAFTKV
+@pytest.mark.parametrize("hidden", [SHOP, LOGIN])
+def test_the_deletion_of_an_encrypted_namespace_is_not_guessed(store: Store, hidden: str) -> None:
+    store.put("/registry/secrets/other/a", kms("one"))
+    store.put(MAP + "a", stored("ConfigMap", "shop/a"))
+    for text in "12":
+        then = store.put(LOGIN, kms("one", text))
+    store.put(SHOP, kms("one") if hidden == SHOP else stored("Namespace", "shop", deletionTimestamp=GONE))
+    for key in (MAP + "a", LOGIN, SHOP):
+        store.client.delete(key)
+    revert = f"revert /registry/ --prefix --match {SHOP} -y"
+    refusal = store.refusal(f"{revert} --deleted")
+    assert f"the encryption of {hidden} hides" in refusal
+    assert f"replace --deleted with --match '*/shop/*' --rev {'N' if hidden == SHOP else then}" in refusal
+    revert += f" --match */shop/* --rev {then}"
+    assert "does not list identity" in store.refusal(f"{revert} {store.config(KMS, resource='*.*')}")
+    assert "Reverted 3 keys" in store.output(f"{revert} {store.config(KMS, provider('identity'), resource='*.*')}")
+
+
+@ONLY_RAFTKV
+@pytest.mark.parametrize("command", ["revert", "import"])
+def test_a_value_that_a_rotation_left_behind_is_not_unchanged(store: Store, command: str) -> None:
+    old, new = provider("aescbc", "old"), provider("aescbc", "new")
+    both = store.config(new, old, provider("identity"), resource="*.*")
+    current, retired, _ = read_keyring(Path(both.split()[1])).providers("secrets", "")
+    lease = store.client.lease(600).id
+    store.put(LOGIN, retired.encrypt(b"", stored("Secret", "shop/login", deletionTimestamp=GONE)), lease=lease)
+    then = store.put(MAP + "a", current.encrypt(b"", stored("ConfigMap", "shop/a")))
+    export = store.output("export /registry/").encode()
+    line = f"revert /registry/ --prefix --rev {then} -y" if command == "revert" else "import --overwrite"
+    assert "cannot decrypt it" in store.refusal(f"{line} {store.config(new, resource='*.*')}", export)
+    assert "ed 2 keys" in store.output(f"{line} {both}", export)
+    assert (store.codes(store.config(new, resource="*.*")), bool(store.client.get(LOGIN).lease)) == ({}, True)
+
+
+@ONLY_RAFTKV
+def test_revert_needs_the_file_if_no_value_has_the_same_key(store: Store) -> None:
+    store.put_secret(LOGIN, "aescbc", "k")
+    store.client.delete(LOGIN)
+    assert "which no stored value uses" in store.refusal(f"revert {LOGIN} --deleted -y")
+    file = Path(store.config(provider("aescbc", "k")).split()[1])
+    file.write_text(file.read_text().replace("EncryptionConfiguration", "EncryptionConfig"))
+    store.output(f"revert {LOGIN} --deleted -y --encryption-config {file}")
+
+
+@ONLY_RAFTKV
+def test_an_owner_counts_only_if_its_kind_is_served(store: Store) -> None:
+    versions = [{"name": "v1", "served": True}, {"name": "v2", "served": False}]
+    spec = {"spec": {"names": {"kind": "Widget"}, "versions": versions}}
+    store.put(DEFINITION, stored("CustomResourceDefinition", "widgets.example.com", "apiextensions.k8s.io/v1", spec))
+    for name, (version, kind) in {
+        "group": ("example.org/v1", "Widget"),
+        "kind": ("example.com/v1", "Gadget"),
+        "version": ("example.com/v2", "Widget"),
+        "retired": ("extensions/v1beta1", "Deployment"),
+        "served": ("example.com/v1", "Widget"),
+    }.items():
+        then = store.put(MAP + name, owned(f"shop/{name}", (version, kind, "shop/gone")))
+    store.client.delete(prefix=MAP)
+    assert re.findall(f"{MAP}(.*?):", store.refusal(f"revert {MAP} --prefix --rev {then} -y")) == ["served"]
+
+
+@ONLY_RAFTKV
+def test_the_errors_of_deleted_name_what_works_instead(store: Store) -> None:
+    store.put(MAP + "a", stored("ConfigMap", "shop/a", deletionTimestamp=GONE, deletionGracePeriodSeconds=0))
+    refusal = store.refusal(f"revert {MAP}a --deleted -y")
+    get, marks, put = re.search(r"`raftctl (.*) \| grep -vE '(.*)' \| raftctl (.*)`", refusal).groups()
+    store.output(put, re.sub(f"(?m){marks}.*\n", "", store.output(get)).encode())
+    assert store.value(MAP + "a") == stored("ConfigMap", "shop/a")
+    for flags in ("", "--match *"):
+        assert "with --rev" in store.run(f"revert /registry/example.com/ --prefix --deleted -y {flags}").stderr

@@ -5,6 +5,8 @@ import json
 from pathlib import Path
 from typing import Any
 
+from google.protobuf.wrappers_pb2 import BytesValue
+
 from tests.support.programs import zygote
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 
@@ -31,6 +33,12 @@ def provider(kind: str, *names: str) -> dict[str, Any]:
 
 def secret(name: str) -> str:
     return base64.b64encode(name.encode().ljust(32, b"#")).decode()
+
+
+def message(*fields: bytes) -> bytes:
+    """Return a protobuf message whose fields have the numbers 1, 2 and so on. None may be empty."""
+    sized = (BytesValue(value=data).SerializeToString()[1:] for data in fields)
+    return b"".join(bytes([number << 3 | 2]) + data for number, data in enumerate(sized, 1))
 
 
 def write_configuration(path: Path, *providers: dict[str, Any], resource: str = "secrets") -> str:
