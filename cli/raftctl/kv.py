@@ -1,19 +1,21 @@
 """put, get, del, compaction."""
 
+import contextlib
 import sys
 import time
 from collections.abc import Callable
+from fnmatch import fnmatchcase
 from typing import Any, BinaryIO
 
 import click
 
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, Failure
-from raftctl.flags import INT, Command, force, from_file, switch
+from raftctl.flags import INT, Command, force, from_file, match, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer
 from raftctl.progress import waiting
-from raftctl.ranges import Range, read
+from raftctl.ranges import Range, Spool, read
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftkv.client.rpcs import COMPACT, DELETE_RANGE, PUT
 from raftkv.pb import rpc_pb2
@@ -204,6 +206,7 @@ def is_serializable(consistency: str) -> bool:
 @click.option("--limit", type=INT, default=0, metavar="N", help="Maximum number of keys; 0: no limit.")
 @switch("--prefix", help="Get all keys with the prefix KEY.")
 @switch("--from-key", help="Get all keys greater than or equal to KEY.")
+@match
 @click.option("--rev", type=INT, default=0, metavar="REVISION", help="Read at this revision; 0: the current one.")
 @click.option("--min-create-rev", type=INT, default=0, metavar="REVISION", help="Only keys created at or after it.")
 @click.option("--max-create-rev", type=INT, default=0, metavar="REVISION", help="Only keys created at or before it.")
@@ -234,18 +237,29 @@ def get(
       raftctl get /registry --prefix --count-only
       raftctl get /registry/pods/ --prefix -w decoded
       raftctl get /registry/deployments/shop/web --from backup.db -w manifest | kubectl apply -n stage -f -
+      raftctl get /registry/ --prefix --match '*/shop/*' -w manifest | kubectl apply -n stage -f -
     """
-    request = range_request(*words, **flags)
+    request, globs = range_request(*words, **flags), [raw(glob) for glob in flags["globs"]]
+    if globs and (request.limit or request.count_only):
+        raise Failure("--match cannot be used with --limit or --count-only", BAD_ARGUMENTS)
     printer = _range_printer(request, value_only=print_value_only)
-    if source is None:
-        with read(request, stream=stream, format_page=printer.format_page) as found:
-            print_range(printer, request, found)
-        return
-    # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.files import opened
+    with contextlib.ExitStack() as stack:
+        if source is None:
+            format_page = None if globs else printer.format_page
+            found = stack.enter_context(read(request, stream=stream, format_page=format_page))
+        else:
+            # Imported here because it is slow, and a cluster does not need it.
+            from raftctl.files import opened
 
-    with opened(source, skip_hash_check=skip_hash_check) as file:
-        print_range(printer, request, file.read(request))
+            found = stack.enter_context(opened(source, skip_hash_check=skip_hash_check)).read(request)
+        if globs:
+            spool, found.summary.count = stack.enter_context(contextlib.closing(Spool())), 0
+            for page in found.pages:
+                kvs = [kv for kv in page.kvs if any(fnmatchcase(kv.key, glob) for glob in globs)]
+                spool.add(rpc_pb2.RangeResponse(kvs=kvs).SerializeToString())
+                found.summary.count += len(kvs)
+            found = Range(found.summary, spool)
+        print_range(printer, request, found)
 
 
 def _range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:

@@ -145,7 +145,7 @@ _REQUESTS: dict[str, tuple[Line, Callable[..., rpc_pb2.RequestOp]]] = {
         lambda *words, **flags: rpc_pb2.RequestOp(request_put=kv.put_request(bytes, *words, **flags)),
     ),
     "get": (
-        Line(kv.get, without=("source", "skip_hash_check")),
+        Line(kv.get, without=("source", "skip_hash_check", "globs")),
         lambda *words, **flags: rpc_pb2.RequestOp(request_range=kv.range_request(*words, **flags)),
     ),
     "del": (

@@ -22,14 +22,15 @@ class Skipped(Exception):
     """An object that should not be applied. The message says why."""
 
 
-def manifest(shown: Any) -> Json:
+def manifest(shown: Any, *, keep_namespace: bool = False) -> Json:
     """Turn a result of `decode` into a manifest, and return it.
 
     Raises:
         Skipped: the value is no object, or the cluster creates it by itself.
     """
     _refuse_generated(shown)
-    metadata = shown["metadata"] = {name: shown["metadata"].get(name) for name in ("name", "labels", "annotations")}
+    kept = ("name", "labels", "annotations", *["namespace"] * keep_namespace)
+    metadata = shown["metadata"] = {name: shown["metadata"].get(name) for name in kept}
     shown.pop("status", None)
     annotations = metadata["annotations"] if isinstance(metadata["annotations"], dict) else {}
     _drop(annotations, *(name for name in annotations if name.startswith(_ADDED_ANNOTATIONS)))
@@ -110,7 +111,7 @@ def _definition(shown: Json, spec: Json) -> None:
 _CLEANERS: dict[tuple[str, str], Callable[[Json, Json], None]] = {
     ("apiextensions.k8s.io/v1beta1", "CustomResourceDefinition"): _definition,
     ("batch/v1", "Job"): _job,
-    ("v1", "PersistentVolume"): lambda _, spec: _drop(spec, "claimRef"),
+    ("v1", "PersistentVolume"): lambda _, spec: _drop(spec.get("claimRef"), "uid", "resourceVersion"),
     ("v1", "PersistentVolumeClaim"): lambda _, spec: _drop(spec, "volumeName"),
     ("v1", "Pod"): lambda _, spec: _drop(spec, "nodeName", "ephemeralContainers"),
     ("v1", "Service"): _service,

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 
 from raftctl.kubernetes.encryption import label, read_keyring
 from raftctl.kubernetes.objects import decode
@@ -656,6 +657,28 @@ def test_an_owner_counts_only_if_its_kind_is_served(store: Store) -> None:
         then = store.put(MAP + name, owned(f"shop/{name}", (version, kind, "shop/gone")))
     store.client.delete(prefix=MAP)
     assert re.findall(f"{MAP}(.*?):", store.refusal(f"revert {MAP} --prefix --rev {then} -y")) == ["served"]
+
+
+@ONLY_RAFTKV
+def test_manifests_keep_tenants_apart(store: Store) -> None:
+    claim = {"namespace": "shop", "name": "data"}
+    spec = {"spec": {"claimRef": claim | {"uid": "1", "resourceVersion": "2"}}}
+    store.put("/registry/persistentvolumes/v", stored("PersistentVolume", "v", body=spec))
+    store.put("/registry/poddisruptionbudgets/shop/p", stored("PodDisruptionBudget", "shop/p", "policy/v1beta1"))
+    for path in ("shop/db", "stage/db"):
+        store.put(f"/registry/configmaps/{path}", stored("ConfigMap", path))
+    store.client.admin.save_snapshot(file := store.directory / "db")
+    everything = store.run("get /registry/ --prefix -w manifest")
+    shop, stage, _, volume, _ = yaml.safe_load_all(everything.stdout)
+    assert (shop["metadata"]["namespace"], stage["metadata"]["namespace"]) == ("shop", "stage")
+    assert volume["spec"] == {"claimRef": claim}
+    assert re.findall(r"no longer serve (\S+):", everything.stderr) == ["policy/v1beta1"]
+    get = "get /registry/ --prefix --match */shop/*"
+    for flags in ("", f"--from {file}"):
+        printed = yaml.safe_load_all(store.output(f"{get} -w manifest {flags}"))
+        assert [one["metadata"] for one in printed] == [{"name": "db"}, {"name": "p"}]
+    printed = json.loads(store.output(f"{get} -w json"))
+    assert (len(printed["kvs"]), printed["count"], store.run(f"{get} --limit 1").status) == (2, 2, 128)
 
 
 @ONLY_RAFTKV
