@@ -12,11 +12,13 @@ from yaml import MarkedYAMLError, YAMLError
 from raftctl.failure import Failure
 from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
+from raftctl.kubernetes.compression import decompress
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.encryption import label
-from raftctl.kubernetes.objects import Json, NotAnObject, decode, identity
-from raftctl.kubernetes.places import storage_key
+from raftctl.kubernetes.objects import PROTOBUF, Json, NotAnObject, decode, has_unknown_fields, identity
+from raftctl.kubernetes.places import group, storage_key
 from raftctl.kubernetes.rules import Rule, finalizing_command, stored_form
+from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import load
 from raftctl.messages import key_value
 from raftctl.printers import write_line
@@ -51,7 +53,7 @@ def edited(shown: Json, stored: bytes) -> bytes:
         NotAnObject: `stored` cannot be decoded.
     """
     before = decode(stored)
-    if identity(shown) != identity(before):
+    if not _is_same_object(shown, stored):
         raise ValueError("apiVersion, kind, name, namespace and uid must stay the same")
     kept = {field: value for field, value in before["metadata"].items() if field in ("managedFields", "generation")}
     shown = shown | {"metadata": kept | shown["metadata"]}
@@ -66,6 +68,14 @@ def edited(shown: Json, stored: bytes) -> bytes:
         shown["metadata"]["generation"] = generation + 1
         value = encode(shown, stored)
     return value
+
+
+def _is_same_object(shown: Any, stored: bytes) -> bool:
+    """The version within the group may differ, except in protobuf, where it determines the numbers of the fields."""
+    new, old = identity(shown), identity(before := decode(stored))
+    if new and old and group(shown) == group(before) and not decompress(stored).startswith(PROTOBUF):
+        return new[1:] == old[1:]
+    return new == old
 
 
 def _desired(shown: Json) -> Json:
@@ -83,7 +93,13 @@ def check_edit(check: Check, key: bytes, value: bytes, stored: bytes, plain: byt
     check.add(key, value, stored)
     with contextlib.suppress(NotAnObject):
         before, after = decode(plain), decode(value)
-        if identity(before) and identity(after) and (command := finalizing_command(before, after)):
+        if not (identity(before) and identity(after)):
+            return
+        if has_unknown_fields(plain):
+            check.refuse(key, Rule.LOSS, f"it has fields that {RELEASE} does not know, and that would be lost")
+        if before["apiVersion"] != after["apiVersion"]:
+            check.refuse(key, Rule.LOSS, f"its fields would not be converted from {before['apiVersion']}")
+        if command := finalizing_command(before, after):
             check.refuse(key, Rule.FINALIZER, f"without its last finalizer, it would stay terminating. Run: {command}")
 
 
@@ -114,11 +130,11 @@ def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> 
         stored = key_value(item)
         plain = view.plain(stored).value
         try:
-            if identity(shown) != identity(decode(plain)):
+            if not _is_same_object(shown, plain):
                 raise Failure(f"{key} holds a different object than {file.name}")
             value = edited(shown, plain)
         except NotAnObject as error:
-            remedy = ": give an --encryption-config with that key" if label(plain) else ""
+            remedy = ": give an --encryption-config with that key, or use kubectl with KMS" if label(plain) else ""
             raise Failure(f"{key} cannot be written: it is {error}{remedy}") from error
         except ValueError as error:
             raise Failure(f"{file.name}: {error}") from error

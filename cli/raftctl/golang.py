@@ -173,3 +173,13 @@ def humanize(size: int) -> str:
     value = int(size / 1000**unit * 10 + 0.5) / 10
     name = ("B", "kB", "MB", "GB", "TB", "PB", "EB")[unit]
     return f"{value:.1f} {name}" if value < 10 else f"{value:.0f} {name}"
+
+
+def valid_text(value: str | bytes) -> str:
+    """Return a string as Go's JSON shows it, with U+FFFD for each byte that is not UTF-8.
+
+    Go stores any bytes in a string. protobuf for Python returns such a field as bytes.
+    """
+    return (
+        value if isinstance(value, str) else re.sub("[\udc80-\udcff]", "\ufffd", value.decode(errors="surrogateescape"))
+    )

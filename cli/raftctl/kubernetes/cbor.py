@@ -9,6 +9,8 @@ import math
 from collections import defaultdict
 from typing import Any, NoReturn
 
+from raftctl.golang import valid_text
+
 CBOR = b"\xd9\xd9\xf7"
 """First bytes of such a value: the tag of self-described CBOR (RFC 8949, section 3.4.6)."""
 _BASE64_TAG = 22
@@ -61,7 +63,7 @@ def _base64(value: Any, immutable: bool) -> str:
 
 def _to_json(value: Any) -> Any:
     if isinstance(value, bytes):
-        return value.decode()
+        return valid_text(value)
     if isinstance(value, list):
         return [_to_json(item) for item in value]
     if isinstance(value, dict):

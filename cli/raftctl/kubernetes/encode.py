@@ -27,11 +27,10 @@ from raftctl.kubernetes.objects import (
     Json,
     claim_templates,
     decode,
-    has_unknown_fields,
     parse,
 )
 from raftctl.kubernetes.quantity import canonical
-from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
+from raftctl.kubernetes.schema import Field, fields, message_class
 from raftkv.pb.descriptors import is_repeated
 
 
@@ -39,10 +38,10 @@ def encode(shown: Json, stored: bytes) -> bytes:
     """Return an object, as `decode` shows it, in the form in which the store holds it.
 
     `shown` is the changed object, whose metadata.resourceVersion is left out. `stored` is the current value: the result
-    has the same encoding, compression, API version and kind.
+    has the same encoding, compression and kind, and for protobuf the same API version and no unknown fields.
 
     Raises:
-        ValueError: a field is unknown or has a wrong type, or `stored` has fields that would be lost.
+        ValueError: a field is unknown or has a wrong type, or text of `stored` that is not UTF-8 would change.
         NotAnObject: `stored` is protobuf of a kind that is not built in.
     """
     metadata = {name: value for name, value in shown["metadata"].items() if name != "resourceVersion"}
@@ -53,6 +52,9 @@ def encode(shown: Json, stored: bytes) -> bytes:
     else:
         _check_fields(shown, decode(plain))
         value = cbor.dump(shown) if plain.startswith(cbor.CBOR) else _json(shown) + b"\n"
+    kept = plain.count("\ufffd".encode()) + plain.count(rb"\ufffd")
+    if value.count("\ufffd".encode()) > kept and "\ufffd" in str(decode(plain)):
+        raise ValueError("the stored object has text that is not UTF-8, which would change: replace each U+FFFD")
     return compress(value) if stored.startswith(FRAME) else value
 
 
@@ -84,8 +86,6 @@ class _Path:
 
 
 def _protobuf(shown: Json, stored: bytes) -> bytes:
-    if has_unknown_fields(stored):
-        raise ValueError(f"the stored object has fields that {RELEASE} does not know, and that would be lost")
     wrapper, message = parse(stored)
     message.Clear()
     _fill_known(message, shown, set())

@@ -10,14 +10,16 @@ a pointer in Go, even if it is zero. JSON omits a field according to its Go stru
 import base64
 import functools
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.unknown_fields import UnknownFieldSet
 
+from raftctl.golang import valid_text
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FrameError, decompress
 from raftctl.kubernetes.encryption import label
@@ -90,7 +92,7 @@ def outline(value: bytes) -> Json | None:
         # The metadata is the first field of every kind, and RawExtension has that field as bytes.
         first: Any = message_class(_RUNTIME, "RawExtension").FromString(wrapper.raw)
         metadata: Any = message_class(META, "ObjectMeta").FromString(first.raw)
-        kind = {"apiVersion": _text(wrapper.typeMeta.apiVersion), "kind": _text(wrapper.typeMeta.kind)}
+        kind = {"apiVersion": valid_text(wrapper.typeMeta.apiVersion), "kind": valid_text(wrapper.typeMeta.kind)}
         return kind | {"metadata": _converter(metadata.DESCRIPTOR)(metadata)}
     except (NotAnObject, ValueError, OverflowError, RecursionError, DecodeError):
         return None
@@ -104,7 +106,8 @@ def parse(value: bytes) -> tuple[Any, Any]:
         NotAnObject: the kind is not built in.
     """
     wrapper: Any = message_class(_RUNTIME, "Unknown").FromString(value[len(PROTOBUF) :])
-    version, kind = _text(wrapper.typeMeta.apiVersion), _text(wrapper.typeMeta.kind)
+    if not (isinstance(version := wrapper.typeMeta.apiVersion, str) and isinstance(kind := wrapper.typeMeta.kind, str)):
+        raise ValueError("the kind is not UTF-8")
     try:
         return wrapper, message_class(version, kind).FromString(wrapper.raw)
     except KeyError:
@@ -112,14 +115,28 @@ def parse(value: bytes) -> tuple[Any, Any]:
 
 
 def has_unknown_fields(value: bytes) -> bool:
-    """Return whether a stored object, which `decode` can read, has fields that `RELEASE` does not know."""
+    """Return whether a stored object, which `decode` can read, has fields that `RELEASE` does not know.
+
+    Empty fields that Kubernetes has dropped do not count, such as the metadata.clusterName of release 1.24.
+    """
     value = decompress(value)
     if not value.startswith(PROTOBUF):
         return False
     _, message = parse(value)
     size = message.ByteSize()
     message.DiscardUnknownFields()
-    return bool(message.ByteSize() < size)
+    return message.ByteSize() < size and _has_unknown_data(parse(value)[1])
+
+
+def _has_unknown_data(message: Any) -> bool:
+    # A dropped field leaves a gap in the numbers. A newer field can mean something even if it is empty, such as false.
+    last = max(message.DESCRIPTOR.fields_by_number, default=0)
+    unknown: Any = UnknownFieldSet(message)
+    if any(one.data or one.field_number > last for one in unknown):
+        return True
+    values = (value for field, value in message.ListFields() if field.message_type)
+    lists = ([one] if isinstance(one, Message) else one.values() if isinstance(one, Mapping) else one for one in values)
+    return any(isinstance(inner, Message) and _has_unknown_data(inner) for items in lists for inner in items)
 
 
 def identity(shown: object) -> list[object] | None:
@@ -158,7 +175,9 @@ def _from_cbor(value: bytes) -> Any:
 def _from_json(value: bytes) -> Any:
     if value.lstrip()[:1] not in (b"{", b"["):
         raise ValueError("neither an object nor a list")
-    return json.loads(value, object_pairs_hook=_unique, parse_constant=_refuse)
+    return json.loads(
+        valid_text(value) if b'"apiVersion"' in value else value, object_pairs_hook=_unique, parse_constant=_refuse
+    )
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> Json:
@@ -179,7 +198,7 @@ def _converter(message: Descriptor) -> Convert:
         return known
     described = fields(message)
     if described and described[0].inline and is_repeated(described[0].descriptor):
-        return lambda value: [_text(item) for item in value.items]
+        return lambda value: [valid_text(item) for item in value.items]
     rules: dict[FieldDescriptor, tuple[str, Convert | None, bool]] = {}
     defaults: list[tuple[str, Callable[[], Any]]] = []
 
@@ -215,7 +234,7 @@ def _field_converter(field: Field) -> Convert | None:
     if field.is_map:
         assert field.message is not None
         inner = _field_converter(fields(field.message)[1]) or _same
-        return lambda items: {_text(key): inner(value) for key, value in items.items()}
+        return lambda items: {valid_text(key): inner(value) for key, value in items.items()}
     one = _converter(field.message) if field.message is not None else _SCALARS.get(field.descriptor.type)
     if not is_repeated(field.descriptor):
         return one
@@ -238,19 +257,12 @@ def _same(value: Any) -> Any:
     return value
 
 
-def _text(value: str | bytes) -> str:
-    # protobuf returns bytes instead of str for a string field that is not valid UTF-8.
-    if isinstance(value, bytes):
-        raise ValueError("a string is not UTF-8")
-    return value
-
-
 def _base64(value: bytes) -> str:
     return base64.b64encode(value).decode()
 
 
 def _raw(value: Any) -> Any:
-    return json.loads(value.raw) if value.raw else None
+    return json.loads(valid_text(value.raw)) if value.raw else None
 
 
 def _time(value: Any) -> str | None:
@@ -270,11 +282,11 @@ def _format_time(seconds: int, microseconds: int = 0, precision: str = "seconds"
 
 
 def _quantity(value: Any) -> str:
-    return canonical(_text(value.string)) if value.HasField("string") else "0"
+    return canonical(valid_text(value.string)) if value.HasField("string") else "0"
 
 
 def _int_or_string(value: Any) -> int | str:
-    return _text(value.strVal) if value.type else value.intVal
+    return valid_text(value.strVal) if value.type else value.intVal
 
 
 def _schema(value: Any) -> Any:
@@ -290,10 +302,10 @@ def _schema_or_bool(value: Any) -> Any:
 
 
 def _schema_or_strings(value: Any) -> Any:
-    return [_text(name) for name in value.property] or _schema(value)
+    return [valid_text(name) for name in value.property] or _schema(value)
 
 
-_SCALARS: dict[int, Convert] = {FieldDescriptor.TYPE_STRING: _text, FieldDescriptor.TYPE_BYTES: _base64}
+_SCALARS: dict[int, Convert] = {FieldDescriptor.TYPE_STRING: valid_text, FieldDescriptor.TYPE_BYTES: _base64}
 _converters: dict[Descriptor, Convert] = {}
 _SPECIAL: dict[str, Convert] = {
     "FieldsV1": _raw,

@@ -682,6 +682,20 @@ def test_manifests_keep_tenants_apart(store: Store) -> None:
 
 
 @ONLY_RAFTKV
+def test_put_needs_force_to_drop_fields_or_change_the_version(store: Store) -> None:
+    store.put(DEFINITION, definition("v2"))
+    store.put(WIDGET, widget())
+    # The metadata, and field 1000.
+    fields = message(message(b"a", b"x", b"shop")) + b"\xc2\x3e\x03new"
+    store.put(MAP + "a", b"k8s\0" + message(message(b"v1", b"ConfigMap"), fields))
+    for key in (MAP + "a", WIDGET):
+        text = store.output(f"get {key} -w yaml").replace("example.com/v1", "example.com/v2").encode()
+        assert Rule.LOSS.value in store.refusal("put -f -", text)
+        store.output("put -f - --force", text)
+    assert (store.codes(), b"new" in store.value(MAP + "a")) == ({}, False)
+
+
+@ONLY_RAFTKV
 def test_the_errors_of_deleted_name_what_works_instead(store: Store) -> None:
     store.put(MAP + "a", stored("ConfigMap", "shop/a", deletionTimestamp=GONE, deletionGracePeriodSeconds=0))
     refusal = store.refusal(f"revert {MAP}a --deleted -y")

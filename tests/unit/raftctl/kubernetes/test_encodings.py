@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from raftctl.kubernetes import cbor
 from raftctl.kubernetes.cbor import CBOR
 from raftctl.kubernetes.compression import FRAME, MAX_BYTES, compress, decompress
 from raftctl.kubernetes.encode import encode
@@ -106,13 +107,25 @@ def test_a_value_that_the_api_server_would_not_decompress_is_not_compressed() ->
     assert compress(plain) == plain
 
 
-def test_unknown_fields_of_a_compressed_object_are_not_lost() -> None:
+def test_unknown_fields_of_a_compressed_object_are_found() -> None:
     wrapper, _ = parse(decompress(VALUES["compressed protobuf"]))
     wrapper.raw += b"\xc2\x3e\x03new"
     later = compress(b"k8s\0" + wrapper.SerializeToString())
     assert has_unknown_fields(later)
-    with pytest.raises(ValueError, match="would be lost"):
-        encode(decode(later), later)
+
+
+@pytest.mark.parametrize("form", ["protobuf", "JSON", "CBOR"])
+def test_text_that_is_not_utf8_is_shown_but_never_changed_silently(form: str) -> None:
+    thing = {"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {}}
+    forms = {"JSON": json.dumps(thing).encode(), "CBOR": cbor.dump(thing)}
+    template = forms.get(form) or decompress(VALUES["compressed protobuf"])
+    shown = decode(template)
+    shown["metadata"]["annotations"] = {"a": "cut????"}
+    value = encode(shown, template).replace(b"cut????", b"cut\xe9 \xe2\x82")
+    assert decode(value)["metadata"]["annotations"] == {"a": "cut\ufffd \ufffd\ufffd"}
+    with pytest.raises(ValueError, match="not UTF-8"):
+        encode(decode(value), value)
+    assert decode(encode(shown, value)) == shown
 
 
 CHECKSUM, LENGTH = "a compressed value with a wrong checksum", "a compressed value with an invalid length"
@@ -140,7 +153,6 @@ INVALID: dict[str, tuple[bytes, str]] = {
         "a key twice": b"\xa2\x41a\1\x41a\2",
         "a key as bytes and as text": b"\xa2\x41a\1\x61a\2",
         "a number as a key": b"\xa1\1\1",
-        "not UTF-8": b"\xa1\x41a\x41\xff",
         "NaN": b"\xa1\x41a\xf9\x7e\0",
         "undefined": b"\xa1\x41a\xf7",
         "a shared value": b"\x82\xd8\x1c\x80\xd8\x1d\0",

@@ -81,7 +81,7 @@ def test_other_json_is_shown_unchanged() -> None:
         (b'{"a":' * 100_000, "not a Kubernetes object"),
         (PROTOBUF, " , which is not built into Kubernetes 1.38"),
         (SERVICE[:-40], "a damaged Kubernetes object"),
-        (SERVICE.replace(b"shop", b"sh\xffp"), "a damaged Kubernetes object"),
+        (SERVICE.replace(b"Service", b"Serv\xffce"), "a damaged Kubernetes object"),
     ],
 )
 def test_errors_say_what_a_value_is_if_not_an_object(value: bytes, reason: str) -> None:
@@ -90,7 +90,7 @@ def test_errors_say_what_a_value_is_if_not_an_object(value: bytes, reason: str) 
     assert str(raised.value) == reason
 
 
-def test_objects_with_unknown_fields_can_be_shown_but_not_written() -> None:
+def test_objects_with_unknown_fields_can_be_shown() -> None:
     wrapper, service = parse(SERVICE)
     assert not has_unknown_fields(SERVICE)
     # Field 1000 of the spec, which is a string.
@@ -99,8 +99,15 @@ def test_objects_with_unknown_fields_can_be_shown_but_not_written() -> None:
     later = PROTOBUF + wrapper.SerializeToString()
     assert has_unknown_fields(later)
     assert decode(later) == decode(SERVICE)
-    with pytest.raises(ValueError, match="would be lost"):
-        encode(decode(later), later)
+
+
+@pytest.mark.parametrize(("field", "counts"), [(b"\x7a\x00", False), (b"\x7a\x01a", True), (b"\xc0\x3e\x00", True)])
+def test_only_a_dropped_field_that_is_empty_does_not_count(field: bytes, counts: bool) -> None:
+    """Field 15 of the metadata was clusterName, and field 1000 stands for a new one that is false."""
+    wrapper, service = parse(SERVICE)
+    service.metadata.MergeFromString(field)
+    wrapper.raw = service.SerializeToString()
+    assert has_unknown_fields(PROTOBUF + wrapper.SerializeToString()) == counts
 
 
 @pytest.mark.parametrize(
