@@ -46,9 +46,9 @@ def conda_forge(name: str, *packages: str) -> Path:
     return prefix
 
 
-def programs() -> Path:
+def programs(version: str = VERSION) -> Path:
     """Return the directory of the programs. They are installed once per machine; without micromamba, skip the test."""
-    return conda_forge(f"kubernetes-{VERSION}", f"kubernetes-server={VERSION}", f"kubernetes-client={VERSION}") / "bin"
+    return conda_forge(f"kubernetes-{version}", f"kubernetes-server={version}", f"kubernetes-client={version}") / "bin"
 
 
 def service_flags(certificate: str | Path, key: str | Path, network: Network | None = None) -> tuple[str, ...]:
@@ -138,9 +138,9 @@ class ControlPlane(Kubectl):
         self._controller_flags = (f"--root-ca-file={authority.file}", f"--flex-volume-plugin-dir={directory}/plugins")
 
     @contextlib.contextmanager
-    def api_server(self, *flags: str) -> Iterator[None]:
+    def api_server(self, *flags: str, version: str = VERSION) -> Iterator[None]:
         """Run the API server until the block ends."""
-        with self._running("kube-apiserver", *self._api_flags, *flags) as process:
+        with self._running("kube-apiserver", *self._api_flags, *flags, version=version) as process:
 
             def is_ready() -> bool:
                 assert process.poll() is None, (self._directory / "kube-apiserver.log").read_text()[-4000:]
@@ -161,10 +161,10 @@ class ControlPlane(Kubectl):
         return self._running(name, f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0", *flags)
 
     @contextlib.contextmanager
-    def _running(self, name: str, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
+    def _running(self, name: str, *flags: str, version: str = VERSION) -> Iterator[subprocess.Popen[bytes]]:
         with (
             (self._directory / f"{name}.log").open("ab") as log,
-            subprocess.Popen(self.command(programs() / name, *flags), stdout=log, stderr=log) as process,
+            subprocess.Popen(self.command(programs(version) / name, *flags), stdout=log, stderr=log) as process,
         ):
             try:
                 yield process
