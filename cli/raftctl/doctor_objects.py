@@ -44,9 +44,12 @@ def examine_objects(prefix: bytes) -> Report:
             if key_id(kv.value):
                 plugins[kv.value.split(b":", 5)[4]][label(kv.value)].append(kv.key)
             show(done, found.count)
-        for used, keys in (item for labels in plugins.values() if len(labels) > 1 for item in labels.items()):
-            check.refuse(keys[0], Rule.KMS, f"it is the first of {plural(len(keys), 'value')} with {used}")
+        for labels in (labels for labels in plugins.values() if len(labels) > 1):
+            for used, keys in labels.items():
+                check.refuse(keys[0], Rule.KMS, f"{used} encrypts {plural(len(keys), 'value')}, including this one")
         problems = check.problems()
+    # The summary counts the values that cannot be read.
+    problems.pop(Rule.HIDDEN, None)
     findings = []
     for rule, lines in problems.items():
         # Without the configuration, the first value after a rotation looks like one with a retired key.

@@ -71,7 +71,7 @@ def edited(shown: Json, stored: bytes) -> bytes:
 
 
 def _is_same_object(shown: Any, stored: bytes) -> bool:
-    """The version within the group may differ, except in protobuf, where it determines the numbers of the fields."""
+    """Return whether both are one object. Its version may differ, except in protobuf, whose fields depend on it."""
     new, old = identity(shown), identity(before := decode(stored))
     if new and old and group(shown) == group(before) and not decompress(stored).startswith(PROTOBUF):
         return new[1:] == old[1:]
@@ -134,8 +134,8 @@ def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> 
                 raise Failure(f"{key} holds a different object than {file.name}")
             value = edited(shown, plain)
         except NotAnObject as error:
-            remedy = ": give an --encryption-config with that key, or use kubectl with KMS" if label(plain) else ""
-            raise Failure(f"{key} cannot be written: it is {error}{remedy}") from error
+            remedy = ": give an --encryption-config with that key. If the cluster uses KMS, use kubectl"
+            raise Failure(f"{key} cannot be written: it is {error}{remedy if label(plain) else ''}") from error
         except ValueError as error:
             raise Failure(f"{file.name}: {error}") from error
         if stored.mod_revision != revision:

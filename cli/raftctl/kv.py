@@ -237,7 +237,7 @@ def get(
       raftctl get /registry --prefix --count-only
       raftctl get /registry/pods/ --prefix -w decoded
       raftctl get /registry/deployments/shop/web --from backup.db -w manifest | kubectl apply -n stage -f -
-      raftctl get /registry/ --prefix --match '*/shop/*' -w manifest | kubectl apply -n stage -f -
+      raftctl get /registry/ --prefix --match '/registry/*/shop/*' -w manifest | kubectl apply -n stage -f -
     """
     request, globs = range_request(*words, **flags), [raw(glob) for glob in flags["globs"]]
     if globs and (request.limit or request.count_only):

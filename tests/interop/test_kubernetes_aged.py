@@ -126,6 +126,13 @@ class Aged:
     def resources(self) -> list[str]:
         return sorted(set(self.kubectl("api-resources --verbs=list -o name").split()) - {"componentstatuses"})
 
+    def rewrite(self, old: str) -> None:
+        """Write every object again, so that no value keeps the encryption with the label `old`."""
+        items = self.plane.get(",".join(self.resources()), "--all-namespaces")["items"]
+        # Some objects refuse the update, such as Events in their newer API.
+        self.plane.attempt("replace", "--validate=false", "-f", "-", stdin="".join(map(json.dumps, items)))
+        assert [one.key for one in self.client.scan(prefix="/registry/") if label(one.value) == old] == []
+
     def delete_shop(self) -> set[str]:
         """Delete the namespace, and return the keys that it had, except for those of Events."""
         with self.plane.controller_manager():
@@ -152,7 +159,7 @@ def test_the_guide_with_local_keys(aged: Aged, tmp_path: Path) -> None:
     assert not any("does not know" in line for line in shell("raftctl get /registry/ --prefix -w yaml"))
     shell(*BLOCKS["Edit an object"])
     shell("raftctl get /registry/poddisruptionbudgets/shop/web -w manifest > old.yaml")
-    assert "no longer serve policy/v1beta1: pass this object through `kubectl convert -f -`" in aged.shop.errors
+    assert "may not serve policy/v1beta1: pass this object through `kubectl convert -f -`" in aged.shop.errors
     aged.upgrade(provider("aescbc", "old"), PLAIN)
     aged.configure(provider("aescbc", "new", "old"), PLAIN)
 
@@ -175,6 +182,7 @@ def test_the_guide_with_local_keys(aged: Aged, tmp_path: Path) -> None:
         )
         kubectl("-n copy delete pvc/data --wait=false")
 
+    with aged.restarted():
         shell(SAVE)
         with aged.plane.controller_manager():
             for name in TENANTS:
@@ -201,11 +209,13 @@ def test_the_guide_with_local_keys(aged: Aged, tmp_path: Path) -> None:
         # The objects of copy and shop were deleted just before.
         shell(objects, REV=str(int(deletions[-1]) - 3))
 
+    with aged.restarted():
         kubectl("delete pv of-shop --wait=false")
         client.admin.compact(client.put("other", ""))
         shell("raftctl revert /registry/persistentvolumes/of-shop --deleted", status=1)
         shell(re.search("run `(.*)`", aged.shop.errors)[1])
 
+    with aged.restarted():
         edit = "raftctl get /registry/example.com/widgets/shop/custom -w yaml | sed '1s/v./{}/' | raftctl put -f -"
         shell(edit.format("v0") + " --force")
         shell(DOCTOR, status=7)
@@ -240,22 +250,31 @@ def test_the_guide_with_local_keys(aged: Aged, tmp_path: Path) -> None:
         assert client.get(PORTS).value.startswith(b"k8s\0")
 
 
-def test_the_guide_with_kms(aged: Aged) -> None:
+def test_the_guide_with_kms(aged: Aged, tmp_path: Path) -> None:
     shell, kubectl, plugin = aged.shell, aged.kubectl, Plugin()
     plugin.rotate(b"first")
     with plugin.serving() as kms:
-        aged.upgrade(kms, PLAIN)
+        aged.upgrade(provider("aescbc", "old"), PLAIN)
+        shell("raftctl snapshot save local.db")
+        write_configuration(tmp_path / "both.yaml", kms, provider("aescbc", "old"), PLAIN, resource="*.*")
+        aged.configure(kms, provider("aescbc", "old"), PLAIN)
         with aged.restarted():
+            aged.rewrite("aescbc v1 old")
+            kubectl("delete secret login")
+            aged.configure(kms, PLAIN)
+            shell(f"RAFTCTL_ENCRYPTION_CONFIG=both.yaml raftctl revert {LOGIN} --from local.db", status=1)
+            assert "aescbc v1 old, but no current value" in aged.shop.errors
+            kubectl("create secret generic login --from-literal=user=shop")
             kubectl("delete secret login")
             shell(*BLOCKS["Bring back a deleted object"])
 
         with aged.restarted():
-            keys = aged.delete_shop()
+            before, keys = int(aged.revision()), aged.delete_shop()
             shell(REVERT_NAMESPACE, status=1)
-            assert "replace --deleted with --match '*/shop/*' --rev" in aged.shop.errors
+            assert "replace --deleted with --match '/registry/*/shop/*' --rev" in aged.shop.errors
             history, revert = BLOCKS["Repair a cluster that uses KMS"]
             changes = re.findall(r"^\+\+\+ \S+\trevision (\d+)", "\n".join(shell(history)), re.MULTILINE)
-            shell(revert, REV=str(sorted(map(int, changes))[1] - 1))
+            shell(revert, REV=str(min(one for one in map(int, changes) if one > before) - 1))
             assert aged.keys_of_shop() >= keys
 
         with aged.restarted():
@@ -266,19 +285,14 @@ def test_the_guide_with_kms(aged: Aged) -> None:
         plugin.rotate(b"second")
         with aged.restarted():
             assert any("kms v2 vault first" in line for line in shell(DOCTOR, status=6))
-            for resource in aged.resources():
-                if items := aged.plane.get(resource, "--all-namespaces")["items"]:
-                    # Some objects refuse the update, such as Events in their newer API.
-                    aged.plane.attempt("replace", "--validate=false", "-f", "-", stdin="".join(map(json.dumps, items)))
-        stale = [one.key for one in aged.client.scan(prefix="/registry/") if label(one.value).endswith("first")]
-        assert stale == []
+            aged.rewrite("kms v2 vault first")
         del plugin.keys[b"first"]
 
         with aged.restarted():
             revert = f"raftctl revert {LOGIN} --deleted --from old.db"
             for command in (revert, f"RAFTCTL_ENCRYPTION_CONFIG= {revert}"):
                 shell(command, status=1)
-                assert "kms v2 vault first, and no stored value shows" in aged.shop.errors
+                assert "kms v2 vault first, but no current value" in aged.shop.errors
             shell(f"{revert} --force")
-            assert f"  - {LOGIN}: it is the first of 1 value with kms v2 vault first" in shell(DOCTOR, status=6)
+            assert f"  - {LOGIN}: kms v2 vault first encrypts 1 value, including this one" in shell(DOCTOR, status=6)
             assert aged.plane.attempt("-n", "shop", "get", "secret", "login").returncode != 0

@@ -12,14 +12,13 @@ from typing import NamedTuple
 from raftctl.failure import Failure, warn
 from raftctl.golang import name, raw
 from raftctl.kubernetes import rules
-from raftctl.kubernetes.encryption import Keyring, is_bound, key_id, label
+from raftctl.kubernetes.encryption import Keyring, Provider, is_bound, key_id, label
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, outline
-from raftctl.kubernetes.places import Place, group, is_built_in, is_retired, locate, resource, storage_key
+from raftctl.kubernetes.places import Place, group, is_built_in, is_prerelease, locate, resource, storage_key
 from raftctl.kubernetes.resources import Resource, scan
 from raftctl.kubernetes.rules import Problem, Rule
 from raftkv import errors
 from raftkv.client import Client
-from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.tools.doctor.wording import plural
 
 _DEFINITIONS = b"apiextensions.k8s.io/customresourcedefinitions/"
@@ -35,6 +34,8 @@ class _Facts(NamedTuple):
     is_terminating: bool = False
     versions: set[str] | None = None
     served: set[tuple[object, object]] | None = None
+    encryption: str = ""
+    """The `label` of a value that cannot be decrypted."""
 
 
 class Check:
@@ -52,6 +53,8 @@ class Check:
         self._problems: list[Problem] = []
         self._postponed: list[tuple[bytes, Callable[[], Broken]]] = []
         """The rules that depend on the whole plan."""
+        self._hidden: dict[bytes, str] = {}
+        """A warning for each KMS value whose contents a rule needed."""
         self.unreadable = 0
         """Number of encrypted values whose contents could not be checked."""
 
@@ -79,7 +82,10 @@ class Check:
         """Check a value that is stored already."""
         plain = self._keyring.decrypt(key, value)
         self._apply(key, self._contents(key, plain, b""))
-        self._apply(key, self._reading(key, value, plain))
+        if self._keyring.path:
+            self._apply(key, self._reading(key, value, plain))
+        elif label(value):
+            self._apply(key, self._like_the_others(key, value, b""))
 
     def refuse(self, key: bytes, rule: Rule, reason: str) -> None:
         """Add a problem that only the command can see."""
@@ -91,7 +97,7 @@ class Check:
             key, broken = self._postponed.pop()
             self._apply(key, broken())
         found: dict[Rule, list[str]] = {}
-        for key, rule, reason in sorted(self._problems, key=lambda problem: problem.key):
+        for key, rule, reason in sorted(dict.fromkeys(self._problems), key=lambda problem: problem.key):
             printable = reason if reason.isprintable() else name(reason.encode(errors="replace"))
             found.setdefault(rule, []).append(f"{name(key)}: {printable}")
         return found
@@ -113,6 +119,8 @@ class Check:
             )
         for line in (line for lines in found.values() for line in lines):
             warn(line)
+        for key, reason in sorted(self._hidden.items()):
+            warn(f"{name(key)}: {reason}")
         if self.unreadable:
             warn(f"the contents of {plural(self.unreadable, 'encrypted value')} could not be checked")
 
@@ -128,11 +136,11 @@ class Check:
     # The value itself
 
     def _contents(self, key: bytes, plain: bytes, present: bytes) -> Broken:
-        # A value that is only encrypted anew brings nothing back.
+        # Re-encrypting a value restores no old state, so the rules of a revert do not apply.
         is_revert = self._is_revert and plain != present
         if label(plain):
             self.unreadable += 1
-            self._planned[key] = _Facts()
+            self._planned[key] = _Facts(encryption=label(plain))
             self._postponed += [(key, partial(self._namespace, locate(key)))] if is_revert else []
             return
         try:
@@ -172,67 +180,61 @@ class Check:
     # Encryption
 
     def _writing(self, key: bytes, value: bytes, plain: bytes, present: bytes) -> Broken:
-        """Check the encryption of a value that is about to be written."""
-        listed = rules.providers(self._keyring, key, plain)
-        first = listed[0] if listed else None
-        if label(present) and not label(value) and (first is None or first.kind == "kms"):
+        """Check the encryption of a write. A file can be stale, so a current value must also use the same key."""
+        first = next(iter(rules.providers(self._keyring, key, plain)), None)
+        written = rules.stored_form(self._keyring, key, value)
+        own, needs_kms = label(written), first is not None and first.kind == "kms"
+        if label(present) and not own and (first is None or needs_kms):
             yield Rule.PLAIN_TEXT, f"it is encrypted with {label(present)}, and would be stored in plain text"
-        elif label(value).startswith("kms "):
-            yield from self._reading(key, value, plain) if self._keyring.path else ()
-            if not (key_id(value) and self._is_stored(key, lambda kv: label(kv.value) == label(value))):
-                yield Rule.KMS, f"it is encrypted with {label(value)}, and no stored value shows that key's ID"
-        elif self._keyring.path and label(value) and first is None:
-            yield Rule.ENCRYPTION, self._lacking(value, plain)
-        elif first is None:
-            yield from self._like_the_others(key, value, present)
-        elif first.kind == "kms":
-            # A value from before KMS may stay as it was, as long as the API server lists its provider.
-            if (self._is_revert or present) and self._is_stored(key, lambda kv: first.has_written(kv.value)):
-                yield from self._reading(key, value, plain)
-            else:
-                yield Rule.KMS, f"its resource is encrypted with {label(first.prefix)}"
-        elif first.kind != "identity":
-            place, fits = locate(key, outline(plain)), lambda kv: first.decrypt(kv.key, kv.value) is not None
-            stored = self._resource(place.folder)
-            # A rotation can leave a whole resource behind, so the values of the others count too.
-            if not stored.has(fits) and (used := stored.labels()) and not self._resource(place.root).has(fits):
-                own = f"{label(first.prefix)} of {self._keyring.path}"
-                yield Rule.ENCRYPTION, f"{own} decrypts no stored value of its resource, which use {', '.join(used)}"
+        elif self._keyring.path and (unlisted := list(self._reading(key, written, plain))):
+            yield from unlisted
+        elif own and not self._is_proven(locate(key, outline(plain)), written, first, is_new=not present):
+            rule = Rule.KMS if needs_kms or own.startswith("kms ") else Rule.ENCRYPTION
+            yield rule, f"it would be encrypted with {own}, but no current value is known to use that key"
+        elif needs_kms and not (own or present or self._is_revert):
+            yield Rule.KMS, "it would be stored in plain text, although its resource is encrypted with KMS"
+        elif not (key_id(written) or (first and first.secret)):
+            yield from self._like_the_others(key, written, present)
 
-    def _is_stored(self, key: bytes, wanted: Callable[[KeyValue], bool]) -> bool:
-        """Return whether the encryption of a stored value is `wanted`, in the resource of `key` or any other."""
-        return any(self._resource(folder).has(wanted) for folder in (locate(key).folder, locate(key).root))
+    def _is_proven(self, place: Place, written: bytes, first: Provider | None, *, is_new: bool) -> bool:
+        """Return whether a current value uses the key of an encrypted value, or no value is encrypted yet."""
+        own, cipher = label(written), first if first is not None and first.secret else None
+        # Read the resource first, because it is smaller. KMS v1 stores no ID, and two local keys can have one name.
+        for stored in map(self._resource, (place.folder, place.root)):
+            if stored.has(lambda kv: label(kv.value) == own and (not cipher or bool(cipher.decrypt(kv.key, kv.value)))):
+                return not own.startswith("kms v1")
+        is_copy = not (self._keyring.path or self._is_revert or own.startswith("kms "))
+        return is_new and (cipher is not None or is_copy) and not self._resource(place.root).labels()
 
     def _reading(self, key: bytes, value: bytes, plain: bytes) -> Broken:
-        """Check that the API server can decrypt a stored value."""
-        if not self._keyring.path:
-            yield from self._like_the_others(key, value, b"") if label(value) else ()
-            return
-        is_kms = label(value).startswith("kms ")
+        """Check that the configuration lists the provider of a stored value."""
+        own, path = label(value), self._keyring.path
         everywhere = [one for listed in self._keyring.resources.values() for one in listed]
-        listed = everywhere if is_kms else rules.providers(self._keyring, key, plain)
-        if (listed or label(value)) and not any(provider.has_written(value) for provider in listed):
-            internal = f"it is encrypted with {label(value)}, but the API server reads it only as plain text"
-            yield Rule.ENCRYPTION, internal if listed is rules.INTERNAL else self._lacking(value, plain)
-
-    def _lacking(self, value: bytes, plain: bytes) -> str:
-        if label(plain):
-            return f"it is encrypted with {label(value)}, and {self._keyring.path} cannot decrypt it"
-        return f"{self._keyring.path} does not list {label(value) or 'identity'} for its resource"
+        listed = everywhere if own.startswith("kms ") else rules.providers(self._keyring, key, plain)
+        if (listed or own) and not any(provider.has_written(value) for provider in listed):
+            if label(plain):
+                yield Rule.ENCRYPTION, f"it is encrypted with {own}, and {path} cannot decrypt it"
+            elif listed == [Provider("identity")]:
+                yield Rule.ENCRYPTION, f"it is encrypted with {own}, but the API server reads it only as plain text"
+            else:
+                yield Rule.ENCRYPTION, f"{path} does not list {own or 'identity'} for its resource"
 
     def _like_the_others(self, key: bytes, value: bytes, present: bytes) -> Broken:
-        """Without a configuration, the other values of the resource show what the API server can read."""
+        """Check that other values of the resource have the same encryption, so that the API server can read it."""
         own, shown = label(value), outline(value)
-        if not own and (shown is None or outline(present) is not None):
+        if not own and (not (shown and shown["metadata"].get("uid")) or outline(present) is not None):
             return
-        stored = self._resource(locate(key, shown).folder)
+        place = locate(key, shown)
+        folder = place.folder
+        if shown and not (self._keyring.path or self._resource(folder).has(bool)):
+            # The resource is empty. Clusters encrypt Secrets before anything else, and a wildcard covers Namespaces.
+            folder = place.root if shown["kind"] == "Secret" else place.root + b"namespaces/"
+        stored = self._resource(folder)
         if not stored.has(lambda kv: label(kv.value) == own and kv.key != key):
             used = stored.labels(except_for=key) or [one for one in [label(present)] if one not in ("", own)]
             if used:
                 state = f"encrypted with {own}" if own else "not encrypted"
-                yield Rule.ENCRYPTION, f"it is {state}, but the stored values of its resource use {', '.join(used)}"
-            elif own and self._is_revert and not self._is_stored(key, lambda kv: label(kv.value) == own):
-                yield Rule.ENCRYPTION, f"it is encrypted with {own}, which no stored value uses"
+                yield Rule.ENCRYPTION, f"it is {state}, but the values in {name(folder)} use {', '.join(used)}"
 
     # Other objects
 
@@ -245,8 +247,10 @@ class Check:
     def _definition(self, place: Place, versions: set[str]) -> Broken:
         plural_name, _, group_name = place.name.partition(b".")
         for kv in scan(self._client, b"%b%b/%b/" % (place.root, group_name, plural_name)):
-            shown = None if kv.key in self._planned else outline(self._keyring.decrypt(kv.key, kv.value))
-            if shown is not None and (version := str(shown["apiVersion"]).partition("/")[2]) not in versions:
+            plain = b"" if kv.key in self._planned else self._keyring.decrypt(kv.key, kv.value)
+            if label(plain):
+                self._cannot_read(kv.key, label(plain))
+            elif (shown := outline(plain)) and (version := str(shown["apiVersion"]).partition("/")[2]) not in versions:
                 yield Rule.VERSION, f"it lacks the version {version}, in which {name(kv.key)} is stored"
                 return
 
@@ -264,7 +268,7 @@ class Check:
 
     def _is_served(self, place: Place, owner: Json) -> bool:
         if is_built_in(owner):
-            return not is_retired(owner)
+            return not is_prerelease(owner)
         kind = str(owner.get("kind")), str(owner.get("apiVersion")).rpartition("/")[2]
         named = self._keys_by_name(place.root + _DEFINITIONS).items()
         found = (self._find(keys[0]) for full_name, keys in named if full_name.partition(b".")[2] == raw(group(owner)))
@@ -284,7 +288,18 @@ class Check:
 
     def _find(self, key: bytes) -> _Facts | None:
         """Return the object that a key will hold after the plan, or None if it will be missing."""
-        return self._planned[key] if key in self._planned else self._stored(key)
+        found = self._planned[key] if key in self._planned else self._stored(key)
+        if found is not None and found.encryption:
+            self._cannot_read(key, found.encryption)
+        return found
+
+    def _cannot_read(self, key: bytes, encryption: str) -> None:
+        reason = f"the check of other objects needs its contents, but it is encrypted with {encryption}"
+        # No file helps with KMS, so a refusal would make --force a habit.
+        if encryption.startswith("kms "):
+            self._hidden[key] = reason
+        else:
+            self.refuse(key, Rule.HIDDEN, reason)
 
     def _read_keys(self, prefix: bytes) -> dict[bytes, list[bytes]]:
         """Return the stored and the planned keys with a prefix, by their last part."""
@@ -297,8 +312,8 @@ class Check:
     def _read_facts(self, key: bytes) -> _Facts | None:
         if (item := self._client.get(key)) is None:
             return None
-        shown = outline(self._keyring.decrypt(key, item.value))
-        return _Facts() if shown is None else _facts(shown)
+        shown = outline(plain := self._keyring.decrypt(key, item.value))
+        return _Facts(encryption=label(plain)) if shown is None else _facts(shown)
 
 
 def _moving(origin: bytes, key: bytes, value: bytes) -> Broken:

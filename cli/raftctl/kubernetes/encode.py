@@ -27,6 +27,7 @@ from raftctl.kubernetes.objects import (
     Json,
     claim_templates,
     decode,
+    has_invalid_text,
     parse,
 )
 from raftctl.kubernetes.quantity import canonical
@@ -52,8 +53,7 @@ def encode(shown: Json, stored: bytes) -> bytes:
     else:
         _check_fields(shown, decode(plain))
         value = cbor.dump(shown) if plain.startswith(cbor.CBOR) else _json(shown) + b"\n"
-    kept = plain.count("\ufffd".encode()) + plain.count(rb"\ufffd")
-    if value.count("\ufffd".encode()) > kept and "\ufffd" in str(decode(plain)):
+    if "\ufffd" in str(shown) and has_invalid_text(plain):
         raise ValueError("the stored object has text that is not UTF-8, which would change: replace each U+FFFD")
     return compress(value) if stored.startswith(FRAME) else value
 

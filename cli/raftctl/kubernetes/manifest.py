@@ -29,7 +29,7 @@ def manifest(shown: Any, *, keep_namespace: bool = False) -> Json:
         Skipped: the value is no object, or the cluster creates it by itself.
     """
     _refuse_generated(shown)
-    kept = ("name", "labels", "annotations", *["namespace"] * keep_namespace)
+    kept = ("name", "namespace", "labels", "annotations") if keep_namespace else ("name", "labels", "annotations")
     metadata = shown["metadata"] = {name: shown["metadata"].get(name) for name in kept}
     shown.pop("status", None)
     annotations = metadata["annotations"] if isinstance(metadata["annotations"], dict) else {}

@@ -114,6 +114,13 @@ def parse(value: bytes) -> tuple[Any, Any]:
         raise NotAnObject(f"{version} {kind}, which is not built into {RELEASE}") from None
 
 
+def has_invalid_text(value: bytes) -> bool:
+    """Return whether a stored object, which `decode` can read, has text that is not UTF-8."""
+    # `decode` shows such text as U+FFFD, so hide each real one behind a character of the same length.
+    masked = decompress(value).replace("\ufffd".encode(), "\ufffc".encode()).replace(rb"\ufffd", rb"\ufffc")
+    return "\ufffd" in str(decode(masked))
+
+
 def has_unknown_fields(value: bytes) -> bool:
     """Return whether a stored object, which `decode` can read, has fields that `RELEASE` does not know.
 

@@ -78,11 +78,10 @@ def is_built_in(shown: Json) -> bool:
     return True
 
 
-def is_retired(shown: Json) -> bool:
-    """Return whether an object or an owner reference has an alpha or beta version that a stable one has replaced."""
+def is_prerelease(shown: Json) -> bool:
+    """Return whether an object or an owner has a built-in alpha or beta version, which is often removed or disabled."""
     version = str(shown.get("apiVersion")).rpartition("/")[2]
-    has_successor = group(shown) == "extensions" or is_built_in(shown | {"apiVersion": f"{group(shown)}/v1"})
-    return has_successor and ("alpha" in version or "beta" in version)
+    return is_built_in(shown) and ("alpha" in version or "beta" in version)
 
 
 def storage_key(shown: Json, root: str = ROOT) -> str:

@@ -10,9 +10,6 @@ from raftctl.kubernetes.encryption import Keyring, Provider, label, may_be_objec
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, NotAnObject, decode, outline
 from raftctl.kubernetes.places import ROOT, group, is_built_in, locate, resource, storage_key
 
-INTERNAL = [Provider("identity")]
-"""The providers of a value that is no object of the API."""
-
 
 class Rule(enum.Enum):
     """A rule, and the remedy for breaking it."""
@@ -27,13 +24,14 @@ class Rule(enum.Enum):
     )
     ENCRYPTION = (
         "One value that the API server cannot decrypt stops all lists and watches of its resource. Give its "
-        "--encryption-config, with the old key added after the current one if the value needs that. If no value "
-        "has the current key yet, write one with kubectl."
+        "--encryption-config. If the value has an old key, add that after the current one; with KMS, add it on the "
+        "API server too. If no value has the current key yet, write one with kubectl."
     )
-    PLAIN_TEXT = "Give the API server's --encryption-config, or use kubectl with KMS. --force does not override this."
+    HIDDEN = "Give an --encryption-config with that key."
+    PLAIN_TEXT = "Give --encryption-config. If the cluster uses KMS, use kubectl. --force does not override this."
     KMS = (
-        "raftctl never calls KMS, and one value that the plugin cannot decrypt stops all lists of its resource. Make "
-        "sure that the plugin still has each key. Writing an object with kubectl encrypts it with the current one."
+        "raftctl never calls KMS, and one unreadable value stops all lists of its resource. Make sure that the API "
+        "server or its plugin still has each key. Writing an object with kubectl encrypts it with the current one."
     )
     VERSION = (
         "One object of an unknown version stops all lists of its resource. Keep that version in the "
@@ -107,7 +105,7 @@ def providers(keyring: Keyring, key: bytes, plain: bytes) -> list[Provider]:
     # The API server keeps its internal values plain, such as the bitmap of node ports, even if it encrypts `*.*`.
     metadata = shown["metadata"]
     is_object = metadata.get("uid") or (metadata.get("namespace") and may_be_stored_by_kubernetes(key, plain))
-    return keyring.providers(resource(key, shown), group(shown)) if is_object else INTERNAL
+    return keyring.providers(resource(key, shown), group(shown)) if is_object else [Provider("identity")]
 
 
 def is_stale(keyring: Keyring, key: bytes, value: bytes) -> bool:

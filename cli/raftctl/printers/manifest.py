@@ -7,8 +7,8 @@ from raftctl.failure import warn
 from raftctl.golang import name
 from raftctl.kubernetes.documents import UNKNOWN_FIELDS
 from raftctl.kubernetes.manifest import Skipped, manifest
-from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, outline
-from raftctl.kubernetes.places import is_retired
+from raftctl.kubernetes.objects import NotAnObject, decode, has_invalid_text, has_unknown_fields, outline
+from raftctl.kubernetes.places import is_prerelease
 from raftctl.kubernetes.yaml import dump
 from raftctl.printers import write
 from raftctl.printers.view import ViewPrinter
@@ -32,6 +32,8 @@ class ManifestPrinter(ViewPrinter):
                 continue
             if has_unknown_fields(kv.value):
                 warn(f"{name(kv.key)}: {UNKNOWN_FIELDS}")
-            if is_retired(shown):
+            if "\ufffd" in str(shown) and has_invalid_text(kv.value):
+                warn(f"{name(kv.key)}: text that is not UTF-8 is replaced with U+FFFD")
+            if is_prerelease(shown):
                 remedy = "pass this object through `kubectl convert -f -`, or change the apiVersion"
-                warn(f"{name(kv.key)}: API servers no longer serve {name(shown['apiVersion'].encode())}: {remedy}")
+                warn(f"{name(kv.key)}: API servers may not serve {name(shown['apiVersion'].encode())}: {remedy}")

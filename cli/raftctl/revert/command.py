@@ -126,11 +126,12 @@ def revert(
         target: Deletion | None = Deletion(selection, rev or 0)
         cluster = stack.enter_context(ClusterChanges())
         if deleted:
-            target = (find_namespace if prefix else find_key)(client, file or cluster, selection, view)
+            target = (find_namespace if prefix else find_key)(client, file or cluster, selection, view, force=force)
         if target is None:
             write_line(f"{name(selection.key)} exists, and is not being deleted.\nNothing to revert.")
             return
-        plan, rev = _plan(client, file, target, stack.enter_context(contextlib.closing(Spool())), delete_new=delete_new)
+        spool = stack.enter_context(contextlib.closing(Spool()))
+        plan, rev = _plan(client, file, target, spool, delete_new=delete_new, force=force)
 
         def batches() -> Iterator[list[Change]]:
             return split(encrypted(plan.writes, view.keyring), max_ops=max_txn_ops, max_bytes=max_txn_bytes)
@@ -156,7 +157,7 @@ def revert(
 
 
 def _plan(
-    client: Client, file: Snapshot | None, target: Deletion, spool: Spool, *, delete_new: bool
+    client: Client, file: Snapshot | None, target: Deletion, spool: Spool, *, delete_new: bool, force: bool
 ) -> tuple[Plan, int]:
     """Compare the keys of the file, or of the cluster's history, with the current ones. Also return their revision."""
     view, selection = session().view, target.selection
@@ -165,7 +166,7 @@ def _plan(
         with progress_bars(transient=True) as bars:
             past = past or stack.enter_context(sources.from_cluster(client, selection, target.revision, bars))
             present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
-        changes = target.missing(pairs(past, present), view)
+        changes = target.missing(pairs(past, present), view, force=force)
         return make_plan(changes, spool, view.keyring, delete_new=delete_new), past.revision
 
 

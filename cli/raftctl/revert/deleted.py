@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from raftctl.changes import Changes
-from raftctl.failure import Failure
+from raftctl.failure import Failure, warn
 from raftctl.golang import name
 from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.objects import Json, outline
@@ -22,7 +22,6 @@ from raftkv.client import Client
 from raftkv.pb.kv_pb2 import Event, KeyValue
 
 _OLDER_SOURCE = "use --from with an archive or an older snapshot"
-_WITHOUT_KEY = "give an --encryption-config with its key. Otherwise, as with KMS, replace --deleted with"
 OTHER_KEYS = (
     "For other keys, such as the objects of a deleted definition, replace --deleted with --rev and a revision before "
     "the first deletion in `raftctl history PREFIX --prefix --summary`"
@@ -38,17 +37,18 @@ class Deletion(NamedTuple):
     namespace: bytes = b""
     """Key of the Namespace, if its objects come back."""
 
-    def missing(self, changes: Iterable[Change], view: View) -> Iterator[Change]:
+    def missing(self, changes: Iterable[Change], view: View, *, force: bool) -> Iterator[Change]:
         """Keep the changes that undo the deletion. Print those keys of a namespace that were already being deleted.
 
         Raises:
-            Failure: the encryption of such a key hides whether it was.
+            Failure: the encryption of such a key hides whether it was, and `force` is not set.
         """
         for change in changes:
             if not self.namespace:
                 yield change
             elif change.past is not None and change.present is None and self._contains(change.past, view):
-                _refuse_hidden(change.past, view, f"--rev {self.revision}" if self.revision else "", self.namespace)
+                instead = _objects(self.namespace) + (f" --rev {self.revision}" if self.revision else "")
+                _refuse_hidden(change.past, view, instead, force=force)
                 if _is_terminating(change.past, view):
                     write_line(f"skipped {name(change.key)}: its deletion had begun before that of the namespace")
                 else:
@@ -60,7 +60,7 @@ class Deletion(NamedTuple):
         return kv.key == self.namespace or (place.root + b"namespaces", place.namespace) == (folder, namespace)
 
 
-def find_key(client: Client, changes: Changes, selection: Selection, view: View) -> Deletion | None:
+def find_key(client: Client, changes: Changes, selection: Selection, view: View, *, force: bool) -> Deletion | None:
     """Return the deletion of one key, or None if it exists and is not being deleted.
 
     Args:
@@ -68,6 +68,7 @@ def find_key(client: Client, changes: Changes, selection: Selection, view: View)
         changes: the history to search.
         selection: the keys on the command line.
         view: decrypts the values.
+        force: only warn if a value cannot be decrypted.
 
     Raises:
         Failure: no version from before the deletion is retained, or the values cannot be decrypted.
@@ -75,19 +76,20 @@ def find_key(client: Client, changes: Changes, selection: Selection, view: View)
     key = name(selection.key)
     if (item := client.get(selection.key)) is not None:
         if label(view.plain(present := key_value(item)).value):
-            raise Failure(f"{key} exists, but its encryption hides whether it is being deleted: {_WITHOUT_KEY} --rev")
-        if not _is_terminating(present, view):
+            _refuse(f"{key} exists, but its encryption hides whether it is being deleted", "--rev", force=force)
+        elif not _is_terminating(present, view):
             return None
     if (found := _before_deletion(changes.history(selection.key), view)) is None:
         word, marks = shlex.quote(key), "'^  deletion(Timestamp|GracePeriodSeconds):'"
         edit = f", or run `raftctl get {word} -w yaml | grep -vE {marks} | raftctl put {word} -f -`" if item else ""
         raise Failure(f"no version of {key} from before a deletion is retained: {_OLDER_SOURCE}{edit}")
     kv, revision = found
-    _refuse_hidden(kv, view, f"--rev {revision or kv.mod_revision} if it had no finalizer")
+    earlier = f"If it had a finalizer, choose an earlier revision from `raftctl history {key}`"
+    _refuse_hidden(kv, view, f"--rev {revision or kv.mod_revision}. {earlier}", force=force)
     return Deletion(selection, revision)
 
 
-def find_namespace(client: Client, changes: Changes, selection: Selection, view: View) -> Deletion:
+def find_namespace(client: Client, changes: Changes, selection: Selection, view: View, *, force: bool) -> Deletion:
     """Return the deletion of the one Namespace that the globs select.
 
     It may exist again, because an earlier run was interrupted or someone has created it anew.
@@ -97,6 +99,7 @@ def find_namespace(client: Client, changes: Changes, selection: Selection, view:
         changes: the history to search.
         selection: the keys on the command line.
         view: decrypts the values.
+        force: only warn if a value cannot be decrypted.
 
     Raises:
         Failure: they select no deleted Namespace whose history is retained, or several, or it cannot be decrypted.
@@ -122,7 +125,8 @@ def find_namespace(client: Client, changes: Changes, selection: Selection, view:
             f"still terminating, wait until it is gone. If its history is compacted, {_OLDER_SOURCE}. {OTHER_KEYS}"
         )
     ((key, (kv, revision)),) = deleted.items()
-    _refuse_hidden(kv, view, f"--rev N, just before the deletion began in `raftctl history {name(key)}`", key)
+    instead = f"{_objects(key)} --rev N. Find the last revision before the deletion in `raftctl history {name(key)}`"
+    _refuse_hidden(kv, view, instead, force=force)
     # Only globs that do not select the Namespace narrow its objects down.
     is_narrowed = not all(fnmatchcase(key, glob) for glob in selection.globs)
     return Deletion(selection if is_narrowed else selection._replace(globs=()), revision, key)
@@ -138,12 +142,23 @@ def _before_deletion(events: Iterable[Event], view: View) -> tuple[KeyValue, int
     return None
 
 
-def _refuse_hidden(kv: KeyValue, view: View, instead: str, namespace: bytes = b"") -> None:
-    # The first version cannot be marked, because the API server creates no terminating object.
-    if kv.version > 1 and label(view.plain(kv).value):
+def _objects(namespace: bytes) -> str:
+    place = locate(namespace)
+    return f"--match '{name(place.root)}*/{name(place.name)}/*'"
+
+
+def _refuse_hidden(kv: KeyValue, view: View, instead: str, *, force: bool) -> None:
+    if used := label(view.plain(kv).value):
         problem = f"the encryption of {name(kv.key)} hides whether its deletion had begun at revision {kv.mod_revision}"
-        objects = f"--match '*/{name(locate(namespace).name)}/*' " if namespace else ""
-        raise Failure(f"{problem}: {_WITHOUT_KEY} {objects}{instead}".rstrip())
+        # No file helps with KMS, and a first version has the mark only if an import or a forced revert wrote it.
+        _refuse(problem, instead, force=force or (used.startswith("kms ") and kv.version == 1))
+
+
+def _refuse(problem: str, instead: str, *, force: bool) -> None:
+    if not force:
+        remedy = "give an --encryption-config with its key. If the cluster uses KMS, replace --deleted with"
+        raise Failure(f"{problem}: {remedy} {instead}")
+    warn(problem)
 
 
 def _is_terminating(kv: KeyValue, view: View) -> bool:

@@ -454,7 +454,9 @@ def test_the_deletion_of_an_encrypted_object_is_not_guessed(store: Store) -> Non
     assert "hides whether it is being deleted" in store.refusal(f"revert {LOGIN} --deleted -y")
     store.client.delete(LOGIN)
     assert "hides whether its deletion had begun" in store.refusal(f"revert {LOGIN} --deleted -y")
+    store.output(f"revert {LOGIN} --deleted --dry-run --force")
     store.output(f"revert {LOGIN} --deleted -y {store.config(provider('aescbc', 'k'))}")
+    assert "Nothing to revert" in store.output(f"revert {LOGIN} --deleted -y --force")
 
 
 def test_a_secret_stays_encrypted_in_another_folder(store: Store) -> None:
@@ -478,13 +480,11 @@ def test_a_secret_with_a_retired_key_is_encrypted_anew(store: Store) -> None:
     old, new, revert = provider("aesgcm", "old"), provider("aescbc", "new"), f"revert {LOGIN} --rev {then} -y"
     same_name = {"aescbc": {"keys": [{"name": "new", "secret": secret("wrong")}]}}
     for flags, reason in {
-        "": "encrypted with aesgcm v1 old, but the stored values of its resource use aescbc v1 new",
+        "": "encrypted with aesgcm v1 old, but no current value",
         store.config(new): "cannot decrypt it",
-        store.config(old, new): "decrypts no stored value of its resource, which use aescbc v1 new",
-        store.config(same_name, old): "decrypts no stored value",
-        store.config(
-            {"kms": {"name": "vault", "apiVersion": "v2"}}, old
-        ): "its resource is encrypted with kms v2 vault",
+        store.config(old, new): "encrypted with aesgcm v1 old, but no current value",
+        store.config(same_name, old): "encrypted with aescbc v1 new, but no current value",
+        store.config(KMS, old): "encrypted with aesgcm v1 old, but no current value",
         store.config(new, old, resource="configmaps"): "does not list aesgcm v1 old for its resource",
     }.items():
         assert reason in store.refusal(f"{revert} {flags}")
@@ -511,7 +511,10 @@ def test_plain_text_replaces_an_encrypted_value_only_for_identity(store: Store) 
     store.output(f"import --overwrite {store.config(cipher)}", export)
     assert label(store.value(LOGIN)) == "aescbc v1 k"
     store.put_secret(LOGIN, "aescbc", "k", a="2")
-    store.output(f"revert {LOGIN} --rev {then} -y {store.config(provider('identity'), cipher)}")
+    revert = f"revert {LOGIN} --rev {then} -y {store.config(provider('identity'), cipher)}"
+    assert "it is not encrypted, but" in store.refusal(revert)
+    store.put("/registry/secrets/shop/other", stored("Secret", "shop/other"))
+    store.output(revert)
     assert store.value(LOGIN) == plain
 
 
@@ -581,20 +584,21 @@ def test_a_kms_value_comes_back_only_while_its_key_is_in_use(store: Store) -> No
     config, revert = store.config(KMS, provider("identity"), resource="*.*"), f"revert {LOGIN} --deleted -y"
     store.put(MAP + "a", kms("two"))
     for flags in ("", config):
-        assert "kms v2 vault one, and no stored value shows" in store.refusal(f"{revert} {flags}")
+        assert "kms v2 vault one, but no current value" in store.refusal(f"{revert} {flags}")
     store.output(f"{revert} --force")
     assert store.codes(config) == {"object-kms-keys": [MAP + "a", LOGIN]}
     store.client.delete(LOGIN)
     store.put(MAP + "a", kms("one"))
     assert "cannot decrypt it" in store.refusal(f"{revert} {store.config(provider('identity'))}")
-    store.output(f"{revert} {config}")
+    done = store.run(f"{revert} {config}")
+    assert (done.status, f"Warning: the encryption of {LOGIN} hides" in done.stderr) == (0, True)
     assert (store.value(LOGIN), store.codes(config)) == (kms("one"), {})
 
     # KMS v1 stores no ID.
     for key in (MAP + "a", LOGIN):
         then = store.put(key, b"k8s:enc:kms:v1:vault:x")
     store.client.delete(LOGIN)
-    assert "no stored value shows" in store.refusal(f"revert {LOGIN} --rev {then} -y")
+    assert "no current value" in store.refusal(f"revert {LOGIN} --rev {then} -y")
 
 
 @ONLY_RAFTKV
@@ -610,8 +614,10 @@ def test_the_deletion_of_an_encrypted_namespace_is_not_guessed(store: Store, hid
     revert = f"revert /registry/ --prefix --match {SHOP} -y"
     refusal = store.refusal(f"{revert} --deleted")
     assert f"the encryption of {hidden} hides" in refusal
-    assert f"replace --deleted with --match '*/shop/*' --rev {'N' if hidden == SHOP else then}" in refusal
-    revert += f" --match */shop/* --rev {then}"
+    assert f"replace --deleted with --match '/registry/*/shop/*' --rev {'N' if hidden == SHOP else then}" in refusal
+    revert += f" --match /registry/*/shop/* --rev {then}"
+    forced = store.run(f"revert /registry/ --prefix --match {SHOP} --deleted --dry-run --force")
+    assert (forced.status, f"Warning: the encryption of {hidden} hides" in forced.stderr) == (0, True)
     assert "does not list identity" in store.refusal(f"{revert} {store.config(KMS, resource='*.*')}")
     assert "Reverted 3 keys" in store.output(f"{revert} {store.config(KMS, provider('identity'), resource='*.*')}")
 
@@ -634,12 +640,49 @@ def test_a_value_that_a_rotation_left_behind_is_not_unchanged(store: Store, comm
 
 @ONLY_RAFTKV
 def test_revert_needs_the_file_if_no_value_has_the_same_key(store: Store) -> None:
-    store.put_secret(LOGIN, "aescbc", "k")
+    then = store.put_secret(LOGIN, "aescbc", "k")
     store.client.delete(LOGIN)
-    assert "which no stored value uses" in store.refusal(f"revert {LOGIN} --deleted -y")
+    assert "no current value" in store.refusal(f"revert {LOGIN} --rev {then} -y")
+    # Even a first version can be terminating, after an import.
+    assert "hides whether its deletion had begun" in store.refusal(f"revert {LOGIN} --deleted -y")
     file = Path(store.config(provider("aescbc", "k")).split()[1])
     file.write_text(file.read_text().replace("EncryptionConfiguration", "EncryptionConfig"))
     store.output(f"revert {LOGIN} --deleted -y --encryption-config {file}")
+
+
+@ONLY_RAFTKV
+def test_neither_a_stale_file_nor_a_missing_one_proves_a_key(store: Store) -> None:
+    old = store.config(provider("aescbc", "old"), provider("identity"), resource="*.*")
+    plain = store.put(LOGIN, stored("Secret", "shop/login"))
+    assert "no current value" in store.refusal(f"revert /registry/ --prefix --rev {plain} -y {old}")
+    assert "no current value" in store.refusal(f"put -f - {old}", store.output(f"get {LOGIN} -w yaml").encode())
+    then = store.put_secret(LOGIN, "aescbc", "old")
+    export = store.output(f"export {LOGIN}").encode()
+    store.client.delete(LOGIN)
+    store.put(MAP + "a", b"k8s:enc:aescbc:v1:new:x")
+    for line in (f"revert {LOGIN} --rev {then} -y {old}", f"import {old}", "import"):
+        assert "aescbc v1 old, but no current value" in store.refusal(line, export)
+    assert "it is not encrypted, but" in store.refusal(f"revert {LOGIN} --rev {plain} -y")
+
+
+@ONLY_RAFTKV
+@pytest.mark.parametrize("needed", [SHOP, DEFINITION])
+def test_an_unreadable_dependency_needs_the_file_or_gets_a_warning_with_kms(store: Store, needed: str) -> None:
+    revert = f"revert {WIDGET} --rev {store.put(WIDGET, widget())} -y"
+    store.put(WIDGET, widget(labels={"a": "b"}))
+    reason = f"{needed}: the check of other objects needs its contents"
+    store.put(needed, b"k8s:enc:aescbc:v1:k:x")
+    assert (reason in store.refusal(revert), store.codes()) == (True, {})
+    store.put(needed, kms("one"))
+    done = store.run(revert)
+    assert (done.status, f"Warning: {reason}" in done.stderr) == (0, True)
+
+
+@ONLY_RAFTKV
+def test_a_manifest_warns_of_text_that_is_not_utf8(store: Store) -> None:
+    for name, text in (("invalid", b"\xe9"), ("valid", "\ufffd".encode())):
+        store.put(MAP + name, stored("ConfigMap", f"shop/{name}", body={"data": {"a": "?"}}).replace(b"?", text))
+    assert re.findall(r"(\w+): text that is not", store.run(f"get {MAP} --prefix -w manifest").stderr) == ["invalid"]
 
 
 @ONLY_RAFTKV
@@ -672,7 +715,7 @@ def test_manifests_keep_tenants_apart(store: Store) -> None:
     shop, stage, _, volume, _ = yaml.safe_load_all(everything.stdout)
     assert (shop["metadata"]["namespace"], stage["metadata"]["namespace"]) == ("shop", "stage")
     assert volume["spec"] == {"claimRef": claim}
-    assert re.findall(r"no longer serve (\S+):", everything.stderr) == ["policy/v1beta1"]
+    assert re.findall(r"may not serve (\S+):", everything.stderr) == ["policy/v1beta1"]
     get = "get /registry/ --prefix --match */shop/*"
     for flags in ("", f"--from {file}"):
         printed = yaml.safe_load_all(store.output(f"{get} -w manifest {flags}"))

@@ -127,6 +127,15 @@ def test_text_that_is_not_utf8_is_shown_but_never_changed_silently(form: str) ->
         encode(decode(value), value)
     assert decode(encode(shown, value)) == shown
 
+    # A real U+FFFD neither hides invalid text, nor counts as such.
+    shown["metadata"]["annotations"] = {"a": "\ufffd", "b": "cut?"}
+    valid = encode(shown, template)
+    shown["metadata"]["annotations"] = {"a": "z", "b": "cut\ufffd"}
+    with pytest.raises(ValueError, match="not UTF-8"):
+        encode(shown, valid.replace(b"cut?", b"cut\xe9"))
+    shown["metadata"]["annotations"]["a"] = "\ufffd"
+    assert decode(encode(shown, valid)) == shown
+
 
 CHECKSUM, LENGTH = "a compressed value with a wrong checksum", "a compressed value with an invalid length"
 INVALID: dict[str, tuple[bytes, str]] = {
