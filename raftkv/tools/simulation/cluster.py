@@ -364,7 +364,7 @@ class SimulatedCluster:
         self.kill(number, power=False)
 
     def has_lost_a_known_peers_file(self) -> bool:
-        """Return whether a fault has ever damaged, or kept a start from reading, the file `known-peers` of a machine."""
+        """Return whether a fault has ever made the file `known-peers` of a machine unreadable."""
         return any(one.names_damage(f"{one.data_dir.path}/{known_peers.FILE} ") for one in self.machines)
 
     def _allows_another_repair(self, machine: Machine, error: BaseException | None) -> bool:
