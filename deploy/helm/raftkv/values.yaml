@@ -21,6 +21,7 @@ clusterDomain: cluster.local
 # The volume of each member. To change it later, see "Grow the volumes" in the guide.
 storage:
   # Four times the quota, plus 1 GiB: a member receives a store beside its old one, and each may be twice the quota.
+  # Long keys with short values need more; see docs/guides/sizing.md.
   size: 9Gi
   # Default: the default class of the Kubernetes cluster.
   className: ""

@@ -41,7 +41,7 @@ class Status:
     """The commit index."""
     raft_applied_index: int
     db_size: int
-    """Size of the store on disk in bytes, including space that defragmentation would free."""
+    """Size of the store in bytes, including space that defragmentation would free."""
     db_size_in_use: int
     db_size_quota: int
     version: str

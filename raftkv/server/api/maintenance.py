@@ -64,7 +64,7 @@ class MaintenanceService:
         backend = replica.state.store.backend
         response = rpc_pb2.StatusResponse(
             version=ETCD_API_VERSION,
-            dbSize=backend.size_bytes,
+            dbSize=backend.size_in_use_bytes + backend.dead_bytes,
             leader=status.leader,
             raftIndex=status.commit_index,
             raftTerm=status.term,

@@ -314,14 +314,19 @@ class Backend(Tables):
 
     @property
     def size_in_use_bytes(self) -> int:
-        """Size of the tables and of all records that compaction has not removed, whether or not they are flushed."""
-        return self.history.live_bytes + self._tables_bytes
+        """What the quota counts: the tables and all records that compaction has not removed, flushed or not."""
+        return self.history.quota_bytes + self._tables_bytes
+
+    @property
+    def dead_bytes(self) -> int:
+        """Size of the dead records and outdated changes, which a defragmentation would free."""
+        records_bytes = sum(segment.dead_bytes for segment in self.history.segments)
+        return records_bytes + self.deltas.dead_bytes(self._encoded_tables_bytes())
 
     @property
     def size_bytes(self) -> int:
-        """`size_in_use_bytes` plus the dead records and outdated changes: about the files' size after a flush."""
-        dead_bytes = sum(segment.dead_bytes for segment in self.history.segments)
-        return self.size_in_use_bytes + dead_bytes + self.deltas.dead_bytes(self._encoded_tables_bytes())
+        """Estimated size of the files after a flush. Unlike the quota, it includes the keys of their indexes."""
+        return self.history.live_bytes + self._tables_bytes + self.dead_bytes
 
     def _encoded_tables_bytes(self) -> int:
         return self._tables_bytes + ITEM_BYTES * sum(map(len, self._tables.values()))

@@ -14,7 +14,7 @@ from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.compression import LOADED_SHARE, Compressor
 from raftkv.store.engine.files import StoreDamaged
-from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, RECORD_BYTES, Segment, inverted
+from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, QUOTA_RECORD_BYTES, RECORD_BYTES, Segment, inverted
 
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
@@ -85,6 +85,8 @@ class RecordHistory:
         """Number of the first record that compaction has not visited."""
         self.live_bytes = 0
         """Size of all records that are not dead."""
+        self.quota_bytes = 0
+        """What the quota counts for them. It leaves out the second copy of each key, which is in the index."""
         self.pending_bytes = 0
         """Size of the records that were appended since the last flush began."""
         compressor = Compressor(self.segments, self._alive)
@@ -101,6 +103,7 @@ class RecordHistory:
         self.segments.append(segment)
         self._firsts.append(segment.first)
         self.live_bytes += segment.live_bytes
+        self.quota_bytes += segment.quota_bytes()
 
     def _begin_segment(self) -> None:
         self._columns: dict[str, array[int]] = {name: array("q") for name in COLUMNS}
@@ -283,6 +286,7 @@ class RecordHistory:
         columns["size"].append(len(value))
         columns["checksum"].append(checksum)
         last.dead.append(0)
+        self.quota_bytes += len(value) + QUOTA_RECORD_BYTES
         self._appended(1, len(key) + len(value) + RECORD_BYTES)
 
     def _skip(self, number: int, checksum: int) -> int:
@@ -328,6 +332,7 @@ class RecordHistory:
         columns["checksum"].extend(map(crc32c, keys))
         last.dead += bytes(count)
         last.deleted_key_bytes += keys_bytes + KEY_BYTES * count
+        self.quota_bytes += keys_bytes + QUOTA_RECORD_BYTES * count
         self._appended(count, keys_bytes + RECORD_BYTES * count)
         if last.deleted_key_bytes >= DELETED_KEYS_BYTES:
             self.seal()
@@ -367,6 +372,7 @@ class RecordHistory:
         if row < 0:
             return False
         self.live_bytes -= segment.discard(row)
+        self.quota_bytes -= (segment.size[row] or len(segment.keys[row])) + QUOTA_RECORD_BYTES
         return True
 
     def replace(self, sources: Sequence[tuple[Segment, bytes]], written: Segment | None) -> None:

@@ -29,6 +29,9 @@ COLUMNS: Final = (
 )  # fmt: skip
 RECORD_BYTES: Final = 40
 """Bytes accounted for each record in addition to its key and value: about the size of its columns."""
+QUOTA_RECORD_BYTES: Final = 28
+"""Bytes that the quota counts for each record in addition to its value, or to the key of a deletion. A value contains
+its key, and up to 5 bytes of framing. etcd needs at least 33 bytes besides an unframed value, so it never fits more."""
 KEY_BYTES: Final = 60
 """Memory of a key besides its bytes: its object, and its entry in the key index."""
 
@@ -179,6 +182,14 @@ class Segment:
     def live_bytes(self) -> int:
         """Size of the records that are not dead."""
         return self.stored_bytes - self.dead_bytes
+
+    def quota_bytes(self) -> int:
+        """Return what the quota counts for the records that are not dead."""
+        alive = self.alive()
+        size_bytes: int = sum(compress(self.size, alive)) + QUOTA_RECORD_BYTES * alive.count(1)
+        if 0 in self.size:
+            size_bytes += sum(map(len, compress(compress(self.keys, alive), map(not_, compress(self.size, alive)))))
+        return size_bytes
 
     def row(self, number: int) -> int:
         """Return the row of a record, or -1 if it is not here. `number` must be at least `first`."""

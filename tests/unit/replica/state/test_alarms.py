@@ -130,7 +130,7 @@ class Member:
     def __init__(self, max_bytes: int = 1000, used_bytes: int = 0, free_bytes: int = 1 << 40) -> None:
         self.state = new_state(Store(Backend()))
         self.store = Store(Backend())
-        self.store.history.live_bytes = used_bytes
+        self.store.history.quota_bytes = used_bytes
         self.volume = FixedVolume(free_bytes)
         self.thread = Thread()
         self.proposed: list[int] = []
@@ -199,7 +199,7 @@ async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
     member = Member(used_bytes=1000)
     member.quota.raise_alarm()
     for used_bytes, alarmed in ((900, True), (899, False), (999, False)):
-        member.store.history.live_bytes = used_bytes
+        member.store.history.quota_bytes = used_bytes
         assert await member.alarmed() == alarmed
     assert member.proposed == [ACTIVATE, DEACTIVATE]
 

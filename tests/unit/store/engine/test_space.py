@@ -195,3 +195,24 @@ def test_a_removed_file_is_closed_after_its_last_reader(
             assert removed_but_open() <= unrelated
         finally:
             gc.enable()
+
+
+@pytest.mark.parametrize("key_bytes", [20, 500])
+def test_the_quota_counts_each_key_once_and_the_same_after_a_restart(key_bytes: int) -> None:
+    disk = FaultyDisk()
+    store = new_store(disk)
+    keys = [bytes([number]) * key_bytes for number in range(1, 11)]
+
+    def counted_bytes() -> int:
+        store.flush()
+        assert open_store(disk).backend.size_in_use_bytes == store.backend.size_in_use_bytes
+        return store.history.quota_bytes
+
+    for key in keys * 10:
+        apply_put(store, pb.PutRequest(key=key))
+    assert 100 * key_bytes < counted_bytes() < 100 * (key_bytes + 45)
+    apply_delete(store, EVERYTHING)
+    assert 110 * key_bytes < counted_bytes() < 110 * (key_bytes + 45)
+    apply_put(store, pb.PutRequest(key=b"last"))
+    compact(store, store.revision)
+    assert counted_bytes() < 50
