@@ -157,6 +157,7 @@ class RaftNode:
         self._handed_state = self._hard_state()
         """Hard state of the latest Ready that contained one."""
         self._handed_leader: NodeId = NOBODY
+        self._wanted_commit = 0
         self._out = Outbox()
         self._snapshot: SnapshotMetadata | None = None
         """An accepted snapshot for the next Ready."""
@@ -384,16 +385,25 @@ class RaftNode:
             or self._has_new_state()
         )
 
+    def persist_commit(self, index: int) -> None:
+        """Let the next Ready persist the commit index, unless one of at least the committed `index` has been persisted.
+
+        Raft does not need this. It lets a member that restarts without a quorum apply those entries, and a sole voter
+        can do so anyway.
+        """
+        if self.conf_state.voters != (self.id,):
+            self._wanted_commit = index
+
     def _has_new_state(self) -> bool:
         """Whether the hard state must be persisted even without new entries.
 
         That is the case for a new term or vote, the end of a recovery, and a commit index that the leader needs to be
-        durable (`Leader._maybe_commit`).
+        durable (`Leader._maybe_commit`) or that `persist_commit` has asked for.
         """
         log, handed = self.log, self._handed_state
         awaited = log.decided != log.commit and log.decided != handed.commit
         voted = self.term != handed.term or self.voted_for != handed.voted_for
-        return awaited or voted or self.recovering != handed.recovering
+        return awaited or voted or self.recovering != handed.recovering or handed.commit < self._wanted_commit
 
     def _hard_state(self) -> HardState:
         return HardState(

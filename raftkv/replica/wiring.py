@@ -553,6 +553,8 @@ def _build_persistence(
         fail_stop=runtime.fail_stop,
         disk=runtime.disk,
         max_bytes=environment.memory.limits.window_bytes,
+        is_awaited=lambda index: retention.is_due(index, disk_full=space.is_full),
+        persist_commit=node.persist_commit,
     )
     reclaimer = Reclaimer(
         state.store,

@@ -108,12 +108,17 @@ def test_a_lone_request_adds_exactly_its_cost(
 
 
 @pytest.mark.parametrize(
-    ("send", "cost"),
-    [pytest.param(idle, Counter(sync=3), id="idle"), pytest.param(write, WRITE + Counter(sync=12), id="write")],
+    ("send", "defer_seconds", "cost"),
+    [
+        pytest.param(idle, 20.0, Counter(), id="idle"),
+        pytest.param(write, 20.0, WRITE, id="deferred-write"),
+        pytest.param(write, 0.0, WRITE + Counter(sync=12), id="write"),
+    ],
 )
 def test_the_periodic_flush_adds_exactly_its_cost(
-    send: Request, cost: Counter[str], monkeypatch: pytest.MonkeyPatch
+    send: Request, defer_seconds: float, cost: Counter[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Three seconds contain one flush on each member. Without changes, it only probes the disk."""
+    """Three seconds contain one flush on each member. It writes nothing without changes, or while it defers them."""
+    monkeypatch.setattr("raftkv.replica.persistence.flush.DEFER_SECONDS", defer_seconds)
     expected = IDLE_SECOND + IDLE_SECOND + IDLE_SECOND + Counter({"handoff to flush": 3}) + cost
     assert count(send, monkeypatch, at_leader=True, seconds=3) == expected

@@ -194,6 +194,21 @@ def test_proposals_still_share_entries_if_all_disks_are_slow(start: Start) -> No
 
 
 @pytest.mark.slow
+def test_an_idle_leader_notices_its_stall_at_the_next_write(start: Start) -> None:
+    stage = start()
+    # The expiry of the lease is a write.
+    stage.run_for(15.0)
+    stage.stall(stage.first, 30.0)
+    stage.run_for(4.0)
+    assert (stage.elections(), stage.replica(stage.first).components.disk.problem) == (0, "")
+    writers = stage.writers(stage.others)
+    stage.run_for(TRANSFER_SECONDS)
+    assert stage.leader().number != stage.first
+    stage.run_for(5.0)
+    assert max(probe.stop() for probe in writers) < TRANSFER_SECONDS
+
+
+@pytest.mark.slow
 def test_a_single_write_does_not_end_the_renewals_of_an_idle_cluster(start: Start) -> None:
     """The write is the leader's own: the expiry of another lease."""
     stage = start()

@@ -34,6 +34,8 @@ class LogRetention:
         self._node = node
         self._snapshot_count = snapshot_count
         self._catch_up_entries = catch_up_entries
+        self._allowance = memory.allowance()
+        """Bytes that the log may take, as of the last call of `point`."""
         self._grown_bytes = 0
         self._latest_index = 0
         """Index of the latest point. The node learns of it only when it is durable."""
@@ -43,6 +45,13 @@ class LogRetention:
         self._grown_bytes += size_bytes
         self._memory.resize(self._memory.size_bytes + size_bytes)
 
+    def is_due(self, durable_index: int, *, disk_full: bool) -> bool:
+        """Return whether the log is long enough for `point` to compact it."""
+        entries, allowance = durable_index - self._node.log.snapshot_index, self._allowance
+        most = self._catch_up_entries + (1 if disk_full else self._snapshot_count)
+        is_large = self._grown_bytes >= min(LOG_BYTES, allowance // 4) or self._memory.size_bytes >= allowance // 2
+        return entries > 0 and (entries >= most or is_large)
+
     def point(self, durable_index: int, *, disk_full: bool, sending: bool) -> SnapshotMetadata | None:
         """Return the point to compact to, given that the store is durable up to `durable_index`; None: not yet.
 
@@ -51,12 +60,9 @@ class LogRetention:
         `HELD_BYTES`.
         """
         node = self._node
-        entries = durable_index - node.log.snapshot_index
-        allowance = self._memory.allowance()
-        quarter = allowance // 4
-        few = entries < self._snapshot_count + self._catch_up_entries and self._grown_bytes < min(LOG_BYTES, quarter)
-        few = few and self._memory.size_bytes < allowance // 2
-        if entries <= 0 or (few and not (disk_full and entries > self._catch_up_entries)):
+        self._allowance = self._memory.allowance()
+        quarter = self._allowance // 4
+        if not self.is_due(durable_index, disk_full=disk_full):
             return None
         if sending and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
             return None

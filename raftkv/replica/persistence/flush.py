@@ -5,12 +5,16 @@ writes it only when they are. Snapshots, base backups, rewrites and the compacti
 
 The disk may be full. A failed flush is then repeated: the log still has the entries, and keeps them until the store has
 them durably.
+
+A flush writes several pages and syncs four times, however little has changed. Small changes are therefore deferred:
+their flushes are empty, and do only the periodic work that needs no write.
 """
 
 import asyncio
 import contextlib
 import errno
 import logging
+import math
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -27,6 +31,11 @@ FLUSH_BYTES = 8 << 20
 """Size of unflushed records above which a flush is due."""
 FLUSH_SECONDS = 2.0
 """Time from the start of one flush until the next is due."""
+DEFER_SECONDS = 20.0
+"""Time after a flush has written something, during which small changes are deferred."""
+DEFER_BYTES = 1 << 20
+DEFER_ENTRIES = 1000
+"""Size of unflushed records, and number of unflushed entries, below which changes are small. A restart applies them."""
 FULL_SECONDS = 0.5
 """Pause before a flush is repeated on a full disk."""
 MAX_PENDING_BYTES = 64 << 20
@@ -53,6 +62,8 @@ class Flusher:
         fail_stop: FailStop,
         disk: DiskMonitor,
         max_bytes: int,
+        is_awaited: Callable[[int], bool] = lambda _: False,
+        persist_commit: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Create an idle flusher.
 
@@ -65,7 +76,11 @@ class Flusher:
             fail_stop: shows whether the member has stopped.
             disk: times each flush, to detect a stalled disk.
             max_bytes: the memory for records that wait for a flush. Those of the flush in progress are additional.
+            is_awaited: returns whether the log would be compacted after a flush at an index.
+            persist_commit: makes the log record that an index is committed, which a flush would otherwise show.
         """
+        self._is_awaited = is_awaited
+        self._persist_commit = persist_commit
         self._max_bytes = max_bytes
         self._state = state
         self._when_durable = when_durable
@@ -85,12 +100,24 @@ class Flusher:
         self._waiters: list[asyncio.Future[None]] = []
         self._after_write: list[Callable[[], None]] = []
         self._began_at = self._loop.time()
+        self._defers_until = -math.inf
+        self._flushed_index = self._deferred_index = 0
+        """The applied index at the last flush that was not deferred, and at the last one that was."""
 
     def tick(self) -> None:
         """Start the next flush when it is due."""
-        pending = self._state.store.backend.pending_bytes
-        if not self._postponed and (pending > FLUSH_BYTES or self._loop.time() - self._began_at > FLUSH_SECONDS):
+        backend, index, now = self._state.store.backend, self._state.index, self._loop.time()
+        if self._postponed or (backend.pending_bytes <= FLUSH_BYTES and now - self._began_at <= FLUSH_SECONDS):
+            return
+        is_small = backend.pending_bytes < min(DEFER_BYTES, FLUSH_BYTES) and index - self._flushed_index < DEFER_ENTRIES
+        if self.busy or now >= self._defers_until or not is_small or backend.has_upkeep or self._is_awaited(index):
             self.begin()
+            return
+        # Ask for the previous index, which costs no sync if a later entry has recorded it meanwhile.
+        self._persist_commit(self._deferred_index)
+        self.busy = self._writing = True
+        self._began_at, self._deferred_index = now, index
+        self._attempt(self._flushed_index, backend, backend.empty_flush())
 
     @contextlib.contextmanager
     def postponed(self) -> Iterator[None]:
@@ -119,6 +146,8 @@ class Flusher:
 
     def begin(self) -> None:
         """Start a flush after the entry that is being applied, unless one is in progress."""
+        # Otherwise a tick could start an empty flush, which `flushed` would take for its own.
+        self._defers_until = -math.inf
         if not self.busy:
             self.busy = True
             self._state.between_entries(self._write)
@@ -127,6 +156,9 @@ class Flusher:
         self._began_at = self._loop.time()
         self._writing = True
         applied, backend, flush = self._state.snapshot()
+        self._flushed_index = applied
+        if flush.size_bytes:
+            self._defers_until = self._began_at + DEFER_SECONDS
         self._when_durable(applied, partial(self._attempt, applied, backend, flush))
 
     def _attempt(self, applied: int, backend: Backend, flush: Flush) -> None:

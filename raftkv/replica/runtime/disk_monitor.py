@@ -1,8 +1,8 @@
 """Detection of a stalled disk: how long the writes of the log and of the store take.
 
 Time is counted in ticks, not read from a clock. A suspended process or a busy event loop also delays the end of a
-write, but it stops the ticks as well, and so is not taken for a stalled disk. An idle member notices a stall
-through its regular flush of the store.
+write, but it stops the ticks as well, and so is not taken for a stalled disk. An idle member writes nothing, so it
+notices a stall only at its next write.
 """
 
 import logging

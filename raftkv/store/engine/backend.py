@@ -122,8 +122,9 @@ class Flush:
         """The deltas of the previous manifest, until `write` has prepared those of the new one."""
         self.kept_deltas = len(deltas.parts)
         """Maximum number of delta files that stay."""
-        self.verifies_deltas = False
-        """Whether the delta files are read, and replaced if they are damaged."""
+        self.verifies = False
+        """Whether the manifest and its delta files are read, and replaced if they are damaged."""
+        self.has_changes = True
         self.segments: Sequence[Segment] = ()
         """The segments that are already on disk."""
         self.pending: list[Rewrite] = []
@@ -146,19 +147,32 @@ class Flush:
             OSError: the disk fails. If it is full (ENOSPC), `write` can be called again.
         """
         files = self._files
-        inject("store-flush")
         files.close_unused()
         if self._manifest is None:
-            files.probe()
             return
+        inject("store-flush")
         # An attempt that has failed after its rename may have made the new delta file part of the store already.
         if not self._encoded:
+            if self.verifies and self._verify() and not self.has_changes:
+                self.committed = self._previous
+                return
             self._prepare(self._manifest)
         files.commit(self._encoded)
         self.committed = self._encoded
         failpoint("manifest-committed")
         for path in self.obsolete:
             files.remove(path)
+
+    def _verify(self) -> bool:
+        """Return whether the previous manifest and its delta files are intact. Damaged delta files are not kept."""
+        files = self._files
+        self.kept_deltas = min(self.kept_deltas, self.deltas.first_damaged(files))
+        try:
+            return (
+                self.kept_deltas == len(self.deltas.parts) and files.disk.read(files.path(MANIFEST)) == self._previous
+            )
+        except OSError:
+            return False
 
     def _prepare(self, begun: storage_pb2.Manifest) -> None:
         """Write the new files that the manifest names, and encode it."""
@@ -170,9 +184,8 @@ class Flush:
                 manifest.segments.append(entry_of(pending.written))
         for name, changes in self.tables.items():
             manifest.tables.extend(encode_changes(name, changes))
-        kept = min(self.kept_deltas, old.first_damaged(files)) if self.verifies_deltas else self.kept_deltas
         self._encoded, self.deltas = old.write_next(
-            files, self._previous, manifest, tables_bytes=self.tables_bytes, max_kept=kept
+            files, self._previous, manifest, tables_bytes=self.tables_bytes, max_kept=self.kept_deltas
         )
         named = {part.serial for part in self.deltas.parts}
         self.obsolete += [files.delta_path(part.serial) for part in old.parts if part.serial not in named]
@@ -390,8 +403,18 @@ class Backend(Tables):
 
     # Flushes
 
+    @property
+    def has_upkeep(self) -> bool:
+        """Whether the next flush records a compaction, removes files or verifies the manifest."""
+        _, swept, _ = self._flushed_progress
+        return bool(self._obsolete) or self._verify_deltas or swept != self.history.swept
+
+    def empty_flush(self) -> Flush:
+        """Return a flush that writes nothing, and only closes the files that are no longer used."""
+        return Flush(self.files, self.durable.manifest, self.deltas, None)
+
     def begin_flush(self) -> Flush:
-        """Freeze the pending changes. If there are none, the flush only checks that the disk responds.
+        """Freeze the pending changes. If there are none, the flush is empty.
 
         The flush must be written and ended before the next one begins, which does not repeat its changes.
         """
@@ -400,8 +423,9 @@ class Backend(Tables):
         history = self.history
         self._drop_dead_segments()
         progress = history.end, history.swept, history.live_bytes
-        if not self._touched and not self._obsolete and progress == self._flushed_progress:
-            return Flush(self.files, self.durable.manifest, self.deltas, None)
+        has_changes = self._touched or bool(self._obsolete) or progress != self._flushed_progress
+        if not has_changes and not self._verify_deltas:
+            return self.empty_flush()
         self._flushed_progress = progress
         history.seal()
         stored = self._stored()
@@ -409,10 +433,10 @@ class Backend(Tables):
             generation=self.files.generation, end=history.end, swept=history.swept, segments=map(entry_of, stored)
         )
         flush = Flush(self.files, self.durable.manifest, self.deltas, manifest)
-        flush.segments = stored
+        flush.segments, flush.has_changes = stored, has_changes
         flush.pending = [self._copy([segment]) for segment in history.segments[len(stored) : -1]]
         flush.tables, self._changes = {META: dict(self._tables[META]), **self._changes}, {}
-        flush.tables_bytes, flush.verifies_deltas = self._encoded_tables_bytes(), self._verify_deltas
+        flush.tables_bytes, flush.verifies = self._encoded_tables_bytes(), self._verify_deltas
         if self._merge_deltas:
             flush.kept_deltas = 0
         flush.obsolete, self._obsolete = self._obsolete, []
@@ -483,8 +507,8 @@ class Backend(Tables):
             scrub.segment.file.damaged("is missing")
 
     def renew_manifest(self) -> None:
-        """Let the next flush write the manifest even if nothing has changed, and replace damaged delta files."""
-        self._touched = self._verify_deltas = True
+        """Let the next flush verify the manifest and its delta files, and write damaged ones again."""
+        self._verify_deltas = True
 
     # Rewrites
 

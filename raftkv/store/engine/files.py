@@ -205,22 +205,14 @@ class Files:
 
     def commit(self, manifest: bytes, name: str = MANIFEST) -> None:
         """Replace a manifest durably, unless a later generation has been installed. Its files must be synced."""
-        temporary = self._write_temporary(manifest)
+        temporary = self.path(f"{self.generation:08x}.tmp")
+        write_file(self.disk, temporary, manifest)
         # The names of new files must be durable before a manifest refers to them.
         self.disk.sync_directory(self.directory)
         with self._renaming:
             if not self._replaced:
                 self.disk.rename(temporary, self.path(name))
         self.disk.sync_directory(self.directory)
-
-    def probe(self) -> None:
-        """Write and sync a small file, which takes long if the disk is stalled."""
-        self.disk.remove(self._write_temporary(b"\0"))
-
-    def _write_temporary(self, data: bytes) -> str:
-        path = self.path(f"{self.generation:08x}.tmp")
-        write_file(self.disk, path, data)
-        return path
 
     def supersede(self) -> None:
         """Rename the received manifest over this generation's, and stop `commit` from ever overwriting it.

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.archive import BlockDecoder, Target, open_bucket, verify
-from raftkv.replica.persistence.flush import FLUSH_SECONDS
+from raftkv.replica.persistence.flush import DEFER_BYTES, FLUSH_SECONDS
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import Cluster, MemberProcess, until
@@ -31,6 +31,7 @@ def serve_and_crash(cluster: Cluster, victim: MemberProcess, disk: Ext4 | None =
                 client.put(key, key)
                 assert next(watch).value == key
             # Let a flush become due. If it were written, the member would refuse to start with its shorter log.
+            client.put("too large to be deferred", bytes(DEFER_BYTES))
             time.sleep(1.25 * FLUSH_SECONDS)
             if disk is not None:
                 disk.shut_down()

@@ -27,6 +27,7 @@ from tests.integration.cluster.store_files import (
     damage_value,
     file_with_value,
     flip_bit,
+    flush,
     segments,
     store_of,
 )
@@ -52,11 +53,11 @@ def quarantined(member: Process) -> dict[str, list[str]]:
 
 
 def fill(members: Cluster) -> None:
-    """Write `VALUE` and another value, and wait until every member has them in its files."""
+    """Write `VALUE` and another value, and let every member flush them."""
     with members.client() as client:
         client.txn(then=[Put("bad", VALUE), Put("good", "value")])
     for member in members.members:
-        until(lambda member=member: file_with_value(member), "a flush")  # type: ignore[misc]
+        flush(member)
 
 
 def check_returned(members: Cluster, member: Process, repairs: int = 1) -> None:

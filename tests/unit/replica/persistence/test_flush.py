@@ -1,11 +1,12 @@
 """A flush of the store while later entries are applied."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.persistence.flush import FLUSH_SECONDS, Flusher
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
@@ -14,6 +15,7 @@ from raftkv.store.mvcc import Store
 from raftkv.system.resources import UNLIMITED
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.alone import apply, new_state, settle
+from tests.support.replica.controlled import follower, put
 from tests.support.replica.stores import all_keys
 from tests.support.replica.threads import Thread
 
@@ -70,3 +72,21 @@ async def test_a_memory_limit_starts_a_flush_and_then_pauses_applying(tmp_path: 
     thread.resume()
     await settle()
     backend.close()
+
+
+@pytest.mark.loop("virtual")
+async def test_a_caller_never_takes_a_deferred_flush_for_its_own(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        flusher = member.components.flusher
+        await member.apply(put(b"first"))
+        member.flushes.held = True
+        flusher.begin()
+        await member.apply(put(b"second"))
+        await asyncio.sleep(FLUSH_SECONDS + 0.1)
+        flushed = asyncio.ensure_future(member.flush())
+        await asyncio.sleep(0)
+        # The tick comes after the end of the first flush, but before its waiters continue.
+        flusher.after_write(lambda: asyncio.get_running_loop().call_soon(flusher.tick))
+        member.flushes.resume()
+        await flushed
+        assert not member.store.backend.pending_bytes

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from raftkv import errors
 from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, COMPACTION_WAIT_SECONDS
 from raftkv.store.engine import StoreDamaged
@@ -92,7 +91,7 @@ async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path) -> None:
         await waste(member, 7)
         member.disk.full = True
         await tick(member)
-        with pytest.raises(errors.NoSpace):
+        with pytest.raises(OSError, match="No space left"):
             await member.api.maintenance.defragment()
         member.disk.full = False
         for seconds, left in ((1.0, 10), (COMPACTION_WAIT_SECONDS, 3)):

@@ -189,6 +189,7 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
     async with ArchivedMember(tmp_path) as newer:
         await raise_cluster_version(newer)
         await asyncio.sleep(5)
+        await newer.replica.components.flusher.flushed()
         with closing(StoreCopy(newer.store.backend)) as copy:
             message, data = (
                 InstallSnapshot(sender=2, to=1, term=9, metadata=copy.metadata()),
