@@ -599,6 +599,24 @@ tests:
           - {labels: '{alertname="RaftkvClientsRefused", instance="b"}', value: 1}
           - {labels: '{alertname="RaftkvClientsRefused", instance="c"}', value: 1}
 
+  - name: memory that returns after a burst is quiet, and fragmented memory is reported until a restart
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_memory_fragmented{job="raftkv", instance="a"}', values: 0 1 1 1 0x20}
+      - {series: 'raftkv_memory_fragmented{job="raftkv", instance="b"}', values: 0 1x10 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="RaftkvMemoryFragmented", instance="b"}', value: 1}
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+
   - name: a certificate is reported 30 days ahead, and a short-lived one later
     interval: 1m
     input_series:

@@ -22,7 +22,6 @@ from raftkv.load.policy import (
     Priority,
 )
 from raftkv.load.waiting import Wait, queue_of
-from raftkv.protocol.overload import Overloaded
 
 
 class Trust(Enum):
@@ -130,7 +129,7 @@ class Account(Holder):
         wait = Wait((self, refusal), has_room, partial(self.evict_for, size))
         while not has_room():
             if not await self.wait(Priority.BULK, wait):
-                raise Overloaded(refusal)
+                raise self.memory.refusal(refusal)
 
     def is_within_caps(self, size: int) -> bool:
         """Return whether a call of an unauthenticated connection may take `size` more bytes."""

@@ -17,7 +17,6 @@ from raftkv.load.accounts import Account, Trust
 from raftkv.load.memory import Loan
 from raftkv.load.policy import IDLE_BYTES, SMALL_BYTES, STREAM_BYTES, UNRESERVED_BYTES, Priority
 from raftkv.load.waiting import Outcome, Wait, WaitQueue, queue_of
-from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 
 _SMALL_CALL_BYTES: Final = STREAM_BYTES + SMALL_BYTES
@@ -156,7 +155,7 @@ class Allocation:
 
     def _refusal(self) -> StatusError:
         self.account.memory.refused_calls += 1
-        return Overloaded("bytes of requests and responses are in flight")
+        return self.account.memory.refusal("bytes of requests and responses are in flight")
 
 
 class ResponseAllocation(Allocation):

@@ -7,15 +7,23 @@ cannot ask, so only the `evictor` bounds them. Caches are dropped before any cal
 The budget belongs to the thread of the event loop.
 """
 
+import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any, Final
 
 from raftkv.load.policy import IDLE_BYTES, Limits, Priority
+from raftkv.protocol.overload import Overloaded
 from raftkv.system.resources import UNLIMITED
+
+logger = logging.getLogger(__name__)
 
 MEASURED_BYTES: Final = 1 << 20
 """Growth after which the process is measured again."""
+FRAGMENTED: Final = (
+    "the process holds much more memory than the member counts, probably because deleted keys have fragmented it: "
+    "restart the members one at a time"
+)
 
 
 class Holder:
@@ -109,6 +117,9 @@ class MemoryBudget:
         """The sums of `Account.total_bytes` and `Account.fixed_bytes` over the unauthenticated connections."""
         self._unmeasured_bytes = 0
         self.refused_calls = 0
+        self._denied_bytes = 0
+        """Largest size for which only the process has had no room, since the count was last short."""
+        self._has_blamed_fragmentation = False
         self.loans = Loans()
         self.overdraft: object = None
         """The one overdue response that exceeds the limits, until it is sent."""
@@ -151,6 +162,7 @@ class MemoryBudget:
         fits = (is_free or essential) and self._process_has_room(size)
         if not (is_free and fits):
             self.shortages += 1
+            self._denied_bytes = max(size, self._denied_bytes) if is_free else 0
             if self.used_bytes > self.limits.ceiling_bytes and essential:
                 self.on_shortage(0)
             return is_free and essential
@@ -159,6 +171,25 @@ class MemoryBudget:
             for loan in list(self.loans.current):
                 self.loans.resize(loan, 0)
         return True
+
+    def refusal(self, what: str) -> Overloaded:
+        """Return the error for a call that has found no memory. It names fragmentation if that is the likely cause.
+
+        `what` is the argument of `Overloaded`.
+        """
+        if not self._denied_bytes or self._fits is None or self._fits(self._denied_bytes) or not self._holds_more():
+            return Overloaded(what)
+        if not self._has_blamed_fragmentation:
+            self._has_blamed_fragmentation = True
+            logger.warning("calls are refused, because %s", FRAGMENTED)
+        return Overloaded(f"{what}, because {FRAGMENTED}")
+
+    def is_fragmented(self) -> bool:
+        """Return whether fragmentation has caused a refusal, and the process still holds that memory."""
+        return self._has_blamed_fragmentation and self._holds_more()
+
+    def _holds_more(self) -> bool:
+        return self._fits is not None and not self._fits(self.free_bytes - self.limits.uncounted_bytes)
 
     def crowds_out(self, held_bytes: int, size: int) -> bool:
         """Return whether a connection that has `held_bytes` must leave `size` more to others."""

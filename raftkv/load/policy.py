@@ -221,6 +221,8 @@ class Limits:
         """Memory of all buffers above which they are to blame for reaching the ceiling."""
         self.quiet_bytes = budget // 8
         """While all clients together hold less, a response that no read has reserved may have any size."""
+        self.uncounted_bytes = budget // 4
+        """Memory of the process beyond `BASE_BYTES` and the count, from which it counts as fragmented."""
 
         # Watches
         self.max_event_bytes = max(budget // 4, reserve) if limited else UNLIMITED

@@ -203,7 +203,7 @@ class _Stream:
         may_end = not self._watches.watchers or resumes_streams(self._context)
         if may_end and not hub.admit_watcher():
             self._context.report_request(request, Code.UNAVAILABLE)
-            raise Overloaded(_TOO_MANY_WATCHERS)
+            raise memory.refusal(_TOO_MANY_WATCHERS)
         self._waited_in_vain = hub.memory.watchers_full
         return True
 

@@ -303,6 +303,8 @@ class Metrics:
             "raftkv_memory_budget_bytes", "Memory for any use, without the reserve.", load.memory.limits.max_bytes
         )
         yield gauge("raftkv_memory_used_bytes", "Memory that is counted in the budget.", load.memory.used_bytes)
+        fragmented = load.memory.is_fragmented()
+        yield gauge("raftkv_memory_fragmented", "1 while memory that is not counted causes refusals.", fragmented)
         yield gauge("raftkv_reads_waiting_for_memory", "Reads that wait for memory.", api.scheduler.waiting_for_memory)
         yield gauge("raftkv_index_bytes", "Estimated memory of keys, versions and leases.", api.quota.index_bytes)
         limit = api.quota.max_index_bytes if api.quota.max_index_bytes < UNLIMITED else 0

@@ -131,6 +131,14 @@ def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> F
     return Finding("critical", "full", [one.name], summary, ["Its NOSPACE alarm is active.", usage], advice, commands)
 
 
+def fragmented_memory(facts: Facts) -> Iterator[Finding]:
+    """Report members that refuse calls, because their process holds much more memory than they count."""
+    if names := [one.name for one in facts.members if one.seen.after.total("raftkv_memory_fragmented")]:
+        summary = f"Large calls are refused on {listed(names)}, probably because deleted keys have fragmented memory."
+        evidence = ["The process holds much more memory than the member counts. A defragmentation does not free it."]
+        yield Finding("warning", "fragmented-memory", names, summary, evidence, advise(Remedy.ROLLING_RESTART))
+
+
 def compaction(facts: Facts) -> Iterator[Finding]:
     """Report a history that grows without limit."""
     seen = facts.leader.seen if facts.leader else None

@@ -109,6 +109,9 @@ class Remedy(Enum):
     SHRINK_INDEX = "If it is keys or leases, remove some, and then compact up to the current revision instead."
     RAISE_QUOTA = "Otherwise raise --quota-backend-bytes."
     RAISE_MEMORY = "Otherwise raise its memory limit."
+    ROLLING_RESTART = (
+        "Restart the members one at a time. If it happens again, set PYTHONMALLOC=malloc (docs/guides/sizing.md)."
+    )
     FREE_DISK = "Free space on the file system of its data directory."
     WAIT_FOR_DISARM = "The member then clears its alarm."
     DISARM_BY_HAND = "If the alarm was raised by hand, clear it yourself."

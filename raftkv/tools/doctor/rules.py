@@ -47,6 +47,7 @@ RULES = (
     speed.unequal_disks,
     network.full_links,
     availability.members_that_do_not_serve,
+    data.fragmented_memory,
     speed.lag,
     network.slow_links,
     network.distant_leader,

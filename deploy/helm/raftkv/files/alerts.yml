@@ -307,6 +307,14 @@ groups:
           summary: "{{ $labels.instance }} refuses clients, because it has reached a limit."
           runbook: docs/guides/runbook.md#clients-refused
 
+      - alert: RaftkvMemoryFragmented
+        expr: raftkv_memory_fragmented{job=~".*raftkv.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses calls, because it holds much more memory than it counts. Restart the members one at a time."
+          runbook: docs/guides/runbook.md#fragmented-memory
+
       # Short-lived certificates are renewed late by design, so they count only in the last fifth of their lifetime.
       - alert: RaftkvCertificateExpiring
         expr: |

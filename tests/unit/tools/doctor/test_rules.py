@@ -489,6 +489,11 @@ def test_a_dead_neighbour_does_not_make_a_better_leader(world: HealthyCluster) -
     assert world.found() == ["warning down m3"]
 
 
+def test_fragmented_memory(world: HealthyCluster) -> None:
+    world.metric(2, "raftkv_memory_fragmented", 1)
+    assert world.found() == ["warning fragmented-memory m2"]
+
+
 def test_a_stalled_disk(world: HealthyCluster) -> None:
     world.metric(2, "raftkv_disk_stalled", 0, 1)
     world.metric(2, "raftkv_draining_clients", 0, 1)
