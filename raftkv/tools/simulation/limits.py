@@ -23,6 +23,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "SMALL_BYTES": (reclaim, (0, 2000)),
     "CHUNK_BYTES": (segment_file, (300,)),
     "FLUSH_SECONDS": (flush, (0.5,)),
+    "DEFER_SECONDS": (flush, (0.0, 3.0)),
     "FLUSH_BYTES": (flush, (300,)),
     "MAX_PENDING_BYTES": (flush, (1000,)),
     "LONG_ROUNDS": (reads, (0,)),

@@ -221,7 +221,7 @@ def leaves_files_behind(original: Any) -> Any:
     return lambda self, kept: None
 
 
-@searched("I5", "I11", "I14", "I24", "DecodeError", seeds=40, faults="store-damage")
+@searched("I5", "I11", "I14", "I24", "I61", "DecodeError", seeds=40, faults="store-damage", first=3)
 @replaces(Segment, "verified")
 def does_not_verify_values(original: Any) -> Any:
     """A value is used without comparing its checksum."""
