@@ -527,6 +527,7 @@ def _build_persistence(
         snapshot_count=options.snapshot_count,
         catch_up_entries=options.catch_up_entries,
         memory=Holding(environment.memory),
+        store_bytes=lambda: state.store.backend.size_bytes,
     )
     writer = LogWriter(
         node,
@@ -547,19 +548,22 @@ def _build_persistence(
     flusher = Flusher(
         state,
         when_durable=writer.when_durable,
-        on_flushed=lambda index: writer.compact(index, disk_full=space.is_full, sending=outgoing.holding(index)),
+        on_flushed=lambda index: writer.compact(
+            index, disk_full=space.shortfall_bytes > 0, sending=outgoing.holding(index)
+        ),
         jobs=runtime.jobs,
         thread=environment.flush_thread,
         fail_stop=runtime.fail_stop,
         disk=runtime.disk,
         max_bytes=environment.memory.limits.window_bytes,
-        is_awaited=lambda index: retention.is_due(index, disk_full=space.is_full),
+        is_awaited=lambda index: retention.is_due(index, disk_full=space.shortfall_bytes > 0),
         persist_commit=node.persist_commit,
+        on_attempt=space.flush_ended,
     )
     reclaimer = Reclaimer(
         state.store,
         flusher,
-        fits=space.fits,
+        space=space,
         jobs=runtime.jobs,
         thread=environment.reclaim_thread,
         flush_thread=environment.flush_thread,
@@ -573,6 +577,7 @@ def _build_persistence(
         space,
         runtime.disk,
         propose=core.consensus.propose,
+        linearizable=core.consensus.linearizable,
         max_bytes=options.quota_bytes,
         memory=environment.memory,
         reclaim=reclaimer.free_memory,

@@ -16,6 +16,8 @@ from raftkv.system.histogram import Histogram
 
 T = TypeVar("T")
 
+FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
+"""The errors of a file system that is out of bytes or inodes, or whose quota is used up."""
 MORE_FILES = "raise the limit on open files (`ulimit -n`, or LimitNOFILE in a systemd unit)"
 """Advice for error messages when the limit on open files is reached (EMFILE, ENFILE)."""
 RETRY_SECONDS = (0.1, 0.3, 0.9)
@@ -79,6 +81,9 @@ class Disk(Protocol):
 
     def free_bytes(self, directory: str) -> int:
         """Return the free space of the file system that contains a directory."""
+
+    def free_inodes(self, directory: str) -> int:
+        """Return the number of files that the file system of a directory can still create; 0 if that is unknown."""
 
     def salt(self) -> int:
         """Return 32 random bits for the checksums of a new file. A simulated disk derives them from its seed."""
@@ -229,6 +234,9 @@ class OsDisk:
 
     def free_bytes(self, directory: str) -> int:
         return free_bytes(directory)
+
+    def free_inodes(self, directory: str) -> int:
+        return files.free_inodes(directory)
 
     def salt(self) -> int:
         return int.from_bytes(os.urandom(4), "little")

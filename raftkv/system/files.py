@@ -135,6 +135,13 @@ def sync_data(fd: int) -> None:
         sync(fd)
 
 
+def free_inodes(path: str) -> int:
+    """Return the number of files that the file system of `path` can still create; 0 if that is unknown."""
+    if sys.platform == "win32":
+        return 0
+    return max(0, os.statvfs(path).f_favail)
+
+
 def allocate(fd: int, size: int) -> None:
     """Extend a file with zeros to `size` bytes, and allocate their space if the file system can."""
     if sys.platform == "win32":

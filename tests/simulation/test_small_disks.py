@@ -287,4 +287,10 @@ def test_quarantined_files_stay_without_a_healthy_majority(cluster: SimulatedClu
     assert "old" in follower.disk.list(directory)
     cluster.start(leader.number)
     cluster.start(other.number)
-    assert cluster.run_until(lambda: "old" not in follower.disk.list(directory), 20.0)
+
+    def deleted() -> bool:
+        # Refill the disk, because the member also frees space by compacting its log.
+        follower.disk.leave_free(2 * RESERVE)
+        return "old" not in follower.disk.list(directory)
+
+    assert cluster.run_until(deleted, 20.0)

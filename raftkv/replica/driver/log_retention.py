@@ -1,5 +1,7 @@
 """The policy for compacting the log."""
 
+from collections.abc import Callable
+
 from raftkv.load.memory import Holding
 from raftkv.raft import RaftNode, SnapshotMetadata
 
@@ -9,6 +11,8 @@ KEPT_BYTES = 32 << 20
 """Maximum size of the entries that are kept for followers."""
 KEPT_ALONE_BYTES = 4 << 20
 """Maximum size of the entries that are kept in a cluster of one."""
+SMALL_STORE_BYTES = 8 << 20
+"""Size below which a store can do little about a full disk. The log then keeps only `KEPT_ALONE_BYTES`."""
 HELD_BYTES = 512 << 20
 """Growth of the log after which it is compacted even during a snapshot transfer."""
 
@@ -21,15 +25,25 @@ class LogRetention:
     store.
     """
 
-    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, memory: Holding) -> None:
+    def __init__(
+        self,
+        node: RaftNode,
+        *,
+        snapshot_count: int,
+        catch_up_entries: int,
+        memory: Holding,
+        store_bytes: Callable[[], int] = lambda: SMALL_STORE_BYTES,
+    ) -> None:
         """Create the policy for one log.
 
         Args:
             node: the Raft node, which is only read.
             snapshot_count: the number of new entries after which the log is compacted.
             catch_up_entries: the number of entries that stay.
-            memory: counts the log. Its allowance lowers the four sizes of this module.
+            memory: counts the log. Its allowance lowers the four sizes of the log.
+            store_bytes: returns the size of the store.
         """
+        self._store_bytes = store_bytes
         self._memory = memory
         self._node = node
         self._snapshot_count = snapshot_count
@@ -48,7 +62,7 @@ class LogRetention:
     def is_due(self, durable_index: int, *, disk_full: bool) -> bool:
         """Return whether the log is long enough for `point` to compact it."""
         entries, allowance = durable_index - self._node.log.snapshot_index, self._allowance
-        most = self._catch_up_entries + (1 if disk_full else self._snapshot_count)
+        most = 1 if disk_full else self._catch_up_entries + self._snapshot_count
         is_large = self._grown_bytes >= min(LOG_BYTES, allowance // 4) or self._memory.size_bytes >= allowance // 2
         return entries > 0 and (entries >= most or is_large)
 
@@ -66,7 +80,8 @@ class LogRetention:
             return None
         if sending and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
             return None
-        kept_bytes = min(KEPT_BYTES if len(node.conf_state.members()) > 1 else KEPT_ALONE_BYTES, quarter)
+        keeps_few = len(node.conf_state.members()) <= 1 or (disk_full and self._store_bytes() < SMALL_STORE_BYTES)
+        kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter)
         point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=kept_bytes)
         # More entries may stay than last time, but an earlier point would leave a gap in the log on disk.
         if point.index <= max(node.log.snapshot_index, self._latest_index):

@@ -13,29 +13,37 @@ from functools import partial
 
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.protocols import Volume
+from raftkv.store.engine.history import DELETED_KEYS_BYTES
 from raftkv.store.mvcc import Store
 from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
 RESERVE_BYTES = 64 << 20
-"""Free disk space that writes may not use. It is needed for a flush, for the log of requests that free space, and for
-other programs. The next three constants are free space beyond the reserve, as multiples of it."""
+"""Least free disk space that writes may not use. It is needed for a flush, for the log of requests that free space, and
+for other programs. The next three constants are free space beyond the reserve, as multiples of this size."""
 HEADROOM = 0.5
 """Space that must remain after a store has arrived. It keeps the next few writes from raising NOSPACE."""
 CLEAR_MARGIN = 1.5
-"""Space that a member needs to clear its alarm. It exceeds a segment of the log (64 MiB), because free space changes by
-that much whenever a segment is created or deleted."""
+"""Most space that a member needs to clear its alarm. It exceeds a segment of the log (64 MiB), because free space
+changes by that much whenever a segment is created or deleted."""
 LEAVING_HEADROOM = HEADROOM + CLEAR_MARGIN
 """`HEADROOM` before a member leaves for a repair. The store must still fit if the log takes another segment first."""
+INODE_BYTES = DELETED_KEYS_BYTES
+"""Space that one free inode stands for: the size of the files that a large deletion writes."""
 RELIEF_SECONDS = 1.0
 """Interval at which a member that is low on space looks for quarantined files."""
 ALARM_DELAY_SECONDS = 2.0
 """Longest time for which NOSPACE waits for a deletion of quarantined files, from when the space became low."""
 
-SNAPSHOT, REPAIR, ENTRIES = "snapshot", "repair", "entries"
+SNAPSHOT, REPAIR, ENTRIES, FLUSH = "snapshot", "repair", "entries", "flush"
 """The purposes for which space can be missing, as metrics name them."""
-_WORDS = {SNAPSHOT: "a snapshot", REPAIR: "a repair", ENTRIES: "more entries"}
+_WORDS = {SNAPSHOT: "a snapshot", REPAIR: "a repair", ENTRIES: "more entries", FLUSH: "a flush"}
+
+
+def reserve_for(deletion_bytes: int, least_bytes: int) -> int:
+    """Return the reserve of a store whose complete deletion writes this much. docs/decisions/0006 derives it."""
+    return max(least_bytes, deletion_bytes + min(3 * deletion_bytes, 3 * least_bytes // 2))
 
 
 class DiskSpace:
@@ -64,6 +72,10 @@ class DiskSpace:
         """Result of the last measurement, which any thread may replace."""
         self._admitted_bytes = 0
         """Cost of the requests that were admitted since the last measurement."""
+        self._failed_flush: tuple[int, int] | None = None
+        """The errno of a flush that has found no room, and the bytes that it has yet to write."""
+        self.scarcest = "bytes"
+        """The resource that limited the last measurement: "bytes", "inodes" or the file system's "quota"."""
         self._stays_full = False
         self._relief: asyncio.Task[None] | None = None
         self._relieved_at = -math.inf
@@ -96,14 +108,39 @@ class DiskSpace:
 
     def measure(self) -> None:
         """Measure the free space. Blocks."""
-        if self._volume is not None:
-            self._admitted_bytes = 0
-            self._measured_bytes = self._volume.free_bytes()
+        if self._volume is None:
+            return
+        self._admitted_bytes = 0
+        free, inodes, scarcest = self._volume.free_bytes(), self._volume.free_inodes(), "bytes"
+        failed = self._failed_flush
+        # Some file systems always report 0 free inodes, so believe that only after a failure.
+        if inodes * INODE_BYTES < free and (inodes or failed):
+            free, scarcest = inodes * INODE_BYTES, "inodes"
+        if failed and failed[0] == errno.EDQUOT:
+            free, scarcest = 0, "quota"
+        elif failed and free >= failed[1]:
+            # The flush has not had this space, whatever the file system reports.
+            free = 0
+        self._measured_bytes, self.scarcest = free, scarcest
+        # The next flush is the one that removes dead files, and the log may take a short segment before that.
+        self.missing_bytes[FLUSH] = self._unwritten_bytes() + self._reserve_bytes // 8 - free if failed else 0
+
+    def flush_ended(self, error: int, unwritten_bytes: int) -> None:
+        """Measure the space after a flush. `error` is its errno if it has found no room, and otherwise 0. Blocks."""
+        self._failed_flush = (error, unwritten_bytes) if error else None
+        self.measure()
+
+    def _unwritten_bytes(self) -> int:
+        """Return the size of the changes that the flush in progress and the next one have yet to write."""
+        if self._store is None:
+            return 0
+        backend, failed = self._store.backend, self._failed_flush
+        return backend.pending_bytes + (failed[1] if failed else backend.flushing_bytes)
 
     def _needed_bytes(self, cost_bytes: int) -> int:
         """Return the least free space at which this much `fits`."""
-        pending = 0 if self._store is None else self._store.backend.pending_bytes
-        return pending + cost_bytes + self._reserve_bytes + 1
+        reserve = reserve_for(0 if self._store is None else self._store.deletion_bytes, self._reserve_bytes)
+        return self._unwritten_bytes() + cost_bytes + reserve + 1
 
     def fits(self, cost_bytes: int) -> bool:
         """Return whether the disk can take this much more, and still keep its reserve."""
@@ -133,8 +170,26 @@ class DiskSpace:
 
     @property
     def is_low(self) -> bool:
-        """Whether the free space is below the threshold for clearing NOSPACE."""
+        """Whether at most `CLEAR_MARGIN` is free beyond the reserve."""
         return not self.fits(self._margin_bytes)
+
+    @property
+    def shortfall_bytes(self) -> int:
+        """Space that must become free before NOSPACE is cleared.
+
+        The margin is at most the size of the data that can still be deleted, so deleting all of it is always enough.
+        """
+        if self._measured_bytes is None or self._store is None or not self.is_low:
+            return 0
+        backend = self._store.backend
+        deletable = backend.size_in_use_bytes - sum([one.deleted_key_bytes for one in backend.history.segments])
+        return max(0, self._needed_bytes(min(self._margin_bytes, max(0, deletable))) - self._measured_bytes)
+
+    @property
+    def copy_bytes(self) -> int:
+        """Space that a rewrite may take until its old files are removed. It leaves a quarter for the log."""
+        free = self._measured_bytes
+        return UNLIMITED if free is None else max(0, free - self._unwritten_bytes()) * 3 // 4
 
     @property
     def room_bytes(self) -> int:
@@ -158,11 +213,22 @@ class DiskSpace:
 
     # Space for the store of another member
 
-    async def make_room(self, purpose: str, size_bytes: int, headroom: float = HEADROOM) -> bool:
-        """Return whether a store of this size fits, after deleting quarantined files if that is enough."""
+    async def make_room(self, purpose: str, size_bytes: int, headroom: float = HEADROOM, index_bytes: int = 0) -> bool:
+        """Return whether a store of this size fits, after deleting quarantined files if that is enough.
+
+        Args:
+            purpose: what the space is reported as missing for.
+            size_bytes: the size of the store's files.
+            headroom: the space that must remain beyond the reserve, as `HEADROOM`.
+            index_bytes: the memory of the store's index, which bounds what its deletion would write.
+        """
         if self._volume is None:
             return True
-        wanted = size_bytes + int((1 + headroom) * self._reserve_bytes)
+        reserve = self._reserve_bytes
+        if purpose == SNAPSHOT and self._store is not None:
+            # The new store needs its own reserve only once the old one is gone.
+            reserve = max(reserve, reserve_for(min(index_bytes, size_bytes), reserve) - self._store.backend.size_bytes)
+        wanted = size_bytes + reserve + int(headroom * self._reserve_bytes)
         missing = await self._free(self._volume, wanted, in_part=False)
         self.missing_bytes[purpose] = missing
         if missing:

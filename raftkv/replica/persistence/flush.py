@@ -3,8 +3,8 @@
 The state may contain entries that are not in this member's log on disk yet. A flush freezes the state at once, and
 writes it only when they are. Snapshots, base backups, rewrites and the compaction of the log all depend on a flush.
 
-The disk may be full. A failed flush is then repeated: the log still has the entries, and keeps them until the store has
-them durably.
+The disk may be out of bytes, inodes or quota. A failed flush is then repeated: the log still has the entries, and keeps
+them until the store has them durably.
 
 A flush writes several pages and syncs four times, however little has changed. Small changes are therefore deferred:
 their flushes are empty, and do only the periodic work that needs no write.
@@ -12,7 +12,6 @@ their flushes are empty, and do only the periodic work that needs no write.
 
 import asyncio
 import contextlib
-import errno
 import logging
 import math
 from collections.abc import Callable, Iterator
@@ -24,6 +23,7 @@ from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend, Flush
+from raftkv.system.disk import FULL_ERRNOS
 
 logger = logging.getLogger(__name__)
 
@@ -64,6 +64,7 @@ class Flusher:
         max_bytes: int,
         is_awaited: Callable[[int], bool] = lambda _: False,
         persist_commit: Callable[[int], None] = lambda _: None,
+        on_attempt: Callable[[int, int], None] = lambda error, unwritten_bytes: None,
     ) -> None:
         """Create an idle flusher.
 
@@ -78,9 +79,11 @@ class Flusher:
             max_bytes: the memory for records that wait for a flush. Those of the flush in progress are additional.
             is_awaited: returns whether the log would be compacted after a flush at an index.
             persist_commit: makes the log record that an index is committed, which a flush would otherwise show.
+            on_attempt: called in `thread` after each attempt, as `DiskSpace.flush_ended`.
         """
         self._is_awaited = is_awaited
         self._persist_commit = persist_commit
+        self._on_attempt = on_attempt
         self._max_bytes = max_bytes
         self._state = state
         self._when_durable = when_durable
@@ -175,9 +178,12 @@ class Flusher:
             try:
                 flush.write()
             except OSError as error:
-                if error.errno != errno.ENOSPC:
+                if error.errno not in FULL_ERRNOS:
                     raise
                 full.append(str(error))
+                self._on_attempt(error.errno, flush.unwritten_bytes)
+            else:
+                self._on_attempt(0, 0)
 
         def written() -> None:
             self._disk.store.end()

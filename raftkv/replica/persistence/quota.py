@@ -9,7 +9,7 @@ the log raises one, and the leader clears it if that member falls behind (docs/d
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from raftkv import errors
@@ -71,6 +71,7 @@ class Quota:
         disk: DiskMonitor,
         *,
         propose: Proposer,
+        linearizable: Callable[[], Awaitable[object]],
         max_bytes: int,
         jobs: BackgroundJobs,
         thread: Blocking,
@@ -87,6 +88,7 @@ class Quota:
             space: the free space of the disk.
             disk: passes the state of the storage on to the leader.
             propose: replicates an operation through the log.
+            linearizable: waits until this member has applied everything that is committed.
             max_bytes: the maximum size of the store; 0: etcd's default, below 0: no limit.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: the log's thread, which measures `space`.
@@ -98,6 +100,7 @@ class Quota:
         self._store = store
         self._alarms = alarms
         self._propose = propose
+        self._linearizable = linearizable
         self._space = space
         self._disk = disk
         self._jobs = jobs
@@ -181,16 +184,21 @@ class Quota:
         if self._space.is_full and not self._fail_stop.stopped:
             self.raise_alarm()
 
+    def _used_bytes(self) -> int:
+        """Return the size in use, without the deleted keys that only a further write could free."""
+        return self._store.backend.size_in_use_bytes - self._store.kept_deletions_bytes
+
     @property
     def used_up(self) -> bool:
-        """Whether the store or its index has reached its maximum size."""
-        return self.index_full or 0 <= self.bytes <= self._store.backend.size_in_use_bytes
+        """Whether the store or its index has reached its maximum size, or the disk is full."""
+        return self.index_full or self._space.is_full or 0 <= self.bytes <= self._used_bytes()
 
     def admits(self, cost_bytes: int) -> bool:
-        """Whether a request of this cost fits. A cost of 0 always fits."""
-        if not cost_bytes:
-            return True
-        if self.index_full or not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
+        """Whether a request of this cost may be proposed without `admit`. A cost of 0 always may."""
+        return not cost_bytes or (not self._alarms.refuses_puts and self._fits(cost_bytes))
+
+    def _fits(self, cost_bytes: int) -> bool:
+        if self.index_full or not (self.bytes < 0 or self._used_bytes() + cost_bytes < self.bytes):
             return False
         return self._space.admits(cost_bytes)
 
@@ -201,16 +209,22 @@ class Quota:
         that alarm at once, and each retry would interrupt the writes of all clients again.
 
         Raises:
-            NoSpace: the store, its index or the disk is full.
+            NoSpace: the store, its index or the disk is full, or the alarm of any member is active.
             StatusError: UNAVAILABLE if only this member has no room to catch up.
         """
-        if not self.admits(cost_bytes):
+        if cost_bytes and not self._fits(cost_bytes):
             if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room() and self._may_raise():
                 await raise_alarm(self._propose, NOSPACE, self._node.id)
             if self._disk.shortage and not self._alarms.is_on(NOSPACE, self._node.id):
                 # Clients take NoSpace as final, but the other members still accept writes.
                 raise StatusError(Code.UNAVAILABLE, f"{DRAIN_MESSAGE}, because {self._disk.shortage}")
             raise errors.NoSpace
+        if cost_bytes and self._alarms.refuses_puts:
+            # A put that is only refused when it is applied takes the reserve of every log, and clients retry. Catch up
+            # first, because the alarm may have just been cleared through another member.
+            await self._linearizable()
+            if self._alarms.refuses_puts:
+                raise errors.NoSpace
 
     def can_spare_leases(self, count: int) -> bool:
         """Whether all leases, with `count` more, take at most a quarter of the limits, and no alarm comes near."""
@@ -221,9 +235,9 @@ class Quota:
 
     def _has_room(self) -> bool:
         """Whether the store, its index and the disk are within the thresholds for clearing the alarm."""
-        below = self.bytes < 0 or self._store.backend.size_in_use_bytes * 100 < self.bytes * CLEAR_PERCENT
+        below = self.bytes < 0 or self._used_bytes() * 100 < self.bytes * CLEAR_PERCENT
         below = below and self.index_bytes * 100 < self.max_index_bytes * CLEAR_PERCENT
-        return below and not self._space.is_low
+        return below and not self._space.shortfall_bytes
 
     def _may_raise(self) -> bool:
         """Return whether this member may raise NOSPACE now. If not, it only refuses its own clients.

@@ -5,17 +5,17 @@ neither flushes nor backups wait for them. If memory is short, the index of the 
 """
 
 import asyncio
-import errno
 import logging
-from collections.abc import Callable
 
 from raftkv import errors
+from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.engine import Backend, Rewrite, StoreDamaged
 from raftkv.store.mvcc import Store
+from raftkv.system.disk import FULL_ERRNOS
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class Reclaimer:
         store: Store,
         flusher: Flusher,
         *,
-        fits: Callable[[int], bool],
+        space: DiskSpace,
         jobs: BackgroundJobs,
         thread: Blocking,
         flush_thread: Blocking,
@@ -52,7 +52,7 @@ class Reclaimer:
         Args:
             store: the store whose segments are rewritten.
             flusher: commits the rewrites.
-            fits: returns whether the disk can spare a number of bytes.
+            space: the free space of the disk.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: rewrites segments, and removes replaced stores.
             flush_thread: the thread of `flusher`, for which the removal of a store waits.
@@ -62,7 +62,7 @@ class Reclaimer:
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._flusher = flusher
-        self._fits = fits
+        self._space = space
         self._copies: list[tuple[int, int]] = []
         """For each recent rewrite: the number of the flush that frees its old files, and the bytes that it wrote."""
         self._jobs = jobs
@@ -95,7 +95,11 @@ class Reclaimer:
         return self._urgent or self._store.compacting
 
     def _begin_rewrite(self) -> Rewrite | None:
-        return self._store.backend.begin_rewrite(urgent=self._urgent)
+        # During a compaction, the same segment would be copied again for each few records that die.
+        disk_low = self._space.is_low and not self._store.compacting
+        return self._store.backend.begin_rewrite(
+            urgent=self._urgent, disk_low=disk_low, max_bytes=self._space.copy_bytes
+        )
 
     async def _compress(self, backend: Backend) -> bool:
         """Compress one segment if memory is short. Return whether there was one."""
@@ -121,7 +125,7 @@ class Reclaimer:
             # These errors have already been logged. A damaged segment is not chosen again.
             pass
         except Exception as error:
-            if isinstance(error, OSError) and error.errno == errno.ENOSPC:
+            if isinstance(error, OSError) and error.errno in FULL_ERRNOS:
                 logger.warning("cannot reclaim the space of compacted history: %s", error)
                 self._checked_at = self._loop.time() + COMPACTION_WAIT_SECONDS
             else:
@@ -151,7 +155,7 @@ class Reclaimer:
             # A flush in progress may have begun before this rewrite ended.
             freed_by = flusher.completed + int(flusher.busy) + _FREEING_FLUSHES
             self._copies.append((freed_by, rewrite.written.stored_bytes))
-        if not self._fits(sum(size for _, size in self._copies)):
+        if not self._space.fits(sum(size for _, size in self._copies)):
             await self._free_space()
         if backend is not self._store.backend:
             raise errors.Stopped

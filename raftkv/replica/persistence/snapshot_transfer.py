@@ -8,7 +8,6 @@ a transfer (`raftkv.transport.peer.snapshot`).
 """
 
 import asyncio
-import errno
 import logging
 import math
 from collections import defaultdict
@@ -20,13 +19,14 @@ from raftkv.load.memory import Holding, MemoryBudget
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence import quota
-from raftkv.replica.persistence.disk_space import DiskSpace
+from raftkv.replica.persistence.disk_space import HEADROOM, DiskSpace
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.system.backoff import Backoff
+from raftkv.system.disk import FULL_ERRNOS
 from raftkv.system.timeouts import SILENCE_SECONDS
 from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
 
@@ -284,7 +284,7 @@ class IncomingSnapshot:
         """
         self._size_bytes = size_bytes
         space, purpose = self._owner.space, self._owner.purpose
-        if not await space.make_room(purpose, size_bytes):
+        if not await space.make_room(purpose, size_bytes, HEADROOM, index_bytes):
             raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {space.problem(purpose)}")
         # Count the index now, so that clients have given way by the time it is loaded.
         self._index.resize(min(index_bytes, self._owner.memory.limits.max_index_bytes))
@@ -345,7 +345,7 @@ class IncomingSnapshot:
             return await in_thread(self._owner.thread, work)
         except (OSError, ValueError, StoreDamaged, UnsupportedFormat) as error:
             logger.error("cannot install a snapshot: %s", error)
-            self._filled_disk = isinstance(error, OSError) and error.errno == errno.ENOSPC
+            self._filled_disk = isinstance(error, OSError) and error.errno in FULL_ERRNOS
             if isinstance(error, UnsupportedFormat):
                 self._owner.fail(error)
             raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot install the snapshot: {error}") from error

@@ -57,10 +57,13 @@ class Volume(Protocol):
 
     @property
     def reserve_bytes(self) -> int:
-        """Free space that neither writes nor snapshots may use."""
+        """Least free space that neither writes nor snapshots may use."""
 
     def free_bytes(self) -> int:
         """Return the free space."""
+
+    def free_inodes(self) -> int:
+        """Return the number of files that can still be created; 0 if that is unknown."""
 
     def quarantined_bytes(self) -> int:
         """Return the size of the quarantined files that `delete_quarantined` may delete."""

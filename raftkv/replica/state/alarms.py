@@ -113,6 +113,11 @@ class Alarms:
         """Whether this alarm is active for this member."""
         return (kind, member) in self._on
 
+    @property
+    def refuses_puts(self) -> bool:
+        """Whether NOSPACE is active for any member, and CORRUPT, whose error comes first, is not."""
+        return bool(self._on) and {alarm for alarm, _ in self._on} & {NOSPACE, CORRUPT} == {NOSPACE}
+
     def is_automatic(self, member: int) -> bool:
         """Whether this member has a NOSPACE alarm that it may clear."""
         return member in self._automatic

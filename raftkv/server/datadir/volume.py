@@ -18,6 +18,9 @@ class DataVolume:
     def free_bytes(self) -> int:
         return self._disk.free_bytes(self._directory)
 
+    def free_inodes(self) -> int:
+        return self._disk.free_inodes(self._directory)
+
     def quarantined_bytes(self) -> int:
         return self._quarantine.expendable_bytes()
 

@@ -34,6 +34,7 @@ from raftkv.store.engine.segment_file import (
 from raftkv.store.engine.view import META, Tables, View
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint, inject
+from raftkv.system.resources import UNLIMITED
 
 TableChange = tuple[bytes, bytes, bytes | None, int]
 """Table, key, new value or None for a deletion, and the number of a journal's records that came before it."""
@@ -140,11 +141,16 @@ class Flush:
         self.committed = b""
         """The encoded manifest once it is durable; empty until then."""
 
+    @property
+    def unwritten_bytes(self) -> int:
+        """The part of `size_bytes` that a failed `write` has left to do."""
+        return self.size_bytes - sum([one.sources[0][0].stored_bytes for one in self.pending if one.done])
+
     def write(self) -> None:
         """Write the changes durably. Blocks: call it in a thread.
 
         Raises:
-            OSError: the disk fails. If it is full (ENOSPC), `write` can be called again.
+            OSError: the disk fails. If it is full (`FULL_ERRNOS`), `write` can be called again.
         """
         files = self._files
         files.close_unused()
@@ -261,6 +267,8 @@ class Backend(Tables):
         self._changes: dict[bytes, dict[bytes, bytes | None]] = {}
         """The changes of each table but `META` since the last flush began. None is the value of a deleted key."""
         self._changes_bytes = 0
+        self.flushing_bytes = 0
+        """`Flush.size_bytes` of the flush in progress; 0 if there is none."""
         self._touched = True
         """Whether the next flush must write the manifest, even if the history has not changed."""
         self._flushing = self._verify_deltas = self._merge_deltas = False
@@ -340,6 +348,11 @@ class Backend(Tables):
     def size_bytes(self) -> int:
         """Estimated size of the files after a flush. Unlike the quota, it includes the keys of their indexes."""
         return self.history.live_bytes + self._tables_bytes + self.dead_bytes
+
+    @property
+    def tables_deletion_bytes(self) -> int:
+        """Most that emptying the tables adds to the files: a mark for each item, and a merged copy of the deltas."""
+        return self._tables_bytes + self.deltas.size_bytes
 
     def _encoded_tables_bytes(self) -> int:
         return self._tables_bytes + ITEM_BYTES * sum(map(len, self._tables.values()))
@@ -444,7 +457,7 @@ class Backend(Tables):
         flush.size_bytes = self.pending_bytes + len(self.durable.manifest) + self.deltas.size_bytes
         history.pending_bytes = self._changes_bytes = 0
         self._touched = self._verify_deltas = self._merge_deltas = False
-        self._flushing = True
+        self._flushing, self.flushing_bytes = True, flush.size_bytes
         return flush
 
     def end_flush(self, flush: Flush) -> None:
@@ -452,7 +465,7 @@ class Backend(Tables):
         if flush.committed:
             written = [pending.written for pending in flush.pending if pending.written is not None]
             self.durable = DurableFiles(flush.committed, [*flush.segments, *written])
-            self.deltas, self._flushing = flush.deltas, False
+            self.deltas, self._flushing, self.flushing_bytes = flush.deltas, False, 0
             for pending in flush.pending:
                 self.history.replace(pending.sources, pending.written)
 
@@ -517,10 +530,18 @@ class Backend(Tables):
         """Whether urgent rewrites or compression would free memory."""
         return any(map(reclaim.frees_memory, self.history.segments)) or self.history.next_compression() is not None
 
-    def begin_rewrite(self, *, urgent: bool = False) -> Rewrite | None:
-        """Prepare the next rewrite that `reclaim` asks for, if any. It is `urgent` if memory is short."""
-        segments = reclaim.choose(self._stored(), self.history.live_bytes, swept=self.history.swept, urgent=urgent)
-        self._rewrite = self._copy(segments) if segments else None
+    def begin_rewrite(
+        self, *, urgent: bool = False, disk_low: bool = False, max_bytes: int = UNLIMITED
+    ) -> Rewrite | None:
+        """Prepare the next rewrite that `reclaim` asks for, if there is one that copies at most `max_bytes`.
+
+        It is `urgent` if memory is short. With `disk_low`, any dead record is worth a rewrite.
+        """
+        stored, history = self._stored(), self.history
+        segments = reclaim.most_profitable(stored, max_bytes) if disk_low else []
+        segments = segments or reclaim.choose(stored, history.live_bytes, swept=history.swept, urgent=urgent)
+        fits = sum([segment.live_bytes for segment in segments]) <= max_bytes
+        self._rewrite = self._copy(segments) if segments and fits else None
         return self._rewrite
 
     def defragment_manifest(self) -> None:

@@ -6,6 +6,7 @@ Only adjacent segments are merged, so the history stays in order, and watches, h
 from collections.abc import Sequence
 
 from raftkv.store.engine.segment import Segment
+from raftkv.system.resources import UNLIMITED
 
 SMALL_BYTES = 2 << 20
 SMALL_SHARE = 512
@@ -16,6 +17,12 @@ COPY_RATIO = 32
 """Maximum bytes that are copied to free one byte of an index, unless memory is short."""
 URGENT_SHARE = 1 / 20
 """Dead share of an index from which its segment is rewritten when memory is short."""
+
+
+def most_profitable(segments: Sequence[Segment], max_bytes: int) -> Sequence[Segment]:
+    """Return the segment that frees the most for each copied byte, if any has dead records and at most `max_bytes`."""
+    fitting = [one for one in segments if _rewritable(one) and one.dead_bytes and one.live_bytes <= max_bytes]
+    return [max(fitting, key=lambda one: one.dead_bytes / one.stored_bytes)] if fitting else []
 
 
 def choose(segments: Sequence[Segment], live_bytes: int, *, swept: int = 0, urgent: bool = False) -> Sequence[Segment]:
@@ -32,9 +39,8 @@ def choose(segments: Sequence[Segment], live_bytes: int, *, swept: int = 0, urge
         swept: number of the first record that compaction has not visited.
         urgent: whether memory is short, so that a much smaller dead share suffices.
     """
-    worst = max(filter(_rewritable, segments), key=lambda one: one.dead_bytes / one.stored_bytes, default=None)
-    if worst is not None and worst.dead_bytes >= worst.live_bytes:
-        return [worst]
+    if (worst := most_profitable(segments, UNLIMITED)) and worst[0].dead_bytes >= worst[0].live_bytes:
+        return worst
     for segment in filter(_rewritable, segments):
         is_cheap = segment.live_bytes <= COPY_RATIO * segment.dead_index_bytes
         if (is_cheap and _dead_index_share(segment) >= 1 / 2) or (urgent and frees_memory(segment)):

@@ -11,6 +11,7 @@ go beyond `Keyspace.position`, so a large write can append its records over many
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import compress
+from operator import not_
 from typing import Final
 
 from raftkv import errors
@@ -93,6 +94,8 @@ class Keyspace:
         self._floor = self._after = self._trimmed = 0
         """The positions before and after `compacted_revision`, and that of its first change whose previous value is yet
         to be removed."""
+        self.kept_deletions_bytes = 0
+        """Size of the keys that the compacted revision has deleted. Only a compaction after a write removes them."""
         self._locate_compaction()
         self._readers: dict[int, int] = {}
         """Number of reads in progress, by the oldest position that they may read."""
@@ -124,6 +127,11 @@ class Keyspace:
         and a full index would refuse that write.
         """
         return self.index.live_bytes + self.history.memory_bytes(self._floor, self._after)
+
+    @property
+    def deletion_bytes(self) -> int:
+        """Most that deleting all keys and leases adds to the files. A tombstone is smaller than a key in the index."""
+        return self.index.live_bytes + self.backend.tables_deletion_bytes
 
     # New revisions
 
@@ -341,6 +349,12 @@ class Keyspace:
         self._floor = self.history.first_at(self.compacted_revision)
         self._after = self.history.first_at(self.compacted_revision + 1)
         self._trimmed = self._after if self._keeps_previous_values() else self._floor
+        self.kept_deletions_bytes, position = 0, self._floor
+        while position < self._after:
+            segment, low, high = self.history.run(position, self._after)
+            deleted = compress(segment.keys[low:high], map(not_, segment.size[low:high]))
+            self.kept_deletions_bytes += sum(map(len, deleted))
+            position += high - low
 
     def _keeps_previous_values(self) -> bool:
         """Return whether the versions that the compacted revision replaced are small enough to stay.

@@ -39,7 +39,7 @@ from raftkv.store.wal.format import (
 )
 from raftkv.store.wal.reader import Reader
 from raftkv.store.wal.retired import delete_retired, retire
-from raftkv.system.disk import Disk, File
+from raftkv.system.disk import FULL_ERRNOS, Disk, File
 
 SEGMENT_BYTES = 64 << 20
 FIRST_BYTES = 4 << 20
@@ -451,7 +451,7 @@ class Wal:
         try:
             self._file.grow(full)
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in FULL_ERRNOS:
                 raise
             return False
         # As for a new segment, the size is durable before any record depends on it.
@@ -501,7 +501,7 @@ class Wal:
             if self._has_room(size):
                 return self._disk.create(path, size), size
         except OSError as error:
-            if error.errno != errno.ENOSPC:
+            if error.errno not in FULL_ERRNOS:
                 raise
         # Space is low, so use a short segment: deletions and compactions, which free space, also need the log.
         size = max(self._segment_bytes // SHORT_SEGMENT_FACTOR, needed)

@@ -4,11 +4,10 @@ They are a cache. A start never reads them, and any thread may delete any of the
 raise OSError.
 """
 
-import errno
 import re
 from contextlib import closing, suppress
 
-from raftkv.system.disk import Disk
+from raftkv.system.disk import FULL_ERRNOS, Disk
 
 _NAME = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.retired")
 
@@ -18,7 +17,7 @@ def retire(disk: Disk, path: str, last_index: int) -> None:
     try:
         disk.rename(path, f"{path.removesuffix('.wal')}-{last_index:016x}.retired")
     except OSError as error:
-        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+        if error.errno not in FULL_ERRNOS:
             raise
         disk.remove(path)
 

@@ -248,6 +248,9 @@ class FaultyDisk:
     def free_bytes(self, directory: str) -> int:
         return 1 << 60 if self.size_bytes is None else max(0, self.size_bytes - self.used_bytes())
 
+    def free_inodes(self, directory: str) -> int:
+        return 1 << 30
+
     def salt(self) -> int:
         return self.rng.getrandbits(32)
 

@@ -1,4 +1,4 @@
-"""Checks that one small disk never stops the puts of the cluster for good (I43, docs/decisions/0006).
+"""Checks that small disks never stop the puts of the cluster for good (I43, docs/decisions/0006).
 
 Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults. The disk stays
 small until the puts have been checked.
@@ -9,19 +9,35 @@ import os
 import random
 from collections.abc import Callable
 
+from google.protobuf.message import Message
+
 from raftkv.pb import rpc_pb2
-from raftkv.replica.persistence.quota import ABSENT_ELECTIONS
+from raftkv.replica.persistence.disk_space import reserve_for
+from raftkv.replica.persistence.quota import ABSENT_ELECTIONS, index_bytes
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.store.engine.files import generations
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.limits import limited
 from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.stalls import PUT, QUIET_SECONDS, TRIAL_TIMEOUT_SECONDS, Probe, StallTrial
+from raftkv.tools.simulation.stalls import (
+    GRANT,
+    LEASE_SECONDS,
+    PUT,
+    QUIET_SECONDS,
+    TRIAL_TIMEOUT_SECONDS,
+    Probe,
+    StallTrial,
+)
 
 STORE_RESERVES = 8
 """Size of the values that the trial adds to the store, in multiples of `Options.reserve_bytes`."""
 SMALL_PUT = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
+FILLED_RESERVES = 15
+"""Space that puts may take before a disk is full, in multiples of `Options.reserve_bytes`."""
+FIRST_LEASE_ID = 1000
+DELETE = "/etcdserverpb.KV/DeleteRange"
 
 
 class SpaceTrial(StallTrial):
@@ -32,7 +48,8 @@ class SpaceTrial(StallTrial):
         self._reserve_bytes = cluster.options.reserve_bytes or 0
 
     def run(self, rng: random.Random) -> None:
-        """Let a follower lack the room for a snapshot, die with its alarm raised, or rejoin beside its old store.
+        """Let a follower lack the room for a snapshot, die with its alarm raised, or rejoin beside its old store. Then
+        fill one disk or all of them with puts, and free the space again.
 
         Raises:
             Violation: the cluster breaks an invariant, refuses puts, or does not heal once there is room.
@@ -41,8 +58,14 @@ class SpaceTrial(StallTrial):
         cluster.run_for(QUIET_SECONDS)
         self._expect(lambda: cluster.leader() is not None, "there is no leader")
         self._expect(lambda: not self._alarmed(), "NOSPACE stays although every disk has room")
-        if len(self.voters()) < 3:
-            return
+        if len(self.voters()) >= 3:
+            self._shrink_follower(rng)
+        # In proportion to the reserve, members flush as often as real ones.
+        with limited({"FLUSH_BYTES": self._reserve_bytes // 8}):
+            self._fill_and_free(rng)
+
+    def _shrink_follower(self, rng: random.Random) -> None:
+        cluster = self._cluster
         machine = cluster.machines[rng.choice([one for one in self.voters() if one != self.leader().number])]
         self._fill(rng, STORE_RESERVES * self._reserve_bytes)
         self._wait_flushed()
@@ -58,6 +81,48 @@ class SpaceTrial(StallTrial):
             lambda: machine.process is not None and machine.process.replica.state.index >= commit,
             f"member {machine.number} does not catch up although it has room again",
         )
+
+    def _fill_and_free(self, rng: random.Random) -> None:
+        """Put until NOSPACE. Deleting those keys and compacting must find room, and end the alarm."""
+        cluster, reserve = self._cluster, self._reserve_bytes
+        largest = min(reserve // 4, cluster.options.pending_bytes // 4)
+        key_bytes, value_bytes = rng.choice(((largest, 0), (largest // 2, largest // 2), (0, largest)))
+        updates, leases = rng.choice((0.0, 0.4)), range(FIRST_LEASE_ID, FIRST_LEASE_ID + rng.choice((0, 1, 5)))
+        for lease in leases:
+            self._must(GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=LEASE_SECONDS))
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+        self._wait_flushed()
+        voters = self.voters()
+        machines = [cluster.machines[one] for one in rng.choice((voters, [rng.choice(voters)]))]
+        needed = reserve_for(self.leader().replica.state.store.deletion_bytes, reserve)
+        for machine in machines:
+            machine.disk.leave_free(needed + FILLED_RESERVES * reserve)
+        failures = [len(machine.disk.failures) for machine in machines]
+        count = 0
+        while not self._alarmed():
+            count += 1
+            key = b"filler%d" % (rng.randrange(count) if rng.random() < updates else count)
+            put = rpc_pb2.PutRequest(
+                key=key.ljust(key_bytes), value=bytes(value_bytes), lease=rng.choice(leases or [0])
+            )
+            if self._call(PUT, put) is None:
+                self._expect(self._alarmed, "a put fails although there is no alarm")
+            # A quarter of a real reserve in each tick would be 160 MiB/s.
+            cluster.run_for(self._tick)
+        for lease in leases:
+            self._must("/etcdserverpb.Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+        self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"filler", range_end=b"filles"))
+        # A compaction keeps the values that its own revision has deleted, unless they are large by real standards.
+        self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"probe"))
+        self._wait_flushed()
+        revision = self.leader().replica.state.store.revision
+        self._must("/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+        self._expect(lambda: not self._alarmed(), "NOSPACE stays after the keys were deleted and compacted")
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+        for machine, before in zip(machines, failures, strict=True):
+            if machine.disk.failures[before:]:
+                raise Violation(f"I43 small disks: the reserve of member {machine.number} is too small")
+            machine.disk.size_bytes = None
 
     def _fill(self, rng: random.Random, total_bytes: int) -> None:
         size = min(self._reserve_bytes, self._cluster.options.pending_bytes // 2)
@@ -125,7 +190,9 @@ class SpaceTrial(StallTrial):
         old = disk.used_bytes(machine.data_dir.store)
         new = max(self._store_sizes())
         # Room for the new store, the reserve and a log, but not also for the old store.
-        disk.leave_free(new - old + 7 * self._reserve_bytes)
+        # The receiver estimates the reserve from the index, which is all that it knows of the keys.
+        reserve = reserve_for(min(new, index_bytes(self.leader().replica.state.store)), self._reserve_bytes)
+        disk.leave_free(new - old + reserve + 6 * self._reserve_bytes)
         cluster.start(machine.number)
 
         def promoted() -> bool:
@@ -159,13 +226,21 @@ class SpaceTrial(StallTrial):
         self._put(rpc_pb2.PutRequest(key=b"probe"))
 
     def _put(self, request: rpc_pb2.PutRequest) -> None:
+        if self._call(PUT, request) is None:
+            raise Violation("I43 small disks: a put fails although a majority has room")
+
+    def _must(self, path: str, request: Message) -> None:
+        if self._call(path, request) is None:
+            raise Violation(f"I43 small disks: {path} fails")
+
+    def _call(self, path: str, request: Message) -> bytes | None:
+        """Return the leader's response; None if the call fails."""
         loop, calls = self._cluster.client_loop, []
         call = self._cluster.caller(-1).try_call(
-            self.leader().number, PUT, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS
+            self.leader().number, path, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS
         )
         loop.run_in(lambda: calls.append(loop.create_task(call)))
-        if not self._cluster.run_until(calls[0].done, TRIAL_TIMEOUT_SECONDS, step=0.01) or calls[0].result() is None:
-            raise Violation("I43 small disks: a put fails although a majority has room")
+        return calls[0].result() if self._cluster.run_until(calls[0].done, TRIAL_TIMEOUT_SECONDS, step=0.01) else None
 
     def _expect(self, done: Callable[[], bool], problem: str) -> None:
         if not self._cluster.run_until(done, TRIAL_TIMEOUT_SECONDS):

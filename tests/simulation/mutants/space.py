@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 from unittest.mock import patch
 
+from raftkv.replica.persistence import disk_space
 from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.quota import Quota
 from raftkv.server.datadir.quarantine import Quarantine
@@ -37,3 +38,10 @@ def alarms_outlast_their_members(original: Any) -> Any:
 def never_deletes_quarantined_files(original: Any) -> Any:
     """The old store of a member that rejoins stays, even if the new one does not fit beside it."""
     return lambda self, wanted_bytes: None
+
+
+@searched("I43", seeds=20, faults="small-disk", seconds=2)
+@replaces(disk_space, "reserve_for")
+def the_reserve_is_fixed(original: Any) -> Any:
+    """The reserve does not grow with the keys, so their deletion finds no room."""
+    return lambda deletion_bytes, least_bytes: least_bytes

@@ -47,13 +47,14 @@ class ColdFile:
 
 
 class ColdDisk(WrappedDisk):
-    """A disk whose values can only be read by jobs. While it is `full`, no file can be created."""
+    """A disk whose values can only be read by jobs. While it is `full`, creating a file fails with `error`."""
 
     full = False
+    error = errno.ENOSPC
 
     def create(self, path: str, size: int) -> Any:
         if self.full:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            raise OSError(self.error, os.strerror(self.error))
         return ColdFile(super().create(path, size))
 
     def sync_directory(self, path: str) -> None:
@@ -91,12 +92,16 @@ class FixedVolume:
     """A volume whose free space the test sets."""
 
     reserve_bytes = RESERVE_BYTES
+    inodes = 0
 
     def __init__(self, free_bytes: int) -> None:
         self.free = free_bytes
 
     def free_bytes(self) -> int:
         return self.free
+
+    def free_inodes(self) -> int:
+        return self.inodes
 
     def quarantined_bytes(self) -> int:
         return 0

@@ -103,6 +103,7 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         DiskSpace(None, store, confirm=unexpected, thread=unexpected),
         one.disk,
         propose=unexpected,
+        linearizable=unexpected,
         max_bytes=-1,
         jobs=one.jobs,
         thread=unexpected,

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.reclaimer import Reclaimer
@@ -36,7 +37,7 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     reclaimer = Reclaimer(
         one.state.store,
         flusher,
-        fits=bool,
+        space=DiskSpace(None, one.state.store, confirm=pytest.fail, thread=pytest.fail),
         jobs=one.jobs,
         thread=pytest.fail,
         flush_thread=pytest.fail,

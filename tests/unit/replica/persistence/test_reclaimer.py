@@ -1,6 +1,7 @@
 """Space is reclaimed by itself or by a defragmentation, also when the disk, a snapshot or `close` interferes."""
 
 import asyncio
+import errno
 from pathlib import Path
 
 import pytest
@@ -86,10 +87,27 @@ async def test_a_defragmentation_waits_for_a_rewrite_and_outlives_its_caller(tmp
         assert stored_values(member) == 3
 
 
-async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("free_bytes", "left"), [(3 * RESERVE_BYTES, 10), (2 * RESERVE_BYTES, 9), (13 * VALUE_BYTES, 9), (VALUE_BYTES, 10)]
+)
+async def test_any_dead_record_is_reclaimed_if_space_is_low_and_the_copy_fits(
+    tmp_path: Path, free_bytes: int, left: int
+) -> None:
+    async with follower(tmp_path, free_bytes=free_bytes) as member:
+        await waste(member, 1)
+        await tick(member)
+        await member.flush()
+        assert stored_values(member) == left
+        member.rewrites.held = True
+        await tick(member)
+        assert not member.rewrites.waiting
+
+
+@pytest.mark.parametrize("error", [errno.ENOSPC, errno.EDQUOT])
+async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path, error: int) -> None:
     async with follower(tmp_path) as member:
         await waste(member, 7)
-        member.disk.full = True
+        member.disk.full, member.disk.error = True, error
         await tick(member)
         with pytest.raises(OSError, match="No space left"):
             await member.api.maintenance.defragment()

@@ -1,6 +1,7 @@
 """Who may end a NOSPACE alarm, and when a member raises and clears its own."""
 
 import asyncio
+import errno
 import random
 from pathlib import Path
 from typing import Any
@@ -146,6 +147,7 @@ class Member:
             self.space,
             DiskMonitor(election_ticks=10, tick_seconds=1.0),
             propose=self._propose,
+            linearizable=settle,
             max_bytes=max_bytes,
             jobs=BackgroundJobs(fail_stop),
             thread=self.thread.run,
@@ -174,7 +176,9 @@ class Member:
         return self.state.alarms.is_on(NOSPACE, 1)
 
 
-@pytest.mark.parametrize("sizes", [{"used_bytes": 900}, {"max_bytes": -1, "free_bytes": 64 * MIB + 100}])
+@pytest.mark.parametrize(
+    "sizes", [{"used_bytes": 900}, {"max_bytes": -1, "used_bytes": MIB, "free_bytes": 64 * MIB + 100}]
+)
 async def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_once(sizes: dict[str, int]) -> None:
     member = Member(**sizes)
     assert not await member.alarmed()
@@ -195,6 +199,16 @@ async def test_a_request_that_is_too_large_for_a_member_with_room_raises_no_alar
     assert member.proposed == []
 
 
+async def test_a_put_is_not_proposed_during_an_alarm_unless_catching_up_clears_it() -> None:
+    member = Member()
+    request(member.state, OPERATOR, ACTIVATE, 2)
+    assert not member.quota.admits(1)
+    with pytest.raises(errors.NoSpace):
+        await member.quota.admit(1)
+    asyncio.get_running_loop().call_soon(request, member.state, OPERATOR, DEACTIVATE, 2)
+    await member.quota.admit(1)
+
+
 async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
     member = Member(used_bytes=1000)
     member.quota.raise_alarm()
@@ -204,13 +218,63 @@ async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
     assert member.proposed == [ACTIVATE, DEACTIVATE]
 
 
-@pytest.mark.parametrize("max_bytes", [1000, -1])
-async def test_the_disk_raises_the_alarm_at_64_mib_and_clears_it_above_160_mib(max_bytes: int) -> None:
-    member = Member(max_bytes)
-    for free_mib, alarmed in ((65, False), (64, True), (160, True), (161, False), (65, False)):
+@pytest.mark.parametrize("max_bytes", [1 << 30, -1])
+@pytest.mark.parametrize(
+    ("used_mib", "keys_mib", "full_mib", "clear_mib"),
+    [(500, 0, 64, 160), (500, 16, 64, 160), (500, 20, 80, 176), (500, 100, 196, 292), (10, 0, 64, 74), (0, 0, 64, 64)],
+)
+async def test_the_thresholds_of_the_disk_follow_from_the_keys_and_from_what_can_be_deleted(
+    max_bytes: int, used_mib: int, keys_mib: int, full_mib: int, clear_mib: int
+) -> None:
+    member = Member(max_bytes, used_mib * MIB)
+    member.store.index.live_bytes = keys_mib * MIB
+    steps = (full_mib + 1, False), (full_mib, True), (clear_mib, True), (clear_mib + 1, False), (full_mib + 1, False)
+    for free_mib, alarmed in steps:
         member.volume.free = free_mib * MIB
         assert await member.alarmed() == alarmed
     assert member.proposed == [ACTIVATE, DEACTIVATE]
+
+
+async def test_the_last_inodes_are_reserved_unless_the_file_system_does_not_count_them() -> None:
+    member = Member(-1, 500 * MIB)
+    for member.volume.inodes, alarmed in ((0, False), (33, False), (32, True), (80, True), (81, False)):
+        assert await member.alarmed() == alarmed
+
+
+@pytest.mark.parametrize(
+    ("error", "inodes", "scarcest"),
+    [(errno.ENOSPC, 0, "inodes"), (errno.ENOSPC, 1 << 30, "bytes"), (errno.EDQUOT, 1 << 30, "quota")],
+)
+async def test_a_failed_flush_counts_as_a_full_disk_until_it_succeeds(error: int, inodes: int, scarcest: str) -> None:
+    member = Member(-1)
+    member.volume.inodes = inodes
+    assert not await member.alarmed()
+    member.space.flush_ended(error, MIB)
+    assert not member.quota.admits(1)
+    assert await member.alarmed()
+    assert (member.space.scarcest, member.space.missing_bytes["flush"]) == (scarcest, 9 * MIB)
+    member.space.flush_ended(0, 0)
+    assert not await member.alarmed()
+
+
+async def test_the_keys_that_the_compacted_revision_has_deleted_do_not_keep_the_alarm() -> None:
+    member = Member(max_bytes=3000 * 300)
+    for number in range(3000):
+        finish(member.store.write_put(rpc_pb2.PutRequest(key=b"%300d" % number)))
+    member.quota.raise_alarm()
+    finish(member.store.write_delete_range(rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0")))
+    assert await member.alarmed()
+    member.store.compact(member.store.revision)
+    while member.store.compaction_step():
+        pass
+    assert not await member.alarmed()
+    assert member.quota.admits(1000)
+
+
+async def test_a_snapshot_needs_room_for_the_deletion_of_its_keys() -> None:
+    space = Member(free_bytes=500 * MIB).space
+    assert await space.make_room("snapshot", 300 * MIB, index_bytes=50 * MIB)
+    assert not await space.make_room("snapshot", 300 * MIB, index_bytes=100 * MIB)
 
 
 async def test_fast_writes_do_not_use_up_the_reserve_between_two_measurements() -> None:

@@ -84,13 +84,13 @@ def test_a_segment_that_has_lost_its_growth_is_noticed(disk: FaultyDisk) -> None
     assert Wal.open(disk, "wal", SEGMENT_BYTES)[1].recovering
 
 
-@pytest.mark.parametrize("measured", [True, False], ids=["measured", "filled meanwhile"])
-def test_on_a_nearly_full_disk_a_new_segment_follows_instead(disk: FaultyDisk, measured: bool) -> None:
-    wal = almost_grown(disk)
+@pytest.mark.parametrize("error", [0, errno.ENOSPC, errno.EDQUOT], ids=["measured", "filled meanwhile", "quota"])
+def test_on_a_nearly_full_disk_a_new_segment_follows_instead(disk: FaultyDisk, error: int) -> None:
+    wal, measured = almost_grown(disk), not error
     if measured:
         disk.leave_free(2 * SEGMENT_BYTES - 1)
     else:
-        disk.fail("write", errno.ENOSPC)
+        disk.fail("write", error)
     append(wal, 2)
     assert sizes(disk) == [FIRST_BYTES, SEGMENT_BYTES // log.SHORT_SEGMENT_FACTOR if measured else SEGMENT_BYTES]
     assert len(Wal.open(disk, "wal", SEGMENT_BYTES)[1].entries) == 2
