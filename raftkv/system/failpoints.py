@@ -17,7 +17,7 @@ VARIABLE = "RAFTKV_FAILPOINTS"
 SETTING = os.environ.get(VARIABLE, "")
 """The value of RAFTKV_FAILPOINTS, which is empty in production. Frequent operations test it before they call
 `inject`."""
-_ERRORS = {"enospc": errno.ENOSPC, "eio": errno.EIO}
+_ERRORS = {"enospc": errno.ENOSPC, "edquot": errno.EDQUOT, "eio": errno.EIO}
 
 
 def parse(text: str) -> list[tuple[str, str]]:
@@ -28,9 +28,11 @@ def parse(text: str) -> list[tuple[str, str]]:
     """
     armed = []
     for item in text.replace(",", " ").split():
-        found = re.fullmatch(r"([^=]+)=(exit|enospc|eio|delay\(\d+(\.\d+)?\))", item)
+        found = re.fullmatch(r"([^=]+)=(exit|enospc|edquot|eio|delay\(\d+(\.\d+)?\))", item)
         if found is None:
-            raise ValueError(f"{VARIABLE}: {item!r} is not of the form name=exit, =delay(SECONDS), =enospc or =eio")
+            raise ValueError(
+                f"{VARIABLE}: {item!r} is not of the form name=exit, =delay(SECONDS), =enospc, =edquot or =eio"
+            )
         armed.append((found[1], found[2]))
     return armed
 

@@ -401,8 +401,8 @@ class Cluster(MemberGroup):
         return damage
 
     def failpoint(self, member: MemberRef, name: str, action: str) -> ActiveFault:
-        """Arm a failpoint (docs/reference/formats.md) with `exit`, `delay(SECONDS)`, `enospc` or `eio`. Undoing this
-        also restarts the member if it has exited."""
+        """Arm a failpoint (docs/reference/formats.md) with `exit`, `delay(SECONDS)`, `enospc`, `edquot` or `eio`.
+        Undoing this also restarts the member if it has exited."""
         victim = self[member]
         disarm = self._arm(victim, f"{name}={action}")
 

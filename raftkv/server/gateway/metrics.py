@@ -182,6 +182,11 @@ class Metrics:
         yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", components.reclaimer.defragmenting)
         yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
         yield missing_space(components.space.missing_bytes)
+        yield gauge(
+            "raftkv_disk_shortfall_bytes",
+            "Disk space to free before this member would clear NOSPACE. An inode counts as 2 MiB.",
+            [({"resource": components.space.scarcest}, components.space.shortfall_bytes)],
+        )
         yield counter("raftkv_store_scrubs_total", "Completed background scrubs.", components.scrubber.scrubs)
         yield counter("raftkv_store_scrubbed_bytes_total", "Bytes read by scrubs.", components.scrubber.scrubbed_bytes)
         installing = components.node.installing

@@ -20,6 +20,14 @@ NEVER_COMPACTED, NOT_COMPACTED = 100_000, 1_000_000
 KEPT_REVISIONS = 1000
 """Number of revisions that a suggested compaction leaves for watchers."""
 _SHRINK_OR_RAISE = (Remedy.COMPACT, Remedy.DELETE_KEYS, Remedy.RAISE_QUOTA)
+_RESOURCES = {
+    "bytes": ("is full", Remedy.FREE_DISK, "df -h DATA_DIR"),
+    "inodes": ("is out of inodes", Remedy.FREE_INODES, "df -i DATA_DIR"),
+    "quota": ("has reached the quota of its file system", Remedy.RAISE_DISK_QUOTA, "df -h DATA_DIR"),
+}
+"""For each resource that a disk can lack: the problem, the remedy, and a command that shows the file system."""
+INODE_BYTES = 2 << 20
+"""Space that a member's metrics count for an inode."""
 
 
 def quota_bytes(seen: Observation) -> int | None:
@@ -63,7 +71,10 @@ def space(facts: Facts) -> Iterator[Finding]:
         defragment = f"raftctl defrag --endpoints {seen.endpoint}"
         usage = f"{name} uses {size(used)}" + (f", {used / quota:.0%} of its quota of {size(quota)}." if quota else ".")
         near = quota is not None and used >= NEARLY_FULL * quota
-        if one.member.id in alarmed:
+        if "flush" in seen.missing_bytes:
+            alarmed.discard(one.member.id)
+            yield _unwritable(one)
+        elif one.member.id in alarmed:
             alarmed.remove(one.member.id)
             yield _full(one, usage, near=near, commands=["raftctl du", _compact(status), defragment])
         elif near:
@@ -92,7 +103,7 @@ def missing_space(facts: Facts) -> Iterator[Finding]:
     severity: Severity = "warning" if has_quorum(facts) else "critical"
     purposes = {"snapshot": "a snapshot", "repair": "a repair", "entries": "more entries"}
     for one in facts.members:
-        if not (missing := one.seen.missing_bytes):
+        if not (missing := one.seen.missing_bytes) or "flush" in missing:
             continue
         purpose = max(missing, key=missing.__getitem__)
         summary = f"The disk of {one.name} has no room for {purposes.get(purpose, purpose)}."
@@ -109,6 +120,29 @@ def missing_space(facts: Facts) -> Iterator[Finding]:
         yield Finding(severity, "no-room", [one.name], summary, evidence, advice, ["df -h DATA_DIR"])
 
 
+def _shortfall(seen: Observation) -> tuple[str, float]:
+    """Return the resource that limits a member's disk, and how much must be freed to end its alarm (bytes)."""
+    samples = seen.after.samples("raftkv_disk_shortfall_bytes")
+    return next(((labels["resource"], lacking) for labels, lacking in samples), ("bytes", 0))
+
+
+def _amount(resource: str, size_bytes: float) -> str:
+    if resource == "inodes":
+        return plural(math.ceil(size_bytes / INODE_BYTES), "inode")
+    return f"{math.ceil(size_bytes / 2**20)} MiB"
+
+
+def _unwritable(one: MemberFacts) -> Finding:
+    resource, shortfall = _shortfall(one.seen)
+    problem, remedy, command = _RESOURCES[resource]
+    summary = f"The disk of {one.name} {problem}, so the whole cluster refuses puts."
+    evidence = [
+        f"Its store cannot be written until {_amount(resource, one.seen.missing_bytes['flush'])} are freed.",
+        f"Puts need up to {_amount(resource, shortfall)}, less what deletions and compactions then free.",
+    ]
+    return Finding("critical", "full", [one.name], summary, evidence, advise(remedy, Remedy.WAIT_FOR_DISARM), [command])
+
+
 def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> Finding:
     remedies: list[Remedy] = [*_SHRINK_OR_RAISE]
     summary = f"{one.name} has reached its quota, so the whole cluster refuses puts."
@@ -119,9 +153,12 @@ def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> F
         remedies, near = [Remedy.COMPACT, Remedy.SHRINK_INDEX, Remedy.RAISE_MEMORY], True
         commands = [command for command in commands if "defrag" not in command]
     elif not near and one.seen.is_raftkv:
-        summary = f"The disk of {one.name} is full, so the whole cluster refuses puts."
-        remedies = [Remedy.FREE_DISK]
-        commands = ["df -h DATA_DIR", *(commands if one.seen.status and one.seen.status.db_size > FREE_BYTES else [])]
+        resource, shortfall = _shortfall(one.seen)
+        problem, remedy, command = _RESOURCES[resource]
+        summary = f"The disk of {one.name} {problem}, so the whole cluster refuses puts."
+        usage += f" Puts need {_amount(resource, shortfall)} more on its disk." if shortfall else ""
+        remedies = [remedy]
+        commands = [command, *(commands if one.seen.status and one.seen.status.db_size > FREE_BYTES else [])]
     elif not near:
         summary = f"{one.name} ran out of space earlier, so the whole cluster still refuses puts."
         remedies, commands = [Remedy.DISARM], []

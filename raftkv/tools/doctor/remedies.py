@@ -113,6 +113,8 @@ class Remedy(Enum):
         "Restart the members one at a time. If it happens again, set PYTHONMALLOC=malloc (docs/guides/sizing.md)."
     )
     FREE_DISK = "Free space on the file system of its data directory."
+    FREE_INODES = "Remove other files from the file system of its data directory, or give it more inodes."
+    RAISE_DISK_QUOTA = "Raise the file system's quota for its data directory, or remove other files that count for it."
     WAIT_FOR_DISARM = "The member then clears its alarm."
     DISARM_BY_HAND = "If the alarm was raised by hand, clear it yourself."
     DISARM = "It has room again. Clear the alarm."

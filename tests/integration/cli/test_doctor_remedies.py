@@ -599,6 +599,13 @@ def test_a_member_with_a_full_disk_gets_space_and_clears_its_alarm(faulty: testi
     check_cured(faulty, "full")
 
 
+def test_a_member_whose_file_system_quota_is_used_up_gets_a_larger_one(faulty: testing.Cluster) -> None:
+    with faulty.failpoint(faulty.followers()[0], "store-create", "edquot"), faulty.client() as client:
+        client.put("unflushed", bytes(1 << 20))
+        advised(faulty.endpoints, "full", Remedy.RAISE_DISK_QUOTA)
+    check_cured(faulty, "full")
+
+
 @pytest.mark.parametrize("remedy", [Remedy.MAKE_ROOM, Remedy.REMOVE_FULL])
 def test_a_full_member_that_is_down_gets_space_or_is_removed(faulty: testing.Cluster, remedy: Remedy) -> None:
     member = faulty.followers()[0]

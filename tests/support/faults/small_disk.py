@@ -13,11 +13,13 @@ DISK_MIB = 256
 
 
 @contextlib.contextmanager
-def mounted(directory: Path) -> Iterator[Path]:
-    """Mount a file system of `DISK_MIB` at a new directory, or skip the test."""
+def mounted(directory: Path, mib: int = DISK_MIB, inodes: int = 100_000) -> Iterator[Path]:
+    """Mount a file system at a new directory, or skip the test."""
     directory.mkdir()
     done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "none", str(directory)], capture_output=True, check=False
+        ["mount", "-t", "tmpfs", "-o", f"size={mib}m,nr_inodes={inodes}", "none", str(directory)],
+        capture_output=True,
+        check=False,
     )
     if done.returncode:
         pytest.skip(f"mounting a file system is not permitted here: {done.stderr.decode().strip()}")
