@@ -248,6 +248,10 @@ class DiskSpace:
         expendable = self._quarantined or self.retired_bytes > 0
         return expendable and self.is_low and self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
 
+    def end_delay(self) -> None:
+        """Let NOSPACE wait no longer, until the space has been enough again."""
+        self._fitted_at = -math.inf
+
     def tick(self) -> None:
         """Delete quarantined files once the space `is_low`.
 
@@ -277,7 +281,7 @@ class DiskSpace:
         except OSError:
             self._quarantined = True
         if wanted_bytes:
-            self._fitted_at = -math.inf
+            self.end_delay()
 
     async def _free(self, volume: Volume, wanted_bytes: int, *, in_part: bool) -> int:
         """Try to get `wanted_bytes` of free space, and return the bytes that are still missing.

@@ -182,7 +182,7 @@ class Quota:
     def _measured(self) -> None:
         self._measuring = False
         if self._space.is_full and not self._fail_stop.stopped:
-            self.raise_alarm()
+            self._raise_alarm()
 
     def _used_bytes(self) -> int:
         """Return the size in use, without the deleted keys that only a further write could free."""
@@ -267,10 +267,15 @@ class Quota:
         return ""
 
     def raise_alarm(self) -> None:
-        """Propose NOSPACE for this member, unless the alarm is active or this member may not raise it.
+        """Propose NOSPACE after applying puts, unless the alarm is active or this member may not raise it.
 
-        Refusing its own clients is not enough: the other members accept puts that must also be stored here.
+        Refusing its own clients is not enough: the other members accept puts that must also be stored here. They would
+        take the reserve while the alarm waits for the deletion of expendable files, so it does not wait.
         """
+        self._space.end_delay()
+        self._raise_alarm()
+
+    def _raise_alarm(self) -> None:
         if not self._alarms.is_on(NOSPACE, self._node.id) and self._may_raise():
             self._propose_once(lambda: raise_alarm(self._propose, NOSPACE, self._node.id))
 

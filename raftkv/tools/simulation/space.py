@@ -107,7 +107,7 @@ class SpaceTrial(StallTrial):
             )
             if self._call(PUT, put) is None:
                 self._expect(self._alarmed, "a put fails although there is no alarm")
-            # A quarter of a real reserve in each tick would be 160 MiB/s.
+            # A quarter of a real reserve in each tick would be 80 to 320 MiB/s.
             cluster.run_for(self._tick)
         for lease in leases:
             self._must("/etcdserverpb.Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))

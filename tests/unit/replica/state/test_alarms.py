@@ -209,6 +209,15 @@ async def test_a_put_is_not_proposed_during_an_alarm_unless_catching_up_clears_i
     await member.quota.admit(1)
 
 
+async def test_applied_puts_do_not_take_the_reserve_while_expendable_files_are_deleted() -> None:
+    member = Member(-1, free_bytes=64 * MIB)
+    member.space.measure()
+    assert member.space.delays_alarm
+    assert member.quota.used_up
+    member.quota.raise_alarm()
+    assert member.proposed == [ACTIVATE]
+
+
 async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
     member = Member(used_bytes=1000)
     member.quota.raise_alarm()
