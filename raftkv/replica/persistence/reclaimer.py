@@ -97,9 +97,10 @@ class Reclaimer:
     def _begin_rewrite(self) -> Rewrite | None:
         # During a compaction, the same segment would be copied again for each few records that die.
         disk_low = self._space.is_low and not self._store.compacting
-        return self._store.backend.begin_rewrite(
-            urgent=self._urgent, disk_low=disk_low, max_bytes=self._space.copy_bytes
-        )
+        # The last measurement may not include the latest copies.
+        copied = sum(size for flush, size in self._copies if flush > self._flusher.completed)
+        max_bytes = self._space.copy_bytes - copied
+        return self._store.backend.begin_rewrite(urgent=self._urgent, disk_low=disk_low, max_bytes=max_bytes)
 
     async def _compress(self, backend: Backend) -> bool:
         """Compress one segment if memory is short. Return whether there was one."""
