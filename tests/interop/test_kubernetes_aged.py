@@ -18,7 +18,7 @@ from raftkv.testing import until
 from tests.interop.kms_plugin import Plugin
 from tests.interop.repair_guide import BLOCKS, SAVE, WIDGETS, Namespace
 from tests.support.builders.registry import check_objects, provider, write_configuration
-from tests.support.programs.control_plane import ControlPlane
+from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
 from tests.support.programs.servers import KINDS, serve
 
@@ -150,7 +150,10 @@ class Aged:
 
 @pytest.fixture(params=KINDS)
 def aged(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Aged]:
-    with serve(request.param, tmp_path) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+    with (
+        serve(request.param, tmp_path, flags=STORE_FLAGS) as endpoint,
+        Client(endpoint, timeout=CALL_SECONDS) as client,
+    ):
         yield Aged(tmp_path, endpoint, client)
 
 

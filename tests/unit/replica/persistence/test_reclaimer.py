@@ -109,7 +109,7 @@ async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path, error: int) 
         await waste(member, 7)
         member.disk.full, member.disk.error = True, error
         await tick(member)
-        with pytest.raises(OSError, match="No space left"):
+        with pytest.raises(OSError, match=r"No space left|Disk quota exceeded"):
             await member.api.maintenance.defragment()
         member.disk.full = False
         for seconds, left in ((1.0, 10), (COMPACTION_WAIT_SECONDS, 3)):
