@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from raftkv.server.api import range_stream
+from raftkv.pb import rpc_pb2
+from raftkv.server.api import kv, range_stream
 from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.gateway.json_responses import JsonResponses
 from raftkv.tools.simulation.options import RECORDED_SEEDS
@@ -67,6 +68,21 @@ def range_stream_ignores_its_revision(original: Any) -> Any:
         return original(store, request, max_bytes)
 
     return create
+
+
+@searched("I11", seeds=100, first=RECORDED_SEEDS + 1008)
+@replaces(kv, "range_stream")
+def range_stream_names_a_later_revision(original: Any) -> Any:
+    """The header of a streamed range has the revision at its end, instead of the one that was read."""
+
+    async def stream(replica: Any, *arguments: Any, max_bytes: int) -> Any:
+        async for part in original(replica, *arguments, max_bytes=max_bytes):
+            response = rpc_pb2.RangeStreamResponse.FromString(part)
+            if response.range_response.HasField("header"):
+                response.range_response.header.revision = replica.state.store.revision
+            yield response.SerializeToString()
+
+    return stream
 
 
 @searched("I59", seeds=20, faults="crash", seconds=2, first=RECORDED_SEEDS + 1)
