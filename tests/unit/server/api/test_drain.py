@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.pb import v3election_pb2, v3lock_pb2
 from raftkv.protocol.drain import GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.availability import Outage
@@ -61,6 +62,15 @@ async def test_only_clients_that_repeat_a_call_are_drained(cause: Outage) -> Non
         assert not drain.refusal(STATUS, b"", known)
     drain.follow(None)
     assert not drain.refusal(PUT_PATH, b"", context(GO))
+
+
+async def test_go_is_refused_only_the_streams_that_it_resumes() -> None:
+    """Its interceptor repeats no stream, so any other one would fail or end silently."""
+    files = (pb.DESCRIPTOR, v3election_pb2.DESCRIPTOR, v3lock_pb2.DESCRIPTOR)
+    services = [service for file in files for service in file.services_by_name.values()]
+    streams = [f"/{one.full_name}/{call.name}" for one in services for call in one.methods if call.server_streaming]
+    refused = {path for path in streams if draining().redirect(path, b"", context(GO), "it starts")}
+    assert refused == {WATCH, KEEP_ALIVE}
 
 
 @pytest.mark.parametrize("client", [GO, OWN, *OTHERS])

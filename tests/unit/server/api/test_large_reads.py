@@ -17,6 +17,7 @@ from raftkv.server.api.kv import KVService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.ranges import FIRST_PART_KEYS
 from tests.support.budgets import read_scheduler
 from tests.support.builders.store_steps import apply_delete, apply_put
 from tests.support.replica.idle import leading_replica
@@ -105,6 +106,20 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
         assert (response.header.revision, response.kvs, response.count) == (revision, expected.kvs, KEYS)
     await world.replica.components.compaction.wait()
     assert store.counts.compacted == 2 * KEYS
+
+
+async def test_a_streamed_range_names_the_revision_that_it_has_read(tmp_path: Path) -> None:
+    """A client watches from that revision, so with a later one it would miss the writes in between."""
+    store = Store(Backend())
+    for number in range(2 * FIRST_PART_KEYS):
+        apply_put(store, pb.PutRequest(key=b"k%06d" % number))
+    kv = SoleKV(await leading_replica(tmp_path, store))
+    expected, parts = await kv.range(ALL), []
+    async for part in kv.service.range_stream(ALL.SerializeToString(), call_context()):
+        parts.append(part)
+        await kv.txn(pb.TxnRequest(success=[put(b"k-later")]))
+    assert len(parts) > 1
+    assert pb.RangeStreamResponse.FromString(b"".join(parts)).range_response == expected
 
 
 async def test_equal_ranges_share_a_read(world: SoleKV) -> None:

@@ -168,6 +168,22 @@ async def test_a_lock_is_not_granted_to_an_expired_lease() -> None:
         await second
 
 
+async def test_a_lagging_member_grants_no_lock_to_an_expired_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The member has applied the release of the lock, but not the later expiry of the waiting caller's lease."""
+    member = Member()
+    _, second = await two_participants(member)
+    member.commit()
+    await run_iterations()
+
+    async def catch_up() -> None:
+        await member.do("lease_revoke", rpc_pb2.LeaseRevokeRequest(ID=B))
+
+    monkeypatch.setattr(member, "linearizable", catch_up)
+    await member.do("lease_revoke", rpc_pb2.LeaseRevokeRequest(ID=A))
+    with pytest.raises(StatusError, match=EXPIRED):
+        await second
+
+
 async def test_a_lock_response_has_the_revision_at_which_the_key_became_the_oldest() -> None:
     """An older key may be deleted after the new one was created, but before the response. The simulation found this."""
     member = Member()
