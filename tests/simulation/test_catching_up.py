@@ -19,12 +19,11 @@ from raftkv.server.api.drain import HOLD_AFTER_SECONDS, KEEP_ALIVE, WATCH
 from raftkv.server.assembly import publish
 from raftkv.server.member import lifecycle
 from raftkv.server.member.states import State
-from raftkv.store.engine import MANIFEST
-from raftkv.tools.simulation.calls import ClientCall, ClientConnection, Metadata
+from raftkv.tools.simulation.calls import ClientConnection, Metadata
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import REPAIRS, Options
 from tests.simulation.calls import PUT, RANGE, call, put, wait_serving
+from tests.simulation.first_member import Call, cut_off, damage_manifest, fail_with_damage
 
 pytestmark = pytest.mark.slow
 
@@ -36,34 +35,6 @@ GO = (("user-agent", "grpc-go/1.83.2"), ("client-api-version", "3.7"))
 OWN = (("user-agent", USER_AGENT),)
 FOR_OPERATORS: tuple[str, ...] = ("/Status", "/MemberList", "/Snapshot", "/Relay", "/Top")
 FOR_OPERATORS += ("Health/Check", "Health/List", "Health/Watch")
-
-
-class Call:
-    """A call to member 0 without a deadline."""
-
-    def __init__(self, cluster: SimulatedCluster, path: str, request: Message | None, metadata: Metadata = ()) -> None:
-        self.responses: list[bytes] = []
-        self.status: tuple[int | None, str] | None = None
-        self._cluster, self._streams = cluster, path in (WATCH, KEEP_ALIVE)
-        self._exchange = ClientCall(cluster.caller(-1), 0, path, self.responses.append, self._end, metadata=metadata)
-        self.send(request)
-
-    def send(self, request: Message | None) -> None:
-        self._exchange.send(b"" if request is None else request.SerializeToString(), last=not self._streams)
-
-    def _end(self, code: int | None, details: str) -> None:
-        self.status = code, details
-
-    @property
-    def waits(self) -> bool:
-        return not self.responses and self.status is None
-
-    def result(self, kind: Any) -> Any:
-        """Wait for the next response."""
-        assert self._cluster.run_until(lambda: not self.waits, 90.0)
-        if not self.responses and self.status is not None:
-            raise StatusError(Code(self.status[0]), self.status[1])
-        return kind.FromString(self.responses.pop(0))
 
 
 @contextlib.contextmanager
@@ -95,24 +66,6 @@ def stop(cluster: SimulatedCluster) -> int:
     """Kill member 0, and return the revision of a write that it misses."""
     kill(cluster)
     return put(cluster, cluster.leader().number, b"key", b"new")
-
-
-def cut_off(cluster: SimulatedCluster) -> None:
-    cluster.network.cuts.update(pair for other in (1, 2) for pair in ((0, other), (other, 0)))
-
-
-def damage_manifest(machine: Machine) -> None:
-    machine.disk.damage(f"{machine.data_dir.store}/{MANIFEST}", b"damaged")
-    machine.needs_repair = True
-
-
-def fail_with_damage(machine: Machine) -> None:
-    """Stop a running replica for a repair, even without a quorum."""
-    replica = machine.process.replica
-    (segment,) = replica.state.store.backend.durable.segments
-    machine.disk.damaged.add(segment.file.path)
-    damage_manifest(machine)
-    machine.process.loop.run_in(replica.fail_stop.fail, segment.file.damaged("fails a checksum"))
 
 
 def start_without_applying(cluster: SimulatedCluster) -> Any:
@@ -470,15 +423,6 @@ def test_calls_that_have_reached_a_replica_end_with_it(cluster: SimulatedCluster
     for one in (watch, unary):
         with pytest.raises(StatusError, match="this member is being repaired"):
             one.result(pb.WatchResponse)
-
-
-def test_a_member_that_has_served_catches_up_again_after_a_repair(cluster: SimulatedCluster) -> None:
-    cluster.on_replica.arm(lambda _: cut_off(cluster))
-    fail_with_damage(cluster.machines[0])
-    assert cluster.run_until(lambda: cluster.repair_checks.repairs == 1 and cluster.process(0) is not None, 60.0)
-    read = Call(cluster, RANGE, OLD_READ)
-    cluster.run_for(LONG_SECONDS)
-    assert (read.waits, cluster.process(0).state) == (True, State.CATCHING_UP)
 
 
 @pytest.mark.parametrize(
