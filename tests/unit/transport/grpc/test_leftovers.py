@@ -54,7 +54,7 @@ TALKS: dict[str, tuple[Callable[[Exchange], Awaitable[None]] | GrpcApp, bytes, b
     "gone in the midst of a frame": (plain(b"ok"), HANDSHAKE + requests(5, GET)[:-3], True),
     "ended for what it sent": (plain(b"ok"), HANDSHAKE + requests(5, GET) + frames.frame(frames.DATA, 0, 0), True),
     "HTTP/1.1": (plain(b"ok"), b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", True),
-    "HTTP/1.1, gone in the midst of an answer": (begin, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", True),
+    "HTTP/1.1, gone in the midst of an answer": (begin, b"POST / HTTP/1.1\r\nHost: x\r\n\r\n", True),
     "streams that end amid a message": (Service().app(), HANDSHAKE + requests(5, TALK, data(message(b"x")[:-1])), True),
     "calls that are refused": (Service().app(), HANDSHAKE + requests(5, ECHO, data(message(b"refuse"))), True),
     "a stream of calls": (observed(Service().app()), HANDSHAKE + requests(5, TALK), True),
