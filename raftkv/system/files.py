@@ -139,7 +139,8 @@ def free_inodes(path: str) -> int:
     """Return the number of files that the file system of `path` can still create; 0 if that is unknown."""
     if sys.platform == "win32":
         return 0
-    return max(0, os.statvfs(path).f_favail)
+    else:
+        return max(0, os.statvfs(path).f_favail)
 
 
 def allocate(fd: int, size: int) -> None:
