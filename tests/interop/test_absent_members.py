@@ -110,8 +110,15 @@ def test_go_leaves_the_member(tmp_path: Path, state: str) -> None:
             ENTER[state](running, member, running.leader()).client() as client,
         ):
             since = time.time()
-            refused, written = refusals(member), client.count(prefix="steady/")
-            until(lambda: client.count(prefix="steady/") > written + 3 * REFUSALS, "the client keeps writing")
+
+            def wait_for_writes() -> None:
+                written = client.count(prefix="steady/")
+                until(lambda: client.count(prefix="steady/") > written + 3 * REFUSALS, "the client keeps writing")
+
+            # Calls that have piled up at a paused member are refused after it has resumed.
+            wait_for_writes()
+            refused = refusals(member)
+            wait_for_writes()
         assert refusals(member) == refused
         # As with etcd, a put that the member has already proposed has an unknown outcome.
         assert [error for began, error in puts.failures if began > since] == []

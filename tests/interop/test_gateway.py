@@ -123,13 +123,13 @@ def test_a_request_that_is_too_large(etcd: str, raftkv: str, tmp_path: Path) -> 
         expected = post(etcd, "/v3/kv/put", f"@{large}")
         assert expected[0] in (400, 429)
         found = post(raftkv, "/v3/kv/put", f"@{large}")
-        assert (found[0], masked(found[1])) == expected
+        assert (found[0], masked(found[1])) == (expected[0], masked(expected[1]))
 
 
 def test_other_methods(etcd: str, raftkv: str) -> None:
     for method, path in itertools.product(("GET", "PUT", "OPTIONS"), ("/v3/kv/range", "/v3/nosuch", "/nosuch")):
         expected, found = (curl(endpoint, path, "--request", method) for endpoint in (etcd, raftkv))
-        assert (found[0], masked(found[1])) == expected, (method, path)
+        assert (found[0], masked(found[1])) == (expected[0], masked(expected[1])), (method, path)
     for path in ("/health", "/version", "/v3/kv/range"):
         assert curl(raftkv, path, "--head")[0] == curl(etcd, path, "--head")[0] in (405, 501)
 
