@@ -118,7 +118,7 @@ class MemoryBudget:
         self._unmeasured_bytes = 0
         self.refused_calls = 0
         self._denied_bytes = 0
-        """Largest size for which only the process has had no room, since the count was last short."""
+        """Largest request that fit the budget but not the process, since the budget was last short."""
         self._has_blamed_fragmentation = False
         self.loans = Loans()
         self.overdraft: object = None
@@ -182,7 +182,7 @@ class MemoryBudget:
         if not self._has_blamed_fragmentation:
             self._has_blamed_fragmentation = True
             logger.warning("calls are refused, because %s", FRAGMENTED)
-        return Overloaded(f"{what}, because {FRAGMENTED}")
+        return Overloaded(f"{what}; {FRAGMENTED}")
 
     def is_fragmented(self) -> bool:
         """Return whether fragmentation has caused a refusal, and the process still holds that memory."""

@@ -19,6 +19,7 @@ from raftkv.load.allocations import ResponseAllocation
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import MAX_PROPOSED_BYTES, MAX_SUBMITTED_BYTES, SMALL_PROPOSAL_BYTES
 from raftkv.pb import log_pb2
+from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import StatusError
 from raftkv.raft import ProposalDropped
 from raftkv.replica.runtime.timings import Timings
@@ -139,7 +140,9 @@ class Proposals:
         """
         size = len(proposal.framed)
         pending_bytes = self.pending_bytes + size
-        if pending_bytes > self.max_pending_bytes or not self.has_room(size):
+        if pending_bytes > self.max_pending_bytes:
+            raise Overloaded("bytes of proposals are waiting")
+        if not self.has_room(size):
             raise self._memory.refusal("bytes of proposals are waiting")
         self.pending_bytes = pending_bytes
         self._memory.reserve(COPIES * size)

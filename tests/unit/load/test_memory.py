@@ -94,7 +94,7 @@ def test_a_refusal_names_fragmentation_only_if_much_uncounted_memory_has_caused_
     for _ in range(2):
         assert not budget.has_room(wanted_mib << 20)
         message = budget.refusal("calls").message
-        assert message == "raftkv: too many calls" + f", because {FRAGMENTED}" * blamed
+        assert message == "raftkv: too many calls" + f"; {FRAGMENTED}" * blamed
     assert (budget.is_fragmented(), caplog.text.count(FRAGMENTED)) == (blamed, int(blamed))
 
 

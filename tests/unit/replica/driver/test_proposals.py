@@ -6,7 +6,7 @@ import random
 import pytest
 
 from raftkv import errors
-from raftkv.load.memory import MemoryBudget
+from raftkv.load.memory import FRAGMENTED, MemoryBudget
 from raftkv.load.policy import MAX_SUBMITTED_BYTES, MIN_LIMIT_BYTES, Limits
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
@@ -153,3 +153,13 @@ async def test_lost_proposals_hold_up_later_ones_only_until_a_probe_is_applied()
     proposals.submit_batch(1, BATCH_BYTES, sent.append)
     assert sent[2:] == [later.framed]
     assert proposals.awaits(lost.id)
+
+
+async def test_too_many_waiting_proposals_are_not_blamed_on_fragmentation() -> None:
+    memory = MemoryBudget(Limits(100 << 20, 20 << 20, limited=True), lambda size: False)
+    assert not memory.has_room(2 << 20)
+    assert FRAGMENTED in memory.refusal("calls").message
+    loop = asyncio.get_running_loop()
+    proposals = Proposals(loop, 1, random.Random(1), timeout_seconds=5.0, max_pending_bytes=1, memory=memory)
+    with pytest.raises(StatusError, match=r"proposals are waiting$"):
+        proposals.add(proposals.prepare("put", put(b"a")))
