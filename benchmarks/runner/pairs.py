@@ -58,6 +58,7 @@ def _measured(engine: Engine, cost: Cost, world: LeaderClients) -> Iterator[None
     timed = [] if engine.contender is ETCD else [member.process for member in engine.members]
     first = world.header()
     # The flush of the preparation must not count, but that of the workload's own changes must.
+    # A timed member defers no flush, so each begins within this time.
     time.sleep(FLUSH_SECONDS)
     settle(engine, quiet_seconds=QUIET_SECONDS, timeout=MAX_DEFERRED_SECONDS)
     for process in timed:

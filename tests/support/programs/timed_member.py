@@ -10,6 +10,7 @@ import sys
 import time
 
 from raftkv.main import main
+from raftkv.replica.persistence import flush
 
 RESOLUTION_SECONDS = 0.004
 """Interval of the timer. A result may be too high by this much."""
@@ -32,5 +33,7 @@ def _begin_timing() -> None:
 
 
 if __name__ == "__main__":
+    # Otherwise a deferred flush would fall into a later measurement, or into none.
+    flush.DEFER_SECONDS = 0.0
     signal.signal(signal.SIGUSR2, lambda *_: asyncio.get_running_loop().call_soon_threadsafe(_begin_timing))
     sys.exit(main())
