@@ -527,7 +527,6 @@ def _build_persistence(
         snapshot_count=options.snapshot_count,
         catch_up_entries=options.catch_up_entries,
         memory=Holding(environment.memory),
-        store_bytes=lambda: state.store.backend.size_bytes,
     )
     writer = LogWriter(
         node,
@@ -548,15 +547,13 @@ def _build_persistence(
     flusher = Flusher(
         state,
         when_durable=writer.when_durable,
-        on_flushed=lambda index: writer.compact(
-            index, disk_full=space.shortfall_bytes > 0, sending=outgoing.holding(index)
-        ),
+        on_flushed=lambda index: writer.compact(index, disk_full=space.refuses_puts, sending=outgoing.holding(index)),
         jobs=runtime.jobs,
         thread=environment.flush_thread,
         fail_stop=runtime.fail_stop,
         disk=runtime.disk,
         max_bytes=environment.memory.limits.window_bytes,
-        is_awaited=lambda index: retention.is_due(index, disk_full=space.shortfall_bytes > 0),
+        log_compaction_due=lambda index: retention.is_due(index, disk_full=space.refuses_puts),
         persist_commit=node.persist_commit,
         on_attempt=space.flush_ended,
     )

@@ -83,7 +83,7 @@ class Disk(Protocol):
         """Return the free space of the file system that contains a directory."""
 
     def free_inodes(self, directory: str) -> int:
-        """Return the number of files that the file system of a directory can still create; 0 if that is unknown."""
+        """Return the number of files that the file system of a directory can still create, or `UNLIMITED`."""
 
     def salt(self) -> int:
         """Return 32 random bits for the checksums of a new file. A simulated disk derives them from its seed."""

@@ -14,6 +14,7 @@ from typing import BinaryIO
 
 from raftkv.system.platforms import UnsupportedSystem
 from raftkv.system.processes import output_of
+from raftkv.system.resources import UNLIMITED
 
 if sys.platform == "win32":
     from raftkv.system import windows
@@ -136,11 +137,12 @@ def sync_data(fd: int) -> None:
 
 
 def free_inodes(path: str) -> int:
-    """Return the number of files that the file system of `path` can still create; 0 if that is unknown."""
+    """Return the number of files that the file system of `path` can still create; `UNLIMITED` if it counts none."""
     if sys.platform == "win32":
-        return 0
+        return UNLIMITED
     else:
-        return max(0, os.statvfs(path).f_favail)
+        status = os.statvfs(path)
+        return max(0, status.f_favail) if status.f_files > 0 else UNLIMITED
 
 
 def allocate(fd: int, size: int) -> None:

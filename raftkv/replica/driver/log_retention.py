@@ -1,7 +1,5 @@
 """The policy for compacting the log."""
 
-from collections.abc import Callable
-
 from raftkv.load.memory import Holding
 from raftkv.raft import RaftNode, SnapshotMetadata
 
@@ -10,9 +8,7 @@ LOG_BYTES = 16 << 20
 KEPT_BYTES = 32 << 20
 """Maximum size of the entries that are kept for followers."""
 KEPT_ALONE_BYTES = 4 << 20
-"""Maximum size of the entries that are kept in a cluster of one."""
-SMALL_STORE_BYTES = 8 << 20
-"""Size below which a store can do little about a full disk. The log then keeps only `KEPT_ALONE_BYTES`."""
+"""Maximum size of the entries that are kept in a cluster of one, or on a full disk."""
 HELD_BYTES = 512 << 20
 """Growth of the log after which it is compacted even during a snapshot transfer."""
 
@@ -25,15 +21,7 @@ class LogRetention:
     store.
     """
 
-    def __init__(
-        self,
-        node: RaftNode,
-        *,
-        snapshot_count: int,
-        catch_up_entries: int,
-        memory: Holding,
-        store_bytes: Callable[[], int] = lambda: SMALL_STORE_BYTES,
-    ) -> None:
+    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, memory: Holding) -> None:
         """Create the policy for one log.
 
         Args:
@@ -41,9 +29,7 @@ class LogRetention:
             snapshot_count: the number of new entries after which the log is compacted.
             catch_up_entries: the number of entries that stay.
             memory: counts the log. Its allowance lowers the four sizes of the log.
-            store_bytes: returns the size of the store.
         """
-        self._store_bytes = store_bytes
         self._memory = memory
         self._node = node
         self._snapshot_count = snapshot_count
@@ -70,17 +56,17 @@ class LogRetention:
         """Return the point to compact to, given that the store is durable up to `durable_index`; None: not yet.
 
         The log is compacted when it holds `snapshot_count` entries more than the `catch_up_entries` that always stay.
-        On a nearly full disk, only these stay. While a follower is being sent a snapshot, the log is kept up to
-        `HELD_BYTES`.
+        On a full disk, at most these stay. Otherwise the log is kept up to `HELD_BYTES` while a follower is being sent
+        a snapshot.
         """
         node = self._node
         self._allowance = self._memory.allowance()
         quarter = self._allowance // 4
         if not self.is_due(durable_index, disk_full=disk_full):
             return None
-        if sending and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
+        if sending and not disk_full and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
             return None
-        keeps_few = len(node.conf_state.members()) <= 1 or (disk_full and self._store_bytes() < SMALL_STORE_BYTES)
+        keeps_few = len(node.conf_state.members()) <= 1 or disk_full
         kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter)
         point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=kept_bytes)
         # More entries may stay than last time, but an earlier point would leave a gap in the log on disk.

@@ -76,6 +76,8 @@ class DiskSpace:
         """The errno of a flush that has found no room, and the bytes that it has yet to write."""
         self.scarcest = "bytes"
         """The resource that limited the last measurement: "bytes", "inodes" or the file system's "quota"."""
+        self.is_alarmed = False
+        """Whether this member's NOSPACE alarm is active, as last reported."""
         self._stays_full = False
         self._relief: asyncio.Task[None] | None = None
         self._relieved_at = -math.inf
@@ -113,13 +115,12 @@ class DiskSpace:
         self._admitted_bytes = 0
         free, inodes, scarcest = self._volume.free_bytes(), self._volume.free_inodes(), "bytes"
         failed = self._failed_flush
-        # Some file systems always report 0 free inodes, so believe that only after a failure.
-        if inodes * INODE_BYTES < free and (inodes or failed):
+        if inodes * INODE_BYTES < free:
             free, scarcest = inodes * INODE_BYTES, "inodes"
         if failed and failed[0] == errno.EDQUOT:
             free, scarcest = 0, "quota"
         elif failed and free >= failed[1]:
-            # The flush has not had this space, whatever the file system reports.
+            # The flush failed although this space is reported as free.
             free = 0
         self._measured_bytes, self.scarcest = free, scarcest
         # The next flush is the one that removes dead files, and the log may take a short segment before that.
@@ -181,15 +182,24 @@ class DiskSpace:
         """
         if self._measured_bytes is None or self._store is None or not self.is_low:
             return 0
-        backend = self._store.backend
-        deletable = backend.size_in_use_bytes - sum([one.deleted_key_bytes for one in backend.history.segments])
-        return max(0, self._needed_bytes(min(self._margin_bytes, max(0, deletable))) - self._measured_bytes)
+        return max(0, self._needed_bytes(min(self._margin_bytes, self._store.used_bytes)) - self._measured_bytes)
+
+    @property
+    def refuses_puts(self) -> bool:
+        """Whether puts, or a learner's entries, are refused until this disk has more free space."""
+        return self.is_full or self.missing_bytes[ENTRIES] > 0 or (self.is_alarmed and self.shortfall_bytes > 0)
 
     @property
     def copy_bytes(self) -> int:
-        """Space that a rewrite may take until its old files are removed. It leaves a quarter for the log."""
-        free = self._measured_bytes
-        return UNLIMITED if free is None else max(0, free - self._unwritten_bytes()) * 3 // 4
+        """Space that a rewrite may take until its old files are removed."""
+        if self._measured_bytes is None or self._store is None:
+            return UNLIMITED
+        if not self.refuses_puts:
+            # A copy that reached the reserve would raise NOSPACE. The other half is for the puts that arrive meanwhile.
+            return (self._measured_bytes - self._needed_bytes(0)) // 2
+        # Leave room for a deletion and for the log. If the reserve is already gone, small copies must still run.
+        free = max(0, self._measured_bytes - self._unwritten_bytes())
+        return max(free - self._store.deletion_bytes, min(free, self._reserve_bytes // 2)) * 3 // 4
 
     @property
     def room_bytes(self) -> int:
@@ -249,7 +259,7 @@ class DiskSpace:
         return expendable and self.is_low and self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
 
     def end_delay(self) -> None:
-        """Let NOSPACE wait no longer, until the space has been enough again."""
+        """Stop delaying NOSPACE until free space recovers."""
         self._fitted_at = -math.inf
 
     def tick(self) -> None:

@@ -62,9 +62,9 @@ class Flusher:
         fail_stop: FailStop,
         disk: DiskMonitor,
         max_bytes: int,
-        is_awaited: Callable[[int], bool] = lambda _: False,
-        persist_commit: Callable[[int], None] = lambda _: None,
-        on_attempt: Callable[[int, int], None] = lambda error, unwritten_bytes: None,
+        log_compaction_due: Callable[[int], bool],
+        persist_commit: Callable[[int], None],
+        on_attempt: Callable[[int, int], None],
     ) -> None:
         """Create an idle flusher.
 
@@ -77,11 +77,11 @@ class Flusher:
             fail_stop: shows whether the member has stopped.
             disk: times each flush, to detect a stalled disk.
             max_bytes: the memory for records that wait for a flush. Those of the flush in progress are additional.
-            is_awaited: returns whether the log would be compacted after a flush at an index.
+            log_compaction_due: returns whether the log would be compacted after a flush at an index.
             persist_commit: makes the log record that an index is committed, which a flush would otherwise show.
             on_attempt: called in `thread` after each attempt, as `DiskSpace.flush_ended`.
         """
-        self._is_awaited = is_awaited
+        self._log_compaction_due = log_compaction_due
         self._persist_commit = persist_commit
         self._on_attempt = on_attempt
         self._max_bytes = max_bytes
@@ -113,7 +113,8 @@ class Flusher:
         if self._postponed or (backend.pending_bytes <= FLUSH_BYTES and now - self._began_at <= FLUSH_SECONDS):
             return
         is_small = backend.pending_bytes < min(DEFER_BYTES, FLUSH_BYTES) and index - self._flushed_index < DEFER_ENTRIES
-        if self.busy or now >= self._defers_until or not is_small or backend.has_upkeep or self._is_awaited(index):
+        may_defer = is_small and now < self._defers_until and not self.busy
+        if not may_defer or backend.needs_flush or self._log_compaction_due(index):
             self.begin()
             return
         # Ask for the previous index, which costs no sync if a later entry has recorded it meanwhile.

@@ -19,7 +19,7 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, RaftNode
 from raftkv.raft.progress import Progress
-from raftkv.replica.persistence.disk_space import ENTRIES, REPAIR, SNAPSHOT, DiskSpace
+from raftkv.replica.persistence.disk_space import ENTRIES, FLUSH, REPAIR, SNAPSHOT, DiskSpace
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
@@ -154,13 +154,14 @@ class Quota:
         self.report()
 
     def report(self) -> None:
-        """Pass the last measurements on to the disk monitor."""
+        """Pass the last measurements on to the disk monitor, and the alarm to `DiskSpace`."""
         node, space, damaged = self._node, self._space, self._store.backend.damage is not None
         if self._last_index != node.log.last_index:
             self._last_index = node.log.last_index
             space.forget(SNAPSHOT)
         if not damaged:
             space.forget(REPAIR)
+        space.is_alarmed = self._alarms.is_on(NOSPACE, node.id)
         full = not space.check_entries(is_voter=node.id in node.conf_state.voters)
         shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
         self._disk.room_bytes = space.room_bytes
@@ -184,21 +185,22 @@ class Quota:
         if self._space.is_full and not self._fail_stop.stopped:
             self._raise_alarm()
 
-    def _used_bytes(self) -> int:
-        """Return the size in use, without the deleted keys that only a further write could free."""
-        return self._store.backend.size_in_use_bytes - self._store.kept_deletions_bytes
+    @property
+    def flush_problem(self) -> str:
+        """What the disk lacks while a flush fails: "bytes", "inodes" or "quota". Otherwise empty."""
+        return self._space.scarcest if self._space.missing_bytes[FLUSH] else ""
 
     @property
     def used_up(self) -> bool:
         """Whether the store or its index has reached its maximum size, or the disk is full."""
-        return self.index_full or self._space.is_full or 0 <= self.bytes <= self._used_bytes()
+        return self.index_full or self._space.is_full or 0 <= self.bytes <= self._store.used_bytes
 
     def admits(self, cost_bytes: int) -> bool:
         """Whether a request of this cost may be proposed without `admit`. A cost of 0 always may."""
         return not cost_bytes or (not self._alarms.refuses_puts and self._fits(cost_bytes))
 
     def _fits(self, cost_bytes: int) -> bool:
-        if self.index_full or not (self.bytes < 0 or self._used_bytes() + cost_bytes < self.bytes):
+        if self.index_full or not (self.bytes < 0 or self._store.used_bytes + cost_bytes < self.bytes):
             return False
         return self._space.admits(cost_bytes)
 
@@ -235,7 +237,7 @@ class Quota:
 
     def _has_room(self) -> bool:
         """Whether the store, its index and the disk are within the thresholds for clearing the alarm."""
-        below = self.bytes < 0 or self._used_bytes() * 100 < self.bytes * CLEAR_PERCENT
+        below = self.bytes < 0 or self._store.used_bytes * 100 < self.bytes * CLEAR_PERCENT
         below = below and self.index_bytes * 100 < self.max_index_bytes * CLEAR_PERCENT
         return below and not self._space.shortfall_bytes
 

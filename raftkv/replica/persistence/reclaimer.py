@@ -14,6 +14,7 @@ from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.engine import Backend, Rewrite, StoreDamaged
+from raftkv.store.engine.reclaim import DEAD_SHARE, LOW_DISK_SHARE
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import FULL_ERRNOS
 
@@ -95,12 +96,14 @@ class Reclaimer:
         return self._urgent or self._store.compacting
 
     def _begin_rewrite(self) -> Rewrite | None:
+        dead_share = DEAD_SHARE
         # During a compaction, the same segment would be copied again for each few records that die.
-        disk_low = self._space.is_low and not self._store.compacting
+        if self._space.is_low and not self._store.compacting:
+            dead_share = 0.0 if self._space.refuses_puts else LOW_DISK_SHARE
         # The last measurement may not include the latest copies.
         copied = sum(size for flush, size in self._copies if flush > self._flusher.completed)
         max_bytes = self._space.copy_bytes - copied
-        return self._store.backend.begin_rewrite(urgent=self._urgent, disk_low=disk_low, max_bytes=max_bytes)
+        return self._store.backend.begin_rewrite(urgent=self._urgent, dead_share=dead_share, max_bytes=max_bytes)
 
     async def _compress(self, backend: Backend) -> bool:
         """Compress one segment if memory is short. Return whether there was one."""

@@ -61,16 +61,16 @@ class MaintenanceService:
         """Return the state of this member, without contacting others."""
         replica = self._replica
         status = replica.status
-        backend = replica.state.store.backend
+        store = replica.state.store
         response = rpc_pb2.StatusResponse(
             version=ETCD_API_VERSION,
-            dbSize=backend.size_in_use_bytes + backend.dead_bytes,
+            dbSize=store.used_bytes + store.backend.dead_bytes,
             leader=status.leader,
             raftIndex=status.commit_index,
             raftTerm=status.term,
             raftAppliedIndex=replica.state.index,
             errors=[*([] if status.leader else [errors.NoLeader.TEXT]), *replica.state.alarms.texts()],
-            dbSizeInUse=backend.size_in_use_bytes,
+            dbSizeInUse=store.used_bytes,
             isLearner=status.learner,
             dbSizeQuota=replica.quota.bytes,
             storageVersion=ETCD_API_VERSION,

@@ -1,4 +1,4 @@
-"""The health checks behind /health, /livez and /readyz, which are those of etcd.
+"""The health checks behind /health, /livez and /readyz, which are those of etcd, and `store_writable`.
 
 /livez tells whether restarting the member would help, and /readyz whether it can serve requests. /health is older and
 kept for load balancers that use it.
@@ -44,7 +44,7 @@ class HealthChecks:
         ready = (self.data_corruption, self.serializable_read, self.linearizable_read, self.non_learner)
         self.by_kind: dict[str, dict[str, Check]] = {
             "livez": {"serializable_read": self.serializable_read},
-            "readyz": {check.__name__: check for check in ready},
+            "readyz": {check.__name__: check for check in (*ready, self.store_writable)},
         }
         self.health_successes = 0
         self.health_failures = 0
@@ -133,3 +133,8 @@ class HealthChecks:
         """Fail while this member is a learner, because learners do not serve clients."""
         if self._replica.status.learner:
             raise StatusError(Code.UNAVAILABLE, "not supported for learner")
+
+    async def store_writable(self) -> None:
+        """Fail while a flush finds no room. The member still serves reads and deletions."""
+        if self._started() is not None and (lacking := self._replica.quota.flush_problem):
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: the file system is out of {lacking}: run `raftctl doctor`")

@@ -191,10 +191,11 @@ class Metrics:
         yield counter("raftkv_store_scrubbed_bytes_total", "Bytes read by scrubs.", components.scrubber.scrubbed_bytes)
         installing = components.node.installing
         yield gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot is installed.", installing)
-        total_bytes = backend.size_in_use_bytes + backend.dead_bytes
+        used_bytes = components.state.store.used_bytes
+        total_bytes = used_bytes + backend.dead_bytes
         for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
-            yield gauge(f"{prefix}_db_total_size_in_bytes", "Size of the store's file.", total_bytes)
-        yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Part of the file in use.", backend.size_in_use_bytes)
+            yield gauge(f"{prefix}_db_total_size_in_bytes", "Size in use, plus dead records.", total_bytes)
+        yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size that the quota counts.", used_bytes)
         yield gauge("etcd_server_quota_backend_bytes", "Quota of the store.", components.api.quota.bytes)
         alarms = (
             ({"server_id": f"{one.memberID:x}", "alarm_type": enum_name(rpc_pb2.AlarmType.DESCRIPTOR, one.alarm)}, 1)

@@ -335,7 +335,7 @@ class Backend(Tables):
 
     @property
     def size_in_use_bytes(self) -> int:
-        """What the quota counts: the tables and all records that compaction has not removed, flushed or not."""
+        """Size of the tables and of all records that compaction has not removed, flushed or not. Keys count once."""
         return self.history.quota_bytes + self._tables_bytes
 
     @property
@@ -417,7 +417,7 @@ class Backend(Tables):
     # Flushes
 
     @property
-    def has_upkeep(self) -> bool:
+    def needs_flush(self) -> bool:
         """Whether the next flush records a compaction, removes files or verifies the manifest."""
         _, swept, _ = self._flushed_progress
         return bool(self._obsolete) or self._verify_deltas or swept != self.history.swept
@@ -531,15 +531,16 @@ class Backend(Tables):
         return any(map(reclaim.frees_memory, self.history.segments)) or self.history.next_compression() is not None
 
     def begin_rewrite(
-        self, *, urgent: bool = False, disk_low: bool = False, max_bytes: int = UNLIMITED
+        self, *, urgent: bool = False, dead_share: float = reclaim.DEAD_SHARE, max_bytes: int = UNLIMITED
     ) -> Rewrite | None:
         """Prepare the next rewrite that `reclaim` asks for, if there is one that copies at most `max_bytes`.
 
-        It is `urgent` if memory is short. With `disk_low`, any dead record is worth a rewrite.
+        The arguments are those of `reclaim.choose`.
         """
         stored, history = self._stored(), self.history
-        segments = reclaim.most_profitable(stored, max_bytes) if disk_low else []
-        segments = segments or reclaim.choose(stored, history.live_bytes, swept=history.swept, urgent=urgent)
+        segments = reclaim.choose(
+            stored, history.live_bytes, swept=history.swept, urgent=urgent, dead_share=dead_share, max_bytes=max_bytes
+        )
         fits = sum([segment.live_bytes for segment in segments]) <= max_bytes
         self._rewrite = self._copy(segments) if segments and fits else None
         return self._rewrite

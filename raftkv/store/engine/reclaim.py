@@ -17,15 +17,20 @@ COPY_RATIO = 32
 """Maximum bytes that are copied to free one byte of an index, unless memory is short."""
 URGENT_SHARE = 1 / 20
 """Dead share of an index from which its segment is rewritten when memory is short."""
+DEAD_SHARE = 1 / 2
+LOW_DISK_SHARE = 1 / 10
+"""Dead share of a segment from which it is rewritten: normally, and when disk space is low."""
 
 
-def most_profitable(segments: Sequence[Segment], max_bytes: int) -> Sequence[Segment]:
-    """Return the segment that frees the most for each copied byte, if any has dead records and at most `max_bytes`."""
-    fitting = [one for one in segments if _rewritable(one) and one.dead_bytes and one.live_bytes <= max_bytes]
-    return [max(fitting, key=lambda one: one.dead_bytes / one.stored_bytes)] if fitting else []
-
-
-def choose(segments: Sequence[Segment], live_bytes: int, *, swept: int = 0, urgent: bool = False) -> Sequence[Segment]:
+def choose(
+    segments: Sequence[Segment],
+    live_bytes: int,
+    *,
+    swept: int = 0,
+    urgent: bool = False,
+    dead_share: float = DEAD_SHARE,
+    max_bytes: int = UNLIMITED,
+) -> Sequence[Segment]:
     """Return the adjacent segments to rewrite next, if any.
 
     A segment is rewritten when half of it is dead. Each byte that is copied then frees another one, and the files are
@@ -38,9 +43,12 @@ def choose(segments: Sequence[Segment], live_bytes: int, *, swept: int = 0, urge
         live_bytes: the size of the store.
         swept: number of the first record that compaction has not visited.
         urgent: whether memory is short, so that a much smaller dead share suffices.
+        dead_share: the dead share from which a segment is rewritten. The largest share goes first.
+        max_bytes: the most live bytes of a segment that is chosen for its dead share.
     """
-    if (worst := most_profitable(segments, UNLIMITED)) and worst[0].dead_bytes >= worst[0].live_bytes:
-        return worst
+    wasteful = [one for one in segments if one.dead_bytes and one.dead_bytes >= dead_share * one.stored_bytes]
+    if fitting := [one for one in wasteful if _rewritable(one) and one.live_bytes <= max_bytes]:
+        return [max(fitting, key=lambda one: one.dead_bytes / one.stored_bytes)]
     for segment in filter(_rewritable, segments):
         is_cheap = segment.live_bytes <= COPY_RATIO * segment.dead_index_bytes
         if (is_cheap and _dead_index_share(segment) >= 1 / 2) or (urgent and frees_memory(segment)):

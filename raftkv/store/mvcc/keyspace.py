@@ -18,6 +18,7 @@ from raftkv import errors
 from raftkv.load.tasks import BATCH_ITEMS, OPERATION_COST
 from raftkv.pb import rpc_pb2
 from raftkv.store.engine import META, Backend, Flush, Tables, View
+from raftkv.store.engine.segment import QUOTA_RECORD_BYTES
 from raftkv.store.mvcc.attachments import LeaseAttachments
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.loading import load_index
@@ -94,8 +95,9 @@ class Keyspace:
         self._floor = self._after = self._trimmed = 0
         """The positions before and after `compacted_revision`, and that of its first change whose previous value is yet
         to be removed."""
-        self.kept_deletions_bytes = 0
-        """Size of the keys that the compacted revision has deleted. Only a compaction after a write removes them."""
+        self._kept: list[tuple[int, int]] = []
+        """The positions before and after each revision that was the compacted one, until its changes are swept."""
+        self._kept_deletions_bytes = 0
         self._locate_compaction()
         self._readers: dict[int, int] = {}
         """Number of reads in progress, by the oldest position that they may read."""
@@ -115,6 +117,7 @@ class Keyspace:
         self.backend, self.history, self.index, self.leases = other.backend, other.history, other.index, other.leases
         self.revision, self.position = other.revision, other.position
         self.compacted_revision = other.compacted_revision
+        self._kept, self._kept_deletions_bytes = [], 0
         self._locate_compaction()
         self._readers = {}
         self.generation += 1
@@ -127,6 +130,11 @@ class Keyspace:
         and a full index would refuse that write.
         """
         return self.index.live_bytes + self.history.memory_bytes(self._floor, self._after)
+
+    @property
+    def used_bytes(self) -> int:
+        """What the quota counts. It omits the deletions of the compacted revision, which only a later write frees."""
+        return self.backend.size_in_use_bytes - self._kept_deletions_bytes
 
     @property
     def deletion_bytes(self) -> int:
@@ -349,12 +357,18 @@ class Keyspace:
         self._floor = self.history.first_at(self.compacted_revision)
         self._after = self.history.first_at(self.compacted_revision + 1)
         self._trimmed = self._after if self._keeps_previous_values() else self._floor
-        self.kept_deletions_bytes, position = 0, self._floor
-        while position < self._after:
-            segment, low, high = self.history.run(position, self._after)
-            deleted = compress(segment.keys[low:high], map(not_, segment.size[low:high]))
-            self.kept_deletions_bytes += sum(map(len, deleted))
+        self._kept.append((self._floor, self._after))
+        self._kept_deletions_bytes += self._deletions_bytes(self._floor, self._after)
+
+    def _deletions_bytes(self, position: int, end: int) -> int:
+        """Return what `Backend.size_in_use_bytes` counts for the deletions between two positions."""
+        size_bytes = 0
+        while position < end:
+            segment, low, high = self.history.run(position, end)
+            deleted = list(compress(segment.keys[low:high], map(not_, segment.size[low:high])))
+            size_bytes += sum(map(len, deleted)) + QUOTA_RECORD_BYTES * len(deleted)
             position += high - low
+        return size_bytes
 
     def _keeps_previous_values(self) -> bool:
         """Return whether the versions that the compacted revision replaced are small enough to stay.
@@ -409,6 +423,9 @@ class Keyspace:
             self._trimmed = max(self._trimmed, end)
             return self.compacting
         end = min([history.swept + max_records, self._floor, *self._readers])
+        for first, after in self._kept:
+            self._kept_deletions_bytes -= self._deletions_bytes(max(first, history.swept), min(after, end))
+        self._kept = [kept for kept in self._kept if kept[1] > end]
         while history.swept < end:
             segment, low, high = history.run(history.swept, end)
             for row, previous in enumerate(segment.previous[low:high], low):

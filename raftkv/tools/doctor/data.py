@@ -135,10 +135,11 @@ def _amount(resource: str, size_bytes: float) -> str:
 def _unwritable(one: MemberFacts) -> Finding:
     resource, shortfall = _shortfall(one.seen)
     problem, remedy, command = _RESOURCES[resource]
-    summary = f"The disk of {one.name} {problem}, so the whole cluster refuses puts."
+    effect = "this learner receives no data" if one.member.is_learner else "the whole cluster refuses puts"
+    summary = f"The disk of {one.name} {problem}, so {effect}."
     evidence = [
         f"Its store cannot be written until {_amount(resource, one.seen.missing_bytes['flush'])} are freed.",
-        f"Puts need up to {_amount(resource, shortfall)}, less what deletions and compactions then free.",
+        f"To accept puts again, free up to {_amount(resource, shortfall)}. Deletions and compactions count too.",
     ]
     return Finding("critical", "full", [one.name], summary, evidence, advise(remedy, Remedy.WAIT_FOR_DISARM), [command])
 

@@ -20,6 +20,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import File, OsDisk
+from raftkv.system.resources import UNLIMITED
 from tests.support.budgets import unlimited_account
 from tests.support.builders.store_steps import open_backend
 from tests.support.faults.disk import WrappedDisk
@@ -92,7 +93,7 @@ class FixedVolume:
     """A volume whose free space the test sets."""
 
     reserve_bytes = RESERVE_BYTES
-    inodes = 0
+    inodes = UNLIMITED
 
     def __init__(self, free_bytes: int) -> None:
         self.free = free_bytes

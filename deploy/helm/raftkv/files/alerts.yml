@@ -191,7 +191,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} accepts no data until {{ $value | humanize1024 }}B of its disk are freed."
+          summary: "{{ $labels.instance }} accepts no data, because its disk has no room. `raftctl doctor` says what to free."
           runbook: docs/guides/runbook.md#quota-and-disk-space
 
       - alert: RaftkvCorrupt

@@ -36,4 +36,4 @@ def test_a_member_without_a_majority_is_alive_but_not_ready(tmp_path: Path) -> N
         others[0].start()
         three.wait_ready(others[0])
         wait_for(last, "/health", healthy)
-        assert get(last, "/readyz?verbose")[1].endswith("[+]linearizable_read ok\n[+]non_learner ok\nok\n")
+        assert get(last, "/readyz?verbose")[1].endswith("_read ok\n[+]non_learner ok\n[+]store_writable ok\nok\n")

@@ -34,6 +34,7 @@ TABLE = """
     client  anyone   /                          certificates
     client  anyone   /livez/                    serializable_read
     client  anyone   /readyz/                   data_corruption serializable_read linearizable_read non_learner
+    client  anyone   /readyz/                   store_writable
     client  user     /etcdserverpb.Cluster/     MemberList
     client  user     /etcdserverpb.Lease/       LeaseGrant
     client  user     /etcdserverpb.Maintenance/ Status Alarm
@@ -54,6 +55,7 @@ TABLE = """
     metrics anyone   /                          metrics health livez readyz
     metrics anyone   /livez/                    serializable_read
     metrics anyone   /readyz/                   data_corruption serializable_read linearizable_read non_learner
+    metrics anyone   /readyz/                   store_writable
     peer    member   /                          members version
     peer    member   /raftkvpb.Peer/            Messages Snapshot Vote Introduce Describe Probe DescribeArchiver
     peer    member   /raftkvpb.Peer/            DescribeRestart Relay

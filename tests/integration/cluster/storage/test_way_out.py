@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, ClientError, Put
+from raftkv.system.files import free_inodes
+from raftkv.system.resources import UNLIMITED
 from raftkv.testing import until
 from raftkv.tools.doctor.remedies import Remedy
 from tests.support.faults.small_disk import fill, free, mounted
@@ -71,6 +73,7 @@ def check_way_out(directory: Path, seed: int, size: int, disks: int, large_from:
     with on_small_disks(directory, size, disks, mib, *flags) as running, running.client() as client:
         leases = [client.lease(3600).id for _ in range(rng.choice((0, 1, 200)))]
         kept = put_until_full(client, rng, leases, large_from)
+        assert running.members[0].responds("/readyz/store_writable")
         for lease in leases:
             client.revoke_lease(lease)
         client.delete(prefix="gone")
@@ -134,9 +137,20 @@ def test_a_jammed_store_recovers_with_the_space_that_the_doctor_asks_for(tmp_pat
         found = advised(one.endpoints, "full", Remedy.FREE_DISK)
         mib = int(re.findall(r"written until (\d+) MiB", found["evidence"][0])[0])
         assert mib <= 40
+        member = one.members[0]
+        assert (member.responds("/readyz"), member.responds("/readyz?exclude=store_writable")) == (False, True)
+        client.delete("other")
+        assert client.count("gone") == 0
         os.truncate(disk / "ballast", (disk / "ballast").stat().st_size - mib * MIB)
         until(lambda: client.put("after", "the remedy"), "the member accepts a put")
         assert free(disk) > 64 * MIB
+        assert member.responds("/readyz")
+        assert client.admin.status().db_size_in_use < MIB
+
+
+def test_a_file_system_that_counts_no_inodes_has_enough(tmp_path: Path) -> None:
+    with mounted(tmp_path / "disk", inodes=0) as disk:
+        assert free_inodes(str(disk)) == UNLIMITED
 
 
 def test_a_store_without_inodes_refuses_puts_until_some_are_freed(tmp_path: Path) -> None:

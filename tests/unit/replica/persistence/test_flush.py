@@ -33,6 +33,9 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
         fail_stop=fail_stop,
         disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
         max_bytes=UNLIMITED,
+        log_compaction_due=lambda _: False,
+        persist_commit=lambda _: None,
+        on_attempt=lambda *_: None,
     )
     apply(state, put=rpc_pb2.PutRequest(key=b"before"))
     thread.held = True
@@ -62,6 +65,9 @@ async def test_a_memory_limit_starts_a_flush_and_then_pauses_applying(tmp_path: 
         fail_stop=fail_stop,
         disk=disk,
         max_bytes=1000,
+        log_compaction_due=lambda _: False,
+        persist_commit=lambda _: None,
+        on_attempt=lambda *_: None,
     )
     thread.held = True
     seen = []

@@ -33,6 +33,9 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
         fail_stop=one.fail_stop,
         disk=one.disk,
         max_bytes=UNLIMITED,
+        log_compaction_due=lambda _: False,
+        persist_commit=lambda _: None,
+        on_attempt=lambda *_: None,
     )
     reclaimer = Reclaimer(
         one.state.store,

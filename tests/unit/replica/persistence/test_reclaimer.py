@@ -88,13 +88,21 @@ async def test_a_defragmentation_waits_for_a_rewrite_and_outlives_its_caller(tmp
 
 
 @pytest.mark.parametrize(
-    ("free_bytes", "left"), [(3 * RESERVE_BYTES, 10), (2 * RESERVE_BYTES, 9), (13 * VALUE_BYTES, 9), (VALUE_BYTES, 10)]
+    ("free_bytes", "dead", "left"),
+    [
+        pytest.param(3 * RESERVE_BYTES, 2, 10, id="room"),
+        pytest.param(2 * RESERVE_BYTES, 2, 8, id="low"),
+        pytest.param(2 * RESERVE_BYTES, 1, 10, id="low, little to gain"),
+        pytest.param(RESERVE_BYTES + 2 * VALUE_BYTES, 7, 10, id="the copy would raise the alarm"),
+        pytest.param(13 * VALUE_BYTES, 1, 9, id="full"),
+        pytest.param(VALUE_BYTES, 1, 10, id="full, the copy does not fit"),
+    ],
 )
-async def test_any_dead_record_is_reclaimed_if_space_is_low_and_the_copy_fits(
-    tmp_path: Path, free_bytes: int, left: int
+async def test_less_free_space_lowers_the_dead_share_of_a_rewrite(
+    tmp_path: Path, free_bytes: int, dead: int, left: int
 ) -> None:
     async with follower(tmp_path, free_bytes=free_bytes) as member:
-        await waste(member, 1)
+        await waste(member, dead)
         await tick(member)
         await member.flush()
         assert stored_values(member) == left
@@ -118,7 +126,7 @@ async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path, error: int) 
             assert stored_values(member) == left
 
 
-@pytest.mark.parametrize(("spare", "stored"), [(2, 3), (4, 13)])
+@pytest.mark.parametrize(("spare", "stored"), [(0, 3), (8, 13)])
 async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
     tmp_path: Path, spare: int, stored: int
 ) -> None:
@@ -130,12 +138,12 @@ async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
         assert stored_values(member) == stored
 
 
-@pytest.mark.parametrize(("flushes", "at_once"), [(0, True), (1, True), (2, False)])
+@pytest.mark.parametrize(("flushes", "waits"), [(0, True), (1, True), (2, False)])
 async def test_a_copy_counts_until_any_two_flushes_have_freed_its_old_files(
-    tmp_path: Path, flushes: int, at_once: bool
+    tmp_path: Path, flushes: int, waits: bool
 ) -> None:
-    # There is room for the first copy of three values or the second of one, but not for both.
-    async with follower(tmp_path, free_bytes=RESERVE_BYTES + 7 * VALUE_BYTES // 2) as member:
+    # Half of the room holds the first copy of three values or the second of one, but not for both.
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES + 7 * VALUE_BYTES) as member:
         await waste(member, 7)
         await member.apply(put(b"7"), put(b"8"), put(b"last"))
         await member.flush()
@@ -147,7 +155,7 @@ async def test_a_copy_counts_until_any_two_flushes_have_freed_its_old_files(
         before = stored_values(member)
         await tick(member)
         await iterations()
-        assert stored_values(member) == (1 if at_once else before + 1)
+        assert stored_values(member) == (before if waits else before + 1)
 
 
 async def test_damage_is_neither_copied_nor_tried_again(tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -195,15 +194,11 @@ def test_a_nearly_full_disk_keeps_only_the_entries_that_followers_need() -> None
     assert point(retention, 120) is None
     assert point(retention, 105, disk_full=True) is None
     assert point(retention, 120, disk_full=True) == 115
-    assert point(retention, 130, disk_full=True, sending=True) is None
+    assert point(retention, 130, disk_full=True, sending=True) == 125
 
 
 @pytest.mark.plain_python("replaces the Raft node")
-@pytest.mark.parametrize(("store_mib", "kept_mib"), [(7, 4), (8, 32)])
-def test_a_full_disk_with_a_small_store_shortens_even_a_log_of_few_entries(store_mib: int, kept_mib: int) -> None:
-    log: Any = Log(100)
-    retention = LogRetention(
-        log, snapshot_count=1000, catch_up_entries=5, memory=unlimited_holding(), store_bytes=lambda: store_mib << 20
-    )
-    point(retention, 102, disk_full=True)
-    assert log.max_bytes == kept_mib << 20
+def test_a_full_disk_shortens_even_a_log_of_few_entries() -> None:
+    log = Log(100)
+    point(retention_of(log, 1000), 102, disk_full=True)
+    assert log.max_bytes == 4 << 20

@@ -244,9 +244,9 @@ async def test_the_thresholds_of_the_disk_follow_from_the_keys_and_from_what_can
     assert member.proposed == [ACTIVATE, DEACTIVATE]
 
 
-async def test_the_last_inodes_are_reserved_unless_the_file_system_does_not_count_them() -> None:
+async def test_the_last_inodes_are_reserved() -> None:
     member = Member(-1, 500 * MIB)
-    for member.volume.inodes, alarmed in ((0, False), (33, False), (32, True), (80, True), (81, False)):
+    for member.volume.inodes, alarmed in ((33, False), (32, True), (80, True), (81, False), (0, True)):
         assert await member.alarmed() == alarmed
 
 
@@ -256,12 +256,14 @@ async def test_the_last_inodes_are_reserved_unless_the_file_system_does_not_coun
 )
 async def test_a_failed_flush_counts_as_a_full_disk_until_it_succeeds(error: int, inodes: int, scarcest: str) -> None:
     member = Member(-1)
-    member.volume.inodes = inodes
     assert not await member.alarmed()
+    member.volume.inodes = inodes
     member.space.flush_ended(error, MIB)
     assert not member.quota.admits(1)
     assert await member.alarmed()
     assert (member.space.scarcest, member.space.missing_bytes["flush"]) == (scarcest, 9 * MIB)
+    assert member.quota.flush_problem == scarcest
+    member.volume.inodes = 1 << 30
     member.space.flush_ended(0, 0)
     assert not await member.alarmed()
 
@@ -278,6 +280,25 @@ async def test_the_keys_that_the_compacted_revision_has_deleted_do_not_keep_the_
         pass
     assert not await member.alarmed()
     assert member.quota.admits(1000)
+    assert member.store.used_bytes < 100
+    # The next compaction removes those deletions step by step.
+    finish(member.store.write_put(rpc_pb2.PutRequest(key=b"next", value=bytes(1000))))
+    member.store.compact(member.store.revision)
+    used_bytes = member.store.used_bytes
+    assert 1000 < used_bytes < 1200
+    while member.store.compaction_step(700):
+        assert member.store.used_bytes == used_bytes
+    assert member.store.used_bytes == member.store.backend.size_in_use_bytes == used_bytes
+
+
+async def test_a_copy_takes_the_reserve_only_while_puts_are_refused_and_leaves_room_for_a_deletion() -> None:
+    member = Member(-1, 500 * MIB)
+    member.store.index.live_bytes = 100 * MIB
+    for free_mib, copy_mib in ((216, 10), (196, 72), (216, 87), (40, 24), (296, 50)):
+        member.volume.free = free_mib * MIB
+        await member.alarmed()
+        assert member.space.copy_bytes / MIB == pytest.approx(copy_mib, abs=0.01)
+        assert not member.quota.flush_problem
 
 
 async def test_a_snapshot_needs_room_for_the_deletion_of_its_keys() -> None:

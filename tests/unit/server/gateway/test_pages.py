@@ -22,6 +22,7 @@ class HealthReplica:
 
     def __init__(self) -> None:
         self.status = SimpleNamespace(leader=1, learner=False)
+        self.quota = SimpleNamespace(flush_problem="")
         self.active_alarms: list[str] = []
         self.state = SimpleNamespace(
             store=SimpleNamespace(range=lambda request: []), alarms=SimpleNamespace(names=lambda: self.active_alarms)
@@ -110,13 +111,14 @@ def test_livez_and_readyz() -> None:
     assert site.get("/livez?verbose") == (200, b"[+]serializable_read ok\nok\n")
     assert site.get("/readyz?verbose=0") == (
         200,
-        b"[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n",
+        b"[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n"
+        b"[+]store_writable ok\nok\n",
     )
 
 
 def test_each_check_has_its_own_path() -> None:
     site = Site()
-    for name in ("data_corruption", "serializable_read", "linearizable_read", "non_learner"):
+    for name in ("data_corruption", "serializable_read", "linearizable_read", "non_learner", "store_writable"):
         assert site.get(f"/readyz/{name}") == (200, b"ok\n")
         assert site.get(f"/readyz/{name}?verbose") == (200, f"[+]{name} ok\nok\n".encode())
     assert site.get("/livez/serializable_read") == (200, b"ok\n")
@@ -130,7 +132,7 @@ def test_a_member_that_cannot_read_is_live_but_not_ready() -> None:
     failed = b"[-]linearizable_read failed: etcdserver: no leader\n"
     assert site.get("/readyz") == (
         503,
-        b"[+]data_corruption ok\n[+]serializable_read ok\n" + failed + b"[+]non_learner ok\n\n",
+        b"[+]data_corruption ok\n[+]serializable_read ok\n" + failed + b"[+]non_learner ok\n[+]store_writable ok\n\n",
     )
     assert site.get("/readyz/linearizable_read") == (503, failed + b"\n")
     assert site.get("/livez") == (200, b"ok\n")

@@ -489,6 +489,12 @@ def test_a_dead_neighbour_does_not_make_a_better_leader(world: HealthyCluster) -
     assert world.found() == ["warning down m3"]
 
 
+def test_a_learner_that_cannot_write_its_store_stops_no_puts(world: HealthyCluster) -> None:
+    world.members[3] = replace(world.members[3], is_learner=True)
+    world.metric(3, 'raftkv_disk_missing_bytes{purpose="flush"}', 1)
+    assert world.findings()[0].summary == "The disk of m3 is full, so this learner receives no data."
+
+
 def test_fragmented_memory(world: HealthyCluster) -> None:
     world.metric(2, "raftkv_memory_fragmented", 1)
     assert world.found() == ["warning fragmented-memory m2"]
