@@ -118,7 +118,11 @@ class SpaceTrial(StallTrial):
         revision = self.leader().replica.state.store.revision
         self._must("/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
         self._expect(lambda: not self._alarmed(), "NOSPACE stays after the keys were deleted and compacted")
-        self._put(rpc_pb2.PutRequest(key=b"probe"))
+        if self._call(PUT, rpc_pb2.PutRequest(key=b"probe")) is None:
+            # Another disk can reach its reserve before the compaction has freed its files.
+            self._expect(self._alarmed, "a put fails although there is no alarm")
+            self._expect(lambda: not self._alarmed(), "a later NOSPACE stays after the compaction")
+            self._put(rpc_pb2.PutRequest(key=b"probe"))
         for machine, before in zip(machines, failures, strict=True):
             if machine.disk.failures[before:]:
                 raise Violation(f"I43 small disks: the reserve of member {machine.number} is too small")
