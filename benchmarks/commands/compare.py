@@ -1,11 +1,14 @@
 """Compare the speed of two commits of raftkv.
 
-Each round measures one commit directly after the other, and only the ratio of the two counts, because slow changes of
-the machine affect both alike. The table shows the median ratio with a bootstrap confidence interval.
+Each round starts new members for both commits, because two processes of the same code differ in speed. It measures one
+commit directly after the other, and the commits take turns at being first. Only the ratio of the two counts, because
+slow changes of the machine affect both alike. The table shows the median ratio with a confidence interval.
 """
 
 import argparse
-import random
+import dataclasses
+import itertools
+import math
 import statistics
 import sys
 import tempfile
@@ -18,6 +21,7 @@ from benchmarks.reports import json_file
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.phases import measure
 from benchmarks.runner.plan import Plan
+from benchmarks.runner.rounds import say
 from benchmarks.scenarios.repeated_request import POINTS, WORKS
 from benchmarks.servers import trees
 from benchmarks.servers.contenders import missing, sources
@@ -26,9 +30,8 @@ from tests.support.load.errors import CheckFailed
 from tests.support.load.machine import describe
 
 EXAMPLES = ("main .", "HEAD~5 HEAD --compiled --members 3 --work put,txn", "main build/compiled --compiled")
-ROUNDS, ROUNDS_LEAST = 9, 5
-"""With fewer rounds, even the best interval would be meaningless."""
-RESAMPLES = 10_000
+ROUNDS, ROUNDS_LEAST = 12, 6
+"""With fewer than six rounds, even the range of all ratios has less than the required confidence."""
 CONFIDENCE = 0.95
 USUAL = ("put", "txn", "range")
 LOADS = (Load(1, 1), Load(10, 10))
@@ -60,7 +63,7 @@ def main(options: argparse.Namespace) -> int:
             contenders=(sources(f"A ({options.a})", first), sources(f"B ({options.b})", second)),
         )
         try:
-            cells = list(measure(plan, directory))
+            cells = _measure_with_restarts(plan, directory)
         except (EngineError, CheckFailed) as error:
             print(error, file=sys.stderr)
             return 1
@@ -78,6 +81,21 @@ def main(options: argparse.Namespace) -> int:
     return 1 if any(cell.failure is not None for cell in cells) else 0
 
 
+def _measure_with_restarts(plan: Plan, directory: Path) -> list[Cell]:
+    """Measure each round on new clusters. Every second round starts and measures B first."""
+    cells: list[Cell] = []
+    for number in range(plan.rounds):
+        say(f"round {number + 1} of {plan.rounds}")
+        order = plan.contenders[::-1] if number % 2 else plan.contenders
+        latest = list(measure(dataclasses.replace(plan, rounds=1, contenders=order), directory))
+        if number == 0:
+            cells = latest
+        else:
+            for cell, more in zip(cells, latest, strict=True):
+                cell.extend(more)
+    return cells
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of this command."""
     parser.add_argument("a", metavar="A", help="a commit, . for the working tree, or an unpacked wheel")
@@ -92,7 +110,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--rounds", type=at_least(ROUNDS_LEAST), default=ROUNDS, help=f"at least {ROUNDS_LEAST} ({ROUNDS})"
     )
-    parser.add_argument("--seconds", type=float, default=1.0, help="duration of a run (1)")
+    parser.add_argument("--seconds", type=float, default=0.6, help="duration of a run (0.6)")
     parser.add_argument("--requests", type=count, help="number of requests in a run, instead of a duration")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all results to this file")
 
@@ -100,17 +118,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def interval(first: Sequence[float], second: Sequence[float]) -> tuple[float, float, float]:
     """Return the median ratio of the second to the first, and its confidence interval. Both have one rate per round.
 
+    The interval is that of the sign test, which only assumes that the rounds are independent. With 12 rounds, it
+    excludes the two lowest and the two highest ratios, and with 6 none:
+
+    >>> interval([1] * 12, range(1, 13))
+    (6.5, 3.0, 10.0)
+    >>> interval([1] * 6, range(1, 7))
+    (3.5, 1.0, 6.0)
+
     A machine that slows down during the rounds does not change the result:
 
-    >>> interval([800, 400, 200], [1000, 500, 250])
+    >>> interval([800, 400, 200] * 2, [1000, 500, 250] * 2)
     (1.25, 1.25, 1.25)
     """
-    quotients = [two / one for one, two in zip(first, second, strict=True)]
-    # Use a fixed seed, so that the same rates always have the same interval.
-    rng = random.Random(0)
-    medians = sorted(statistics.median(rng.choices(quotients, k=len(quotients))) for _ in range(RESAMPLES))
-    beyond = int(RESAMPLES * (1 - CONFIDENCE) / 2)
-    return statistics.median(quotients), medians[beyond], medians[-beyond - 1]
+    ratios = sorted(two / one for one, two in zip(first, second, strict=True))
+    rounds = len(ratios)
+    # Each ratio is below the true median with a probability of one half, so their number is binomial.
+    tails = itertools.accumulate(math.comb(rounds, below) / 2**rounds for below in range(rounds))
+    rank = sum(tail <= (1 - CONFIDENCE) / 2 for tail in tails)
+    return statistics.median(ratios), ratios[rank - 1], ratios[-rank]
 
 
 def verdict(low: float, high: float) -> str:

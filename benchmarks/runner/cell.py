@@ -78,6 +78,18 @@ class Cell:
         """Record that a run was discarded because other processes disturbed it."""
         self.repeated += 1
 
+    def extend(self, later: "Cell") -> None:
+        """Append the rounds of the same scenario on other clusters."""
+        for kind in self.kinds:
+            self.figures[kind] += later.figures[kind]
+            self.cpu[kind] += later.cpu[kind]
+            self.latency_ms[kind] += later.latency_ms[kind]
+            self.saturated[kind] += later.saturated[kind]
+            self.add_elections(kind, later.elections.get(kind, 0))
+        self.others += later.others
+        self.repeated += later.repeated
+        self.failure = self.failure or later.failure
+
     def fail(self, reason: str) -> None:
         """Record why the results do not count. The first reason is kept."""
         self.failure = self.failure or reason
