@@ -6,6 +6,9 @@ Each run has a new cluster, and goes through these phases:
   rollout  20 Deployments of 15 Pods are created
   status   each Pod's status is patched twice, at 40 patches a second
   watch    100 puts at the leader, watched at a follower
+  reads    consistent LISTs and GETs through API servers 1.34 and 1.38, beside 50 writes a second
+  kubectl  `kubectl apply` and `kubectl describe` of 100 objects, beside the same writes
+With --nodes, a run instead measures the time until that many Nodes of kwok are ready, with five Pods for each.
 """
 
 import argparse
@@ -24,7 +27,7 @@ from typing import NamedTuple
 import pytest
 
 from benchmarks.argument_types import count, some_of
-from benchmarks.control_plane import members, recording, traffic, workload
+from benchmarks.control_plane import members, nodes, recording, traffic, waits, workload
 from benchmarks.control_plane.members import Figures
 from benchmarks.machine import perf
 from benchmarks.reports import page
@@ -39,23 +42,27 @@ from tests.support.programs.control_plane import programs
 
 EXAMPLES = (
     "--write",
+    "--phases reads,kubectl --write",
+    "--nodes 1200 --endpoints all --rounds 1",
     "--servers etcd,07e49e41,compiled --endpoints follower --rounds 3",
     "--replay --servers compiled --phases status --endpoints all --rounds 1 --profile build/profiles",
 )
 SERVERS = {ETCD.name: ETCD, **FORMS}
 ENDPOINTS = ("all", "follower")
-PHASES = (*workload.PHASES, "watch")
+COSTS = (*workload.PHASES, "watch")
+"""The phases that share the first table. Each other phase has its own."""
+PHASES = (*COSTS, *waits.PHASES)
 WATCHED_PUTS = 100
 MEASURES = {
-    "cpu_ms": ("CPU time", "ms"),
-    "latency_ms": ("mean latency of a write", "ms"),
-    "delay_ms": ("median delay of an event at a follower", "ms"),
-    "wakeups": ("wakeups", ""),
-    "peer_kib": ("bytes between members", "KiB"),
-    "writes": ("writes", ""),
-    "seconds": ("duration", "s"),
+    "cpu_ms": "CPU time (ms)",
+    "latency_ms": "mean latency of a write (ms)",
+    "delay_ms": "median delay of an event at a follower (ms)",
+    "wakeups": "wakeups",
+    "peer_kib": "bytes between members (KiB)",
+    "writes": "writes",
+    "seconds": "duration (s)",
 }
-"""The title and the unit of each figure in the tables."""
+"""The title and the unit of each figure whose name does not state them."""
 
 
 class Run(NamedTuple):
@@ -80,7 +87,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=ENDPOINTS,
         help="the members that the API server uses (all,follower)",
     )
-    add("--phases", type=some_of(PHASES), default=PHASES, help=f"the phases to measure ({','.join(PHASES)})")
+    either = parser.add_mutually_exclusive_group().add_argument
+    either("--phases", type=some_of(PHASES), help=f"the phases to measure ({','.join(PHASES)})")
+    either("--nodes", type=count, help="number of Nodes to start with kwok, instead of the phases")
     add("--rounds", type=count, default=5, help="runs of each server with each set of endpoints (5)")
     add("--scale", type=float, default=1.0, help="factor for the length of each phase; a recording keeps its own (1)")
     add(
@@ -104,8 +113,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def main(options: argparse.Namespace) -> int:
     """Run the command and return its exit status."""
-    if options.replay and options.write:
-        print("a replay is no substitute for the result: omit --write or --replay", file=sys.stderr)
+    options.phases = ("nodes",) if options.nodes else options.phases or (COSTS if options.replay else PHASES)
+    if conflict := _conflict(options):
+        print(conflict, file=sys.stderr)
         return 2
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as directory:
         base = Path(directory)
@@ -138,8 +148,23 @@ def main(options: argparse.Namespace) -> int:
         except (CheckFailed, MemberExited, TimeoutError) as error:
             print(f"{error}\nThe runs so far are in {options.json}." if runs else error, file=sys.stderr)
             return 1
-    page.publish("kubernetes", _table(runs), machine, options)
+    tables = {"kubernetes": COSTS} | {f"kubernetes-{phase}": (phase,) for phase in (*waits.PHASES, "nodes")}
+    for name, phases in tables.items():
+        if measured := [phase for phase in phases if phase in runs[0].phases]:
+            page.publish(name, _table(runs, measured), machine, options)
+            print()
     return 0
+
+
+def _conflict(options: argparse.Namespace) -> str:
+    """Return why the options do not fit together, or an empty string."""
+    if options.replay and options.write:
+        return "a replay is no substitute for the result: omit --write or --replay"
+    if options.replay and not set(options.phases) <= set(COSTS):
+        return f"only {','.join(COSTS)} can be replayed: omit --replay"
+    if options.write and set() < set(options.phases) & set(COSTS) < set(COSTS):
+        return f"{','.join(COSTS)} share one table: select all or none of them, or omit --write"
+    return ""
 
 
 def _contender(name: str, base: Path) -> Contender:
@@ -157,6 +182,8 @@ def _missing(contenders: list[Contender], options: argparse.Namespace) -> str:
         return "not installed: perf (Debian: linux-perf)"
     if not (options.replay and options.replay.exists()):
         programs()
+    if options.nodes:
+        nodes.kwok()
     return missing(contenders) or go_client.missing(traffic.SOURCES)
 
 
@@ -176,7 +203,9 @@ def _measure(contender: Contender, endpoints: str, base: Path, options: argparse
                 yield figures
             run.phases[phase] = figures
 
-        if options.replay:
+        if options.nodes:
+            nodes.measure(cluster, options.nodes, Path(directory, "plane"), measuring)
+        elif options.replay:
             recording.replay(options.replay, cluster, options.phases, measuring)
         elif set(options.phases) & set(workload.PHASES):
             with workload.running(cluster, cluster.endpoints, Path(directory, "plane"), options.scale) as kubernetes:
@@ -187,19 +216,22 @@ def _measure(contender: Contender, endpoints: str, base: Path, options: argparse
                 delay = probe("delay", cluster.leader.client_url, cluster.follower.client_url, puts)
             cluster.revision()  # Raises an error after an election.
             run.phases["watch"] = {"delay_ms": delay}
+        run.phases.update(waits.measure(cluster, options.phases, Path(directory), options.scale))
     for phase, figures in run.phases.items():
         print(f"  {phase}:", ", ".join(f"{key} {page.number(one)}" for key, one in figures.items()), file=sys.stderr)
     return run
 
 
-def _table(runs: list[Run]) -> list[str]:
+def _table(runs: list[Run], phases: list[str]) -> list[str]:
     """Return the lines of a table with each server's medians, and their ratios within a round."""
     servers = list(dict.fromkeys(run.server for run in runs))
     pairs = list(itertools.combinations(servers, 2))
     rows = []
-    for (key, (title, unit)), phase in itertools.product(MEASURES.items(), runs[0].phases):
+    keys = dict.fromkeys([*MEASURES, *(key for phase in phases for key in runs[0].phases[phase])])
+    for key, phase in itertools.product(keys, phases):
         if key not in runs[0].phases[phase]:
             continue
+        title, _, unit = MEASURES.get(key, key).removesuffix(")").partition(" (")
         for endpoints in dict.fromkeys(run.endpoints for run in runs):
             own = [run for run in runs if run.endpoints == endpoints]
             values = {server: [run.phases[phase][key] for run in own if run.server == server] for server in servers}

@@ -80,6 +80,12 @@ class Members:
         return sum(map(int, re.findall(r"bytes_(?:acked|received):(\d+)", sockets)))
 
 
+def client_flags() -> list[str]:
+    """Return the flags that give an API server access to the members."""
+    files = {"cafile": "ca.crt", "certfile": "tls.crt", "keyfile": "tls.key"}
+    return [f"--etcd-{flag}={certificates() / name}" for flag, name in files.items()]
+
+
 @contextlib.contextmanager
 def running(contender: Contender, endpoints: str, directory: Path) -> Iterator[Members]:
     """Run three members with mutual TLS on all ports. `endpoints` is "all" or "follower"."""

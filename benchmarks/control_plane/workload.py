@@ -1,7 +1,6 @@
 """The phases of the workload, with a real API server, controller manager and scheduler."""
 
 import contextlib
-import http.client
 import json
 import re
 import time
@@ -10,12 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from benchmarks.control_plane.members import Figures, Members
+from benchmarks.control_plane.members import Figures, Members, client_flags
+from benchmarks.control_plane.rest_client import PATIENCE_SECONDS, connection
 from raftkv.testing import until
-from tests.support.certificates import trusting
 from tests.support.load.errors import CheckFailed
-from tests.support.load.tls import certificates
-from tests.support.programs.control_plane import TOKEN, ControlPlane
+from tests.support.programs.control_plane import ControlPlane
 
 PHASES = ("rest", "rollout", "status")
 REST_SECONDS = 15.0
@@ -25,8 +23,8 @@ PATCHING_THREADS = 20
 """Number of clients that patch, as kubelets would. With a few, slow responses would reduce the rate."""
 QUIET_WRITES = 3
 """Maximum writes per second of an idle control plane, in which the API server and two controllers renew a Lease."""
-PATIENCE_SECONDS = 300.0
 PODS = "/api/v1/namespaces/default/pods"
+DEPLOYMENTS_PATH = "/apis/apps/v1/namespaces/default/deployments"
 
 Measuring = Callable[[str], contextlib.AbstractContextManager[Figures]]
 """Measures the phase with a name. The caller adds its own figures to the dictionary."""
@@ -36,7 +34,7 @@ class Workload:
     """A control plane that has started. `scale` is a factor for the duration of rest and the number of Deployments."""
 
     def __init__(self, plane: ControlPlane, members: Members, scale: float) -> None:
-        self._cluster = json.loads(plane.config.read_text())["clusters"][0]["cluster"]
+        self._config = plane.config
         self._members = members
         self._scale = scale
         self._pods: list[str] = []
@@ -65,9 +63,9 @@ class Workload:
 
     def _rollout(self) -> None:
         deployments = max(1, round(DEPLOYMENTS * self._scale))
-        with self._connection() as send:
+        with connection(self._config) as send:
             for number in range(deployments):
-                send("POST", "/apis/apps/v1/namespaces/default/deployments", _deployment(f"app-{number}"))
+                send("POST", DEPLOYMENTS_PATH, deployment(f"app-{number}"))
 
         def pods() -> list[str]:
             self._settle()
@@ -81,7 +79,7 @@ class Workload:
         begin = time.monotonic()
 
         def patch(thread: int) -> None:
-            with self._connection() as send:
+            with connection(self._config) as send:
                 for number, (pod, ready) in patches[thread::PATCHING_THREADS]:
                     time.sleep(max(0.0, begin + number / PATCHES_PER_SECOND - time.monotonic()))
                     send("PATCH", f"{PODS}/{pod}/status", _pod_status(number % len(self._pods), ready=ready))
@@ -101,51 +99,32 @@ class Workload:
 
     def _names(self, path: str) -> list[str]:
         """Return the names of the objects in the API server's cache, which costs the members nothing."""
-        with self._connection() as send:
+        with connection(self._config) as send:
             return [item["metadata"]["name"] for item in json.loads(send("GET", f"{path}?resourceVersion=0"))["items"]]
 
     def _write_times(self) -> tuple[float, float]:
         """Return the total seconds and the number of the API server's writes so far."""
-        with self._connection() as send:
+        with connection(self._config) as send:
             metrics = send("GET", "/metrics")
         pattern = r'^etcd_request_duration_seconds_%s\{.*operation="(?:create|update)".*\} (\S+)$'
         seconds, count = (sum(map(float, re.findall(pattern % part, metrics, re.M))) for part in ("sum", "count"))
         return seconds, count
-
-    @contextlib.contextmanager
-    def _connection(self) -> Iterator[Callable[..., str]]:
-        """Yield a function that sends a request to the API server, and returns the body of its response."""
-        address, trust = self._cluster["server"].removeprefix("https://"), self._cluster["certificate-authority"]
-        connection = http.client.HTTPSConnection(address, context=trusting(trust), timeout=PATIENCE_SECONDS)
-
-        def send(method: str, path: str, body: object = None) -> str:
-            kind = "application/strategic-merge-patch+json" if method == "PATCH" else "application/json"
-            headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": kind}
-            connection.request(method, path, json.dumps(body).encode() if body else None, headers)
-            response = connection.getresponse()
-            text = response.read().decode()
-            if response.status >= 300:
-                raise CheckFailed(f"{method} {path}: {response.status} {text}")
-            return text
-
-        with contextlib.closing(connection):
-            yield send
 
 
 @contextlib.contextmanager
 def running(members: Members, endpoints: str, directory: Path, scale: float) -> Iterator[Workload]:
     """Run a control plane that stores its objects at `endpoints`: those of the members, or a proxy for them."""
     plane = ControlPlane(directory, endpoints)
-    files = {"cafile": "ca.crt", "certfile": "tls.crt", "keyfile": "tls.key"}
     with (
-        plane.api_server(*(f"--etcd-{flag}={certificates() / name}" for flag, name in files.items())),
+        plane.api_server(*client_flags()),
         plane.controller_manager("--leader-elect=true"),
         plane.scheduler("--leader-elect=true"),
     ):
         yield Workload(plane, members, scale)
 
 
-def _deployment(name: str) -> dict[str, Any]:
+def deployment(name: str, replicas: int = REPLICAS) -> dict[str, Any]:
+    """Return a Deployment whose Pods have a probe and eight variables."""
     container = {
         "name": "app",
         "image": f"registry.example.com/shop/{name}:1.4.2",
@@ -155,8 +134,8 @@ def _deployment(name: str) -> dict[str, Any]:
         "readinessProbe": {"httpGet": {"path": "/ready", "port": 8080}},
     }
     template = {"metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}}
-    spec = {"replicas": REPLICAS, "selector": {"matchLabels": {"app": name}}, "template": template}
-    return {"metadata": {"name": name}, "spec": spec}
+    spec = {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template}
+    return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec}
 
 
 def _pod_status(number: int, *, ready: bool) -> dict[str, Any]:

@@ -55,12 +55,16 @@ class Authority:
         identifiers: bool = False,
         self_signed: bool = False,
         serial: int = 0,
+        organization: str = "",
     ) -> tuple[Path, Path]:
         """Issue a certificate and return the paths of the certificate and its key. Existing files are replaced, the key
         first."""
         key = ec.generate_private_key(ec.SECP256R1())
-        issuer, signing_key = (_name(name), key) if self_signed else (self._name, self._key)
-        builder = _builder(_name(name), issuer, key, -DAY if expired else left, serial)
+        subject = _name(name)
+        if organization:
+            subject = x509.Name([*subject, x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization)])
+        issuer, signing_key = (subject, key) if self_signed else (self._name, self._key)
+        builder = _builder(subject, issuer, key, -DAY if expired else left, serial)
         if identifiers:
             builder = _with_identifiers(builder, key, signing_key)
         if usages:

@@ -75,7 +75,7 @@ def test_both_servers_are_measured_under_a_real_control_plane(
     replay: bool, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     programs()
-    flags = [f"--replay={tmp_path / 'recording'}"] * replay
+    flags = [f"--replay={tmp_path / 'recording'}" if replay else "--phases=rest,rollout,status,watch"]
     etcd, raftkv = measure(tmp_path, "--servers=etcd,plain", "--endpoints=all", *flags)
     for run in (etcd, raftkv):
         assert run["phases"]["rollout"]["writes"] > 15, "each Pod is created"
@@ -84,3 +84,25 @@ def test_both_servers_are_measured_under_a_real_control_plane(
     (row,) = (line for line in capfd.readouterr().out.splitlines() if line.startswith("| CPU time | status | all |"))
     ratio = raftkv["phases"]["status"]["cpu_ms"] / etcd["phases"]["status"]["cpu_ms"]
     assert row.endswith(f"| {ratio:.2f} |")
+
+
+@pytest.mark.soak
+def test_reads_on_etcd_wait_for_the_next_progress_request(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    programs()
+    (run,) = measure(tmp_path, "--servers=etcd", "--endpoints=follower", "--phases=reads,kubectl", "--scale=0.2")
+    reads = run["phases"]["reads"]
+    assert len(reads) == 6
+    assert min(reads.values()) > 20, "otherwise the benchmark misses the wait that it is meant to show"
+    assert capfd.readouterr().out.count("| kubectl | follower |") == 4
+
+
+@pytest.mark.soak
+def test_the_pods_on_simulated_nodes_become_ready(tmp_path: Path) -> None:
+    programs()
+    (run,) = measure(tmp_path, "--servers=plain", "--endpoints=all", "--nodes=20")
+    assert run["phases"]["nodes"]["writes"] > 300, "each Pod is created, bound and reported as ready"
+
+
+def test_some_of_the_phases_cannot_replace_their_shared_table(capfd: pytest.CaptureFixture[str]) -> None:
+    assert python("-m", "benchmarks", "kubernetes", "--phases=watch,reads", "--write", "--servers=unknown") == 2
+    assert "share one table" in capfd.readouterr().err

@@ -62,6 +62,17 @@ def service_flags(certificate: str | Path, key: str | Path, network: Network | N
     )
 
 
+def write_config(file: Path, url: str, authority: Path, user: dict[str, str]) -> None:
+    """Write a kubeconfig file for the API server at `url`, with the credentials in `user`."""
+    config = {
+        "clusters": [{"name": "test", "cluster": {"server": url, "certificate-authority": str(authority)}}],
+        "users": [{"name": "test", "user": user}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        "current-context": "test",
+    }
+    file.write_text(json.dumps(config))
+
+
 class Kubectl:
     """Runs kubectl with the file `config`, on the host or else in `network`."""
 
@@ -120,14 +131,7 @@ class ControlPlane(Kubectl):
         """The file with the encryption configuration, which the API server reads when it starts."""
         tokens.write_text(f"{TOKEN},admin,admin,system:masters\n")
         self.encryption.write_text(json.dumps(_ENCRYPTION))
-        server = {"server": f"https://{address}:{port}", "certificate-authority": str(authority.file)}
-        config = {
-            "clusters": [{"name": "test", "cluster": server}],
-            "users": [{"name": "test", "user": {"token": TOKEN}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            "current-context": "test",
-        }
-        self.config.write_text(json.dumps(config))
+        write_config(self.config, f"https://{address}:{port}", authority.file, {"token": TOKEN})
         servers = ",".join(one if "://" in one else f"http://{one}" for one in endpoints.split(","))
         self._api_flags = (
             *(f"--etcd-servers={servers}", f"--bind-address={address}", f"--secure-port={port}"),
