@@ -4,6 +4,7 @@ import contextlib
 import json
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -41,26 +42,33 @@ def measure(members: Members, nodes: int, directory: Path, measuring: Measuring)
         plane.controller_manager(*UNTHROTTLED, "--node-monitor-grace-period=1h", "--node-startup-grace-period=1h"),
         plane.scheduler(*UNTHROTTLED),
         _kubelets(plane.config, log) as kubelets,
+        # The polls share this connection with the writes, because the API server closes it after 90 idle seconds.
+        connection(plane.config) as send,
     ):
 
-        def cached(path: str) -> list[dict[str, Any]]:
+        def get(path: str) -> Any:
             if kubelets.poll() is not None:
                 raise CheckFailed(f"kwok has exited:\n{log.read_text()[-2000:]}")
-            with connection(plane.config) as send:
-                return list(json.loads(send("GET", f"{path}?resourceVersion=0"))["items"])
+            return json.loads(send("GET", path))
 
-        def schedulable() -> int:
+        def cached(path: str) -> Any:
+            return get(f"{path}?resourceVersion=0")["items"]
+
+        def is_schedulable(name: str) -> bool:
             # The controller manager removes a new Node's taint once it is ready.
-            return sum("taints" not in node["spec"] for node in cached(NODES))
+            return "taints" not in get(f"{NODES}/{name}")["spec"]
 
         def ready() -> int:
             return sum(one["status"].get("readyReplicas", 0) for one in cached(DEPLOYMENTS_PATH))
 
         until(lambda: cached("/api/v1/serviceaccounts"), "the controllers have started", PATIENCE_SECONDS, POLL_SECONDS)
-        with measuring("nodes"), connection(plane.config) as send:
-            for number in range(nodes):
-                send("POST", NODES, _node(f"node-{number}"))
-            until(lambda: schedulable() == nodes, "all Nodes are ready", PATIENCE_SECONDS, POLL_SECONDS)
+        names = [f"node-{number}" for number in range(nodes)]
+        with measuring("nodes"):
+            for name in names:
+                send("POST", NODES, _node(name))
+            # Polling the list of all Nodes would take CPU time from the cluster, and more from a slower one.
+            for name in names:
+                until(partial(is_schedulable, name), f"{name} is ready", PATIENCE_SECONDS, POLL_SECONDS)
             for first in range(0, pods, REPLICAS):
                 send("POST", DEPLOYMENTS_PATH, deployment(f"app-{first}", min(REPLICAS, pods - first)))
             until(lambda: ready() == pods, "all Pods are ready", PATIENCE_SECONDS, POLL_SECONDS)
