@@ -14,7 +14,7 @@ from statistics import median
 from benchmarks.argument_types import count, some_of
 from benchmarks.reports import page
 from benchmarks.runner.pairs import Cost, measure
-from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, missing, versions
+from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, Contender, missing, sources, versions
 from raftkv.system import resources
 from tests.support.load.machine import describe
 from tests.support.pairs import PAIRS
@@ -30,14 +30,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--cases", type=some_of(list(PAIRS)), default=list(PAIRS), help=f"some of {', '.join(PAIRS)} (all)")
     add("--scale", type=float, default=1.0, help="factor for both sizes of each case (1)")
-    add("--forms", choices=FORMS, default=COMPILED.name, help="the form of raftkv (compiled)")
+    add("--forms", type=_form, default=COMPILED.name, help="plain, compiled, or a directory with raftkv (compiled)")
     add("--rounds", type=count, default=1, help="runs of each case on each server (1)")
     page.add_write_flag(parser)
 
 
+def _form(text: str) -> Contender:
+    if text not in FORMS and not Path(text, "raftkv").is_dir():
+        raise argparse.ArgumentTypeError(f"{text} is not plain, compiled, or a directory that contains raftkv")
+    return FORMS.get(text) or sources("raftkv", Path(text).resolve())
+
+
 def main(options: argparse.Namespace) -> int:
     """Run the command and return its exit status."""
-    contenders, failed = (ETCD, FORMS[options.forms]), False
+    contenders, failed = (ETCD, options.forms), False
     if absent := missing(contenders):
         print(absent, file=sys.stderr)
         return 2
@@ -52,6 +58,9 @@ def main(options: argparse.Namespace) -> int:
             failures = [cost.failure for cost in etcd + raftkv if cost.failure]
             title = pair.title.format(pair.first, pair.second)
             rows.append([f"`{name}`", title, *(failures[:1] or _figures(etcd, raftkv))])
+            if not failures and raftkv[0].wait_ms:
+                waits = page.compared([cost.wait_ms for cost in etcd], [cost.wait_ms for cost in raftkv], "ms")
+                rows.append([f"`{name}`", "mean time of an API server's consistent read meanwhile", *waits, "", ""])
             print(f"{name}: {'; '.join(failures or _misses(pair, etcd, raftkv)) or 'done'}", file=sys.stderr)
             failed = failed or bool(failures)
     page.publish("pairs", page.table(COLUMNS, rows), machine, options)

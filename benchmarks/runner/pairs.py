@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from statistics import fmean
 
 from benchmarks.servers.contenders import ETCD, Contender
 from benchmarks.servers.engines import Engine, EngineError, running, settle
@@ -31,6 +32,8 @@ class Cost:
     """CPU time of all members, until they are idle again."""
     hold_ms: float = 0.0
     """CPU time of the longest event loop iteration of any member; 0 for etcd."""
+    wait_ms: float = 0.0
+    """Mean time of a consistent read; 0 if the workload makes none."""
     elections: int = 0
     failure: str = ""
 
@@ -72,4 +75,5 @@ def _measured(engine: Engine, cost: Cost, world: LeaderClients) -> Iterator[None
     cost.cpu_ms = 1000 * (engine.cpu_seconds() - before)
     holds = re.findall(rf"{timed_member.LABEL}(\d+\.\d+)", "".join(process.log() for process in timed))
     cost.hold_ms = 1000 * max(map(float, holds), default=0.0)
+    cost.wait_ms = 1000 * fmean(world.waits or [0.0])
     cost.elections = world.header().raft_term - first.raft_term

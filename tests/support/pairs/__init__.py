@@ -3,6 +3,7 @@
 `python -m benchmarks pairs` compares their CPU time with etcd's, and a test counts their steps.
 """
 
-from tests.support.pairs import connections, keys, leases, roles, watchers
+from tests.support.pairs import connections, consistent_reads, keys, leases, roles, watchers
 
-PAIRS = {pair.name: pair for module in (keys, watchers, roles, leases, connections) for pair in module.PAIRS}
+_MODULES = keys, watchers, consistent_reads, roles, leases, connections
+PAIRS = {pair.name: pair for module in _MODULES for pair in module.PAIRS}

@@ -74,6 +74,8 @@ class LeaderClients(ExitStack):
         self._url = url
         self.measured = partial(measure, self)
         self.client = self.connect()
+        self.waits: list[float] = []
+        """Duration (seconds) of each consistent read, if the workload makes any."""
 
     def connect(self) -> Caller:
         """Return a new connection, which is closed with the world."""

@@ -12,7 +12,7 @@ from raftkv.system import resources
 from raftkv.testing.in_process import InProcessMember
 from raftkv.testing.loop_thread import LoopThread
 from tests.support.line_counts import counting_lines
-from tests.support.pairs import PAIRS
+from tests.support.pairs import PAIRS, consistent_reads
 from tests.support.pairs.world import FLAGS, LeaderClients, Pair
 from tests.support.steps import GROWTH, assert_grows_with_sum
 
@@ -25,6 +25,8 @@ IDLE_STEPS = 1000
 FEW, MANY = 10, 300
 READ_THE_QUEUE = ("handovers", "cancelled-waiters")
 """Workloads that cost a product, as in etcd (benchmarks/README.md)."""
+PACED = [pair.name for pair in consistent_reads.PAIRS]
+"""Workloads whose steps depend on the time that passes."""
 
 
 async def until_idle(lines: list[int]) -> None:
@@ -70,7 +72,7 @@ def steps_of(pair: Pair, first: int, second: int) -> int:
     return counts[0]
 
 
-@pytest.mark.parametrize("name", [name for name in PAIRS if name not in READ_THE_QUEUE])
+@pytest.mark.parametrize("name", [name for name in PAIRS if name not in (*READ_THE_QUEUE, *PACED)])
 def test_the_cost_grows_with_the_sum_of_the_sizes(name: str) -> None:
     resources.raise_file_limit()
     pair = PAIRS[name]
@@ -82,3 +84,8 @@ def test_the_cost_grows_with_the_sum_of_the_sizes(name: str) -> None:
             check()
             return
     check()
+
+
+@pytest.mark.parametrize("name", PACED)
+def test_a_paced_workload_runs(name: str) -> None:
+    assert steps_of(PAIRS[name], FEW, FEW)
