@@ -22,8 +22,9 @@ PAGE = """\
 ## Fault types
 
 Each seed draws each type with the chance in the table, and adds the types that those need. Seeds up to {no_backup:,}
-draw no backup, memory limit, watch backlog, short watch queue or broken connections. Their clients use neither JSON,
-nor RangeStream, nor the rules of etcd's Go client, so a search should also cover later seeds (`--first {first}`).
+draw no backup, memory limit, watch backlog, short watch queue, eager progress notifications or broken connections.
+Their clients use neither JSON, nor RangeStream, nor the rules of etcd's Go client, so a search should also cover later
+seeds (`--first {first}`).
 `raftkv sim --faults crash,partition` selects types instead.
 [`raftkv sim --help`](commands.md) says what each type does.
 

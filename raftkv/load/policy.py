@@ -399,6 +399,10 @@ FAN_OUT_STEP_SECONDS: Final = 0.1
 """Longest time that counts for one delivery, so that a single stall does not delay events any further."""
 FAN_OUT_SAVED_SECONDS: Final = 0.5
 """Time for which unused cost is saved. An occasional change reaches thousands of streams without a pause."""
+EAGER_PROGRESS_RATE: Final = 30_000
+"""Replaces `FAN_OUT_RATE` for eager progress notifications: about 1,000 writes to sockets."""
+EAGER_PROGRESS_BUDGET: Final = 128
+"""Cost of these notifications in one iteration. It is small, so that a pause after it takes only 4 ms."""
 
 # The turn of one connection
 

@@ -59,6 +59,7 @@ FEATURES: dict[str, Callable[[Options], bool]] = {
     "a backup": lambda options: "backup" in options.faults,
     "overlapping read rounds": lambda options: "LONG_ROUNDS" in options.limits,
     "watch backlogs": lambda options: options.watchers > 0 and "SMALL_GROUP" in options.limits,
+    "lasting eager progress": lambda options: options.watchers > 0 and "EAGER_SECONDS" in options.limits,
     "full watch queues": lambda options: options.watchers > 0 and "DEEP_QUEUE_BYTES" in options.limits,
     "short iterations": lambda options: options.apply_budget <= 10,
 }

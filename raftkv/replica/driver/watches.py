@@ -19,7 +19,7 @@ import enum
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.load.policy import WATCH_BUDGET
+from raftkv.load.policy import EAGER_PROGRESS_BUDGET, EAGER_PROGRESS_RATE, FAN_OUT_RATE, WATCH_BUDGET
 from raftkv.load.tasks import Task, advance
 from raftkv.replica.driver.fan_out import FanOut
 from raftkv.replica.runtime.fail_stop import FailStop
@@ -66,7 +66,10 @@ class Watches:
         self._run_job = run_job
         self._fail_stop = fail_stop
         self._budget = budget
-        self._fan_out = FanOut(hub, fail_stop, budget)
+        self._fan_out = FanOut(lambda: hub.can_fan_out, hub.fan_out, fail_stop, budget, FAN_OUT_RATE)
+        self._eager_progress = FanOut(
+            hub.has_eager_progress, hub.send_eager_progress, fail_stop, EAGER_PROGRESS_BUDGET, EAGER_PROGRESS_RATE
+        )
         self._task: Task[None] | None = None
         """The task that has the turn. Callbacks check it, because their own task may have been parked or abandoned."""
         self._is_notify = False
@@ -140,6 +143,7 @@ class Watches:
     def _advance_notify(self, task: Task[None]) -> None:
         left, job = advance(task, self._budget)
         self._fan_out.start()
+        self._eager_progress.start()
         if job is not None:
             self._run_job(job, lambda: self._fail_stop.run(self._continue, task))
         elif left is None:

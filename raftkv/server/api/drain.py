@@ -119,7 +119,7 @@ class ClientDrain:
         """
         message, advice = request if isinstance(request, bytes) else b"", f"{DRAIN_MESSAGE}, because {reason}"
         is_cut_off = self.outage is Outage.CUT_OFF
-        if _is_own_client(context):
+        if is_own_client(context):
             no_leader = (leaderless or is_cut_off) and not is_local(path, message)
             return partial(self._refuse, errors.NoLeader.TEXT if no_leader else advice, 0)
         if not _is_go_client(context) or path in _NOT_REPEATED_BY_GO:
@@ -181,10 +181,11 @@ def requires_leader(context: Context) -> bool:
 
 def resumes_streams(context: Context) -> bool:
     """Return whether the caller is known to resume a watch or keep-alive stream that has ended."""
-    return _is_own_client(context) or _is_go_client(context)
+    return is_own_client(context) or _is_go_client(context)
 
 
-def _is_own_client(context: Context) -> bool:
+def is_own_client(context: Context) -> bool:
+    """Return whether the caller is raftkv's client."""
     return str(context.metadata.get("user-agent")).startswith(USER_AGENT)
 
 

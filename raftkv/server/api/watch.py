@@ -18,7 +18,7 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate
-from raftkv.server.api.drain import resumes_streams
+from raftkv.server.api.drain import is_own_client, resumes_streams
 from raftkv.server.api.messages import decode
 from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
@@ -179,7 +179,8 @@ class _Stream:
             else:
                 self._context.report_request(None, Code.OK)
                 if kind == "progress_request":
-                    self._watches.request_progress()
+                    # raftkv's client asks every second as a heartbeat, and would pass each notification to its user.
+                    self._watches.request_progress(eager=not is_own_client(self._context))
         self.outlet.half_close()
 
     async def _wait_for_memory(self, request: rpc_pb2.WatchRequest) -> bool:

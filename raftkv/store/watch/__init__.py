@@ -11,7 +11,7 @@ Modules, in reading order:
 - `backlog`: the recent events of a large group of watchers.
 - `history`: batches of past changes, for watchers that are catching up.
 - `lag`: decides whether a client is too slow for one response per revision.
-- `progress`: progress requests that wait for a revision.
+- `progress`: progress requests that wait for a revision, and the streams that get eager notifications.
 - `queue`: the response queue of a stream, and the memory limits.
 """
 

@@ -13,6 +13,9 @@ large one, `notify` only adds it to the group's `Backlog`, which `fan_out` deliv
 `fan_out` also runs *chores*: loops over any number of watchers that do not read the store, such as the removal of those
 of a closed stream. A chore yields the cost of each step.
 
+For a short time after a progress request, `send_eager_progress` reports each new revision to the stream's watchers with
+`progress_notify`. These *eager* notifications only save the client a wait for its next request, so any may be skipped.
+
 `notify` and `sync` are cooperative tasks, because a revision may be large and values may be on a cold disk. While
 `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of `sync`, the
 store may change and `notify` may run. Clients come and go between any two steps.
@@ -46,7 +49,7 @@ from raftkv.store.watch.event import EventBatch, next_batch
 from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
 from raftkv.store.watch.lag import Lag
-from raftkv.store.watch.progress import ProgressWaits
+from raftkv.store.watch.progress import EAGER_WATCHERS, EagerStreams, ProgressWaits
 from raftkv.store.watch.queue import WatchMemory
 from raftkv.store.watch.stream import StreamHub, Watcher, WatchStream, cancel_reason
 
@@ -112,7 +115,7 @@ class WatchHub(StreamHub):
             fragment_bytes: maximum size of a response fragment, for watchers that ask for fragments.
             memory: counts the watchers and their queues.
             on_unsynced: called when `sync` has work, or `fan_out` has a new chore.
-            clock: returns seconds, to limit the duration of a history batch, and for `tick`.
+            clock: returns seconds, to limit the duration of a history batch and of eager notifications, and for `tick`.
             is_catching_up: returns whether the member has yet to apply what its leader has committed.
         """
         super().__init__(WatchMemory(memory))
@@ -148,6 +151,7 @@ class WatchHub(StreamHub):
         self._abandoned: list[Watcher] = []
         """Watchers of closed streams that have yet to `leave`. They receive nothing."""
         self._progress_waits = ProgressWaits()
+        self._eager = EagerStreams()
         self._postponed: dict[WatchStream, None] = {}
         """Streams whose periodic progress notifications wait for the end of `notify`."""
 
@@ -176,6 +180,7 @@ class WatchHub(StreamHub):
         self._closed_events += stream.events_sent
         self._resumable.pop(stream, None)
         self._progress_waits.remove(stream)
+        self._eager.remove(stream)
         self._postponed.pop(stream, None)
         self._abandoned.extend(stream.watchers.values())
         self.start_chore(self._remove_abandoned(len(stream.watchers)))
@@ -471,6 +476,24 @@ class WatchHub(StreamHub):
     def _answer_all_progress(self) -> None:
         for stream in self._progress_waits.due(self.revision):
             self.answer_progress(stream)
+
+    def start_eager_progress(self, stream: WatchStream) -> None:
+        """Send a stream eager progress notifications for a short time."""
+        self._eager.add(stream, self._clock())
+
+    def has_eager_progress(self) -> bool:
+        """Return whether `send_eager_progress` has work."""
+        return self._eager.has_work(self.revision) and not self._notifying
+
+    def send_eager_progress(self, budget: int) -> int:
+        """Send eager progress notifications until the budget is spent. Return the cost, with the writes."""
+        cost, now = 0, self._clock()
+        while cost < budget and self.has_eager_progress():
+            stream = self._eager.next_stream(self.revision, now)
+            cost += 1
+            if stream is not None and len(stream.notified) <= EAGER_WATCHERS:
+                cost += 2 * len(stream.notified) + (WRITE_COST if stream.eager_progress(self.revision) else 0)
+        return cost
 
     # Unsynced watchers
 

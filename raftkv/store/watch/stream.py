@@ -109,6 +109,7 @@ class WatchStream:
     """
 
     __slots__ = (
+        "_eager_queued",
         "_hub",
         "_ids",
         "_progress_due",
@@ -118,6 +119,7 @@ class WatchStream:
         "events_sent",
         "future",
         "lag",
+        "notified",
         "on_queued",
         "on_watcher_bytes",
         "progress_requested",
@@ -149,6 +151,10 @@ class WatchStream:
         """Set once unsynced watchers have had to wait for the client, until all are synced."""
         self.future: dict[Watcher, None] = {}
         """The watchers whose start revision the store may not have reached."""
+        self.notified: dict[Watcher, None] = {}
+        """The watchers that have set `progress_notify`."""
+        self._eager_queued = False
+        """Whether the queue may still hold eager progress notifications."""
         self.progress_requested = False
         self.reported_revision = 0
         """Revision of the latest answer to a progress request."""
@@ -190,6 +196,8 @@ class WatchStream:
         watcher = Watcher(self, watch_id, request)
         watcher.rely_on(permit)
         self.watchers[watcher.id] = watcher
+        if watcher.progress_notify:
+            self.notified[watcher] = None
         self._count(watcher.held_bytes)
         self.respond(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
         self._hub.join(watcher, request.start_revision)
@@ -229,10 +237,29 @@ class WatchStream:
             header = self._hub.header(0 if compact_revision else None)
             self.respond(wire.encode_canceled(header, watch_id, compact_revision=compact_revision, reason=reason))
 
-    def request_progress(self) -> None:
-        """Report the store's revision as soon as all watchers are synced."""
+    def request_progress(self, eager: bool = True) -> None:
+        """Report the store's revision as soon as all watchers are synced. If `eager`, report the next ones too."""
         self.progress_requested = True
         self._hub.answer_progress(self)
+        if eager and self.notified:
+            self._hub.start_eager_progress(self)
+
+    def eager_progress(self, revision: int) -> int:
+        """Report the store's `revision` to synced watchers with `progress_notify` that lack it. Return their number."""
+        # Notifications must not pile up for a slow client, nor fill the queue, which would make its watchers unsynced.
+        if self._eager_queued or self._hub.memory.queues_full or self.reported_revision == revision:
+            return 0
+        sent = 0
+        for watcher in list(self.notified):
+            if self._lacks_only_progress(watcher, revision) and self.queue.has_room and self.may_receive(watcher):
+                watcher.next_revision = revision + 1
+                self.respond(wire.encode_response(self._hub.header(), watcher.id))
+                self._eager_queued = True
+                sent += 1
+        return sent
+
+    def _lacks_only_progress(self, watcher: Watcher, revision: int) -> bool:
+        return watcher.next_revision <= revision and self._hub.is_synced(watcher)
 
     def periodic_progress(self) -> None:
         """Send progress notifications to watchers that asked for them and have received nothing since the last call."""
@@ -266,11 +293,12 @@ class WatchStream:
         self._send_now = self.on_queued = None
         self._hub.closed(self)
         self._count(-self.watcher_bytes)
-        self.watchers, self.future, self._progress_due = {}, {}, []
+        self.watchers, self.future, self.notified, self._progress_due = {}, {}, {}, []
 
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
         self.future.pop(watcher, None)
+        self.notified.pop(watcher, None)
         self._count(-watcher.held_bytes)
         self._hub.leave(watcher)
 
@@ -309,6 +337,8 @@ class WatchStream:
         """Remove and return the next messages to send, as `ResponseQueue.take` does. Unsynced watchers may then
         continue."""
         data = self.queue.take(max_bytes)
+        if not self.queue.size:
+            self._eager_queued = False
         if self.unsynced:
             self._hub.resume(self)
         self._hub.answer_progress(self)
@@ -355,6 +385,10 @@ class StreamHub:
     @abstractmethod
     def answer_progress(self, stream: WatchStream) -> None:
         """Answer the stream's progress request, if it has one and is synced."""
+
+    @abstractmethod
+    def start_eager_progress(self, stream: WatchStream) -> None:
+        """Send a stream eager progress notifications for a short time."""
 
     @abstractmethod
     def postpones(self, stream: WatchStream) -> bool:

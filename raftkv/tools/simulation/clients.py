@@ -761,6 +761,8 @@ class RandomWatcher(_Client):
             self._history_end = response.header.revision
         else:
             # Progress: all events up to this revision have been sent.
+            if response.header.revision < self._request.start_revision:
+                self.problem = f"received progress {response.header.revision} before its start revision"
             segment.reached = max(segment.reached, response.header.revision)
         self.clients.note_revision(segment.reached)
         if self.clients.stopping and self.caught_up():

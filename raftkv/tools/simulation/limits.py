@@ -5,13 +5,13 @@ from contextlib import contextmanager
 from types import ModuleType
 
 from raftkv.load.policy import SHARED_RANGES
-from raftkv.replica.driver import fan_out, reads
+from raftkv.replica.driver import reads, watches
 from raftkv.replica.persistence import flush
 from raftkv.replica.reads import shared_ranges
 from raftkv.store.engine import compression, deltas, grouping, history, reclaim, segment_file
 from raftkv.store.mvcc import index, ranges
 from raftkv.store.wal import log
-from raftkv.store.watch import event, hub, queue
+from raftkv.store.watch import event, hub, progress, queue
 from raftkv.store.watch import history as watch_history
 from raftkv.transport.peer import snapshot
 
@@ -36,7 +36,8 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "SERIES_BYTES": (event, (1, 100)),
     "LOOKUP_SHARE": (watch_history, (100.0,)),
     "SMALL_CHORE_COST": (hub, (0,)),
-    "FAN_OUT_RATE": (fan_out, (100,)),
+    "FAN_OUT_RATE": (watches, (100,)),
+    "EAGER_SECONDS": (progress, (5.0,)),
     "LONG_RECORDS": (compression, (0,)),
     "INLINE_BYTES": (deltas, (0, 100)),
     "MAX_READ_BYTES": (snapshot, (4000,)),

@@ -50,8 +50,8 @@ SCENARIO_PREFIX = f"{DEPLOYMENT}/"
 """Beginning of the fault types that only seeds with a deployment draw."""
 RECORDED_SEEDS = 2000
 """Highest seed that never draws a backup, a memory limit, a watch backlog or short queue, compression, small deltas,
-broken connections, small parts of snapshots, split requests, RangeStream, early flushes, Go clients or clients of the
-JSON gateway.
+broken connections, small parts of snapshots, split requests, RangeStream, early flushes, eager progress notifications,
+Go clients or clients of the JSON gateway.
 
 They add events to a run, which would change the runs that are known to find the mutants (deliberate bugs).
 """
@@ -289,6 +289,7 @@ def draw(
             "DEFER_SECONDS",
         ):
             options.limits.pop(name, None)
+        options.limits["EAGER_SECONDS"] = 0.0
     if rate is not None:
         options.rate = rate
     if CLOCK_SKEW in faults:

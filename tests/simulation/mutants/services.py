@@ -11,7 +11,7 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.api import call_checks, drain
 from raftkv.server.api.lock_queue import QueuePlace
 from raftkv.store.lease import Lessor
-from raftkv.store.watch import WatchHub, hub
+from raftkv.store.watch import WatchHub, WatchStream, hub
 from raftkv.store.watch.history import HistoryBatch
 from raftkv.system.resources import UNLIMITED
 from raftkv.tools.simulation.options import RECORDED_SEEDS
@@ -25,6 +25,20 @@ from tests.simulation.mutants.registry import replaces, searched
 def progress_overtakes_events(original: Any) -> Any:
     """Progress is sent while events are queued (etcd #15220)."""
     return lambda self, stream: True
+
+
+@searched("I14", seeds=100, faults="isolation", seconds=8, first=RECORDED_SEEDS + 115)
+@replaces(WatchStream, "_lacks_only_progress")
+def eager_progress_overtakes_events(original: Any) -> Any:
+    """After a progress request, new revisions are also reported to watchers that are unsynced or have a backlog."""
+    return lambda self, watcher, revision: watcher.next_revision <= revision
+
+
+@searched("I14", seeds=200, faults="isolation,pause,slow-cpu", first=RECORDED_SEEDS + 36)
+@replaces(WatchStream, "_lacks_only_progress")
+def eager_progress_precedes_start(original: Any) -> Any:
+    """After a progress request, new revisions are also reported to watchers that start in the future."""
+    return lambda self, watcher, revision: watcher.start_revision > revision or original(self, watcher, revision)
 
 
 @searched(seeds=2000, seconds=8, soak=True)

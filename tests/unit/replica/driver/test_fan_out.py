@@ -5,10 +5,18 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.load.policy import FAN_OUT_RATE, FAN_OUT_SAVED_SECONDS, FAN_OUT_TIME_SHARE, WATCH_BUDGET
+from raftkv.load.policy import (
+    EAGER_PROGRESS_BUDGET,
+    EAGER_PROGRESS_RATE,
+    FAN_OUT_RATE,
+    FAN_OUT_SAVED_SECONDS,
+    FAN_OUT_TIME_SHARE,
+    WATCH_BUDGET,
+)
 from raftkv.pb import rpc_pb2
 from raftkv.store.watch import WatchStream
 from raftkv.store.watch.hub import WRITE_COST
+from raftkv.store.watch.progress import EAGER_STREAMS
 from tests.support.replica.controlled import ALL, Follower, follower, iterations, put
 from tests.support.virtual import VirtualLoop
 
@@ -17,7 +25,9 @@ pytestmark = pytest.mark.loop("virtual")
 STREAMS = 3000
 
 
-def prompt_stream(member: Follower, write_seconds: float = 0.0, writes: list[bytes] | None = None) -> WatchStream:
+def prompt_stream(
+    member: Follower, write_seconds: float = 0.0, writes: list[bytes] | None = None, **fields: object
+) -> WatchStream:
     """Open a stream whose client reads at once. Its data with events is appended to `writes`."""
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
@@ -32,7 +42,7 @@ def prompt_stream(member: Follower, write_seconds: float = 0.0, writes: list[byt
         loop.call_soon(write)
 
     stream = member.api.hub.open(on_ready)
-    stream.create(rpc_pb2.WatchCreateRequest(**ALL))  # type: ignore[arg-type]
+    stream.create(rpc_pb2.WatchCreateRequest(**(fields or ALL)))  # type: ignore[arg-type]
     return stream
 
 
@@ -79,3 +89,25 @@ async def test_slow_writes_leave_time_for_other_work(tmp_path: Path) -> None:
             await asyncio.sleep(0.1)
         writing_seconds = len(writes) * write_seconds
         assert 0 < writing_seconds <= (clock() - began + 2 * FAN_OUT_SAVED_SECONDS) * FAN_OUT_TIME_SHARE
+
+
+@pytest.mark.slow
+async def test_eager_progress_is_sent_in_small_steps_at_a_limited_rate(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        streams = [prompt_stream(member, key=b"quiet", progress_notify=True) for _ in range(EAGER_STREAMS)]
+
+        def notifications() -> int:
+            return sum(stream.queue.responses for stream in streams) - len(streams) * (1 + requests)
+
+        for requests in range(1, 11):
+            for stream in streams:
+                stream.request_progress()
+            for _ in range(5):
+                await member.apply(put(b"k"))
+                if requests == 1:
+                    before = notifications()
+                    await iterations(1)
+                    assert notifications() - before <= EAGER_PROGRESS_BUDGET // WRITE_COST
+                await asyncio.sleep(0.02)
+        allowed = (1 + FAN_OUT_SAVED_SECONDS) * EAGER_PROGRESS_RATE / WRITE_COST
+        assert allowed / 2 < notifications() <= allowed

@@ -157,6 +157,29 @@ class Watching(RuleBasedStateMachine):
         if number < len(self.world.clients):
             self.world.clients[number].stream.request_progress()
 
+    @rule(budget=st.sampled_from([1, 1000]))
+    def eager(self, budget: int) -> None:
+        self.world.eager_progress(budget)
+
+    @rule(span=st.sampled_from(SPANS), keys=st.lists(keys, min_size=1, max_size=4), revoke=st.booleans())
+    def request_and_write(self, span: tuple[bytes, bytes], keys: list[bytes], revoke: bool) -> None:
+        """The other rules rarely combine to an eager notification that must be withheld."""
+        for number, client in enumerate(self.world.clients):
+            for start in (-3, 0, 3):
+                self.create(number, span, start, flags=4, filters=[], watch_id=0)
+            client.read_all()
+            client.stream.request_progress()
+            if revoke:
+                client.revoke()
+        for key in keys:
+            self.world.put(key)
+            self.world.eager_progress()
+
+    @rule(number=st.integers(0, 3))
+    def revoke(self, number: int) -> None:
+        if number < len(self.world.clients):
+            self.world.clients[number].revoke()
+
     @rule(number=st.integers(0, 3))
     def periodic(self, number: int) -> None:
         if number < len(self.world.clients):

@@ -91,6 +91,10 @@ class Chaos:
             reclaim(world.backend)
         elif action == 10:
             world.hub.fan_out(1)
+        elif action == 11 and rng.random() < 0.2:
+            client.revoke()
+        elif 12 <= action < 16:
+            world.eager_progress(rng.choice([1, 1000]))
         elif action >= 20:
             client.take()
 

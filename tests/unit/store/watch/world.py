@@ -3,6 +3,7 @@
 import itertools
 import random
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +19,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import contains, interval
 from raftkv.store.watch import WatchHub
 from raftkv.store.watch.hub import WRITE_COST
+from raftkv.store.watch.stream import ReadPermit, Watcher
 from raftkv.system.disk import Disk
 from raftkv.system.resources import UNLIMITED
 from tests.support.builders.store_steps import apply_delete, apply_put, open_backend
@@ -86,8 +88,14 @@ class ClientWatcher:
         self.created = False
         self.history_end = 0
         self.canceled = False
+        self.progress: list[int] = []
         self.compact_revision = 0
         self.unfinished: list[kv_pb2.Event] = []
+
+
+def _deny(watcher: Watcher) -> bool:
+    watcher.stream.cancel(watcher.id, "permission denied")
+    return False
 
 
 class Client:
@@ -104,12 +112,30 @@ class Client:
         self._bytes = b""
         self.kept_waiting = False
         """Whether time has passed while it had unsynced watchers. Otherwise only history may be merged."""
+        self._permit = ReadPermit()
+        self._entitled: dict[int, set[int]] = {}
+        """The IDs of the watchers that might get an eager progress notification, by the number of the response."""
 
     def create(self, request: pb.WatchCreateRequest) -> ClientWatcher:
         watcher = ClientWatcher(request, request.start_revision or self.world.store.revision + 1)
         self._creating.append(watcher)
-        self.stream.create(request)
+        self.stream.create(request, permit=self._permit)
         return watcher
+
+    def revoke(self) -> None:
+        """Take the permission from all current watchers. As in a member, each is canceled when it is next checked."""
+        self._permit.recheck, self._permit = _deny, ReadPermit()
+
+    @contextmanager
+    def receiving_eager_progress(self) -> Iterator[None]:
+        """Allow only notifications for synced watchers with a permission to be queued during the block."""
+        stream, first = self.stream, self.stream.queue.responses
+        synced = {one for one in stream.watchers.values() if one not in stream.unsynced}
+        was_full = stream.queue.full
+        yield
+        entitled = {one.id for one in synced if one.permit is self._permit}
+        self._entitled |= dict.fromkeys(range(first, stream.queue.responses), entitled)
+        assert was_full or not stream.queue.full, "notifications filled the queue"
 
     def take(self) -> bool:
         """Read the next messages, and return whether there were any."""
@@ -175,6 +201,15 @@ class Client:
         if response.watch_id == -1:
             assert not self.progress or self.progress[-1] <= revision
             self.progress.append(revision)
+            return
+        watcher = self.watchers[response.watch_id]
+        assert watcher.request.progress_notify
+        assert not watcher.canceled, "progress followed the cancellation"
+        assert watcher.request.start_revision <= revision, "progress for a watcher that starts in the future"
+        assert max(watcher.progress, default=0) <= revision
+        if (entitled := self._entitled.get(len(self.responses) - 1)) is not None:
+            assert response.watch_id in entitled, "progress for a watcher that is unsynced or has no permission"
+        watcher.progress.append(revision)
 
     def _check_events(self, watcher: ClientWatcher, response: pb.WatchResponse) -> None:
         """Ordered, unique, reliable, atomic: the next events, of whole revisions, and nothing else."""
@@ -253,6 +288,13 @@ class WatchedStore:
 
     def notify(self) -> None:
         self.run(self.hub.notify())
+
+    def eager_progress(self, budget: int = UNLIMITED) -> int:
+        """Send eager progress notifications, and return their cost."""
+        with ExitStack() as stack:
+            for client in self.clients:
+                stack.enter_context(client.receiving_eager_progress())
+            return self.hub.send_eager_progress(budget)
 
     def install(self, other: "WatchedStore") -> None:
         """Take over the store and the history of another world, as a snapshot does."""
