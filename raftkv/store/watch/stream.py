@@ -109,7 +109,6 @@ class WatchStream:
     """
 
     __slots__ = (
-        "_eager_queued",
         "_hub",
         "_ids",
         "_progress_due",
@@ -153,8 +152,6 @@ class WatchStream:
         """The watchers whose start revision the store may not have reached."""
         self.notified: dict[Watcher, None] = {}
         """The watchers that have set `progress_notify`."""
-        self._eager_queued = False
-        """Whether the queue may still hold eager progress notifications."""
         self.progress_requested = False
         self.reported_revision = 0
         """Revision of the latest answer to a progress request."""
@@ -246,15 +243,14 @@ class WatchStream:
 
     def eager_progress(self, revision: int) -> int:
         """Report the store's `revision` to synced watchers with `progress_notify` that lack it. Return their number."""
-        # Notifications must not pile up for a slow client, nor fill the queue, which would make its watchers unsynced.
-        if self._eager_queued or self._hub.memory.queues_full or self.reported_revision == revision:
+        # Notifications must not fill the queue, which would make its watchers unsynced.
+        if self._hub.memory.queues_full or self.reported_revision == revision:
             return 0
         sent = 0
         for watcher in list(self.notified):
             if self._lacks_only_progress(watcher, revision) and self.queue.has_room and self.may_receive(watcher):
                 watcher.next_revision = revision + 1
                 self.respond(wire.encode_response(self._hub.header(), watcher.id))
-                self._eager_queued = True
                 sent += 1
         return sent
 
@@ -337,8 +333,6 @@ class WatchStream:
         """Remove and return the next messages to send, as `ResponseQueue.take` does. Unsynced watchers may then
         continue."""
         data = self.queue.take(max_bytes)
-        if not self.queue.size:
-            self._eager_queued = False
         if self.unsynced:
             self._hub.resume(self)
         self._hub.answer_progress(self)

@@ -106,13 +106,13 @@ def test_a_watcher_without_permission_is_canceled_instead(world: WatchedStore) -
     assert (client.watchers[0].canceled, client.watchers[0].progress) == (True, [])
 
 
-def test_notifications_do_not_pile_up_for_a_client_that_does_not_read(world: WatchedStore) -> None:
+def test_a_client_that_reads_late_still_gets_the_latest_revision(world: WatchedStore) -> None:
     client = asking(world)
     for _ in range(3):
         world.put(b"other")
         world.eager_progress()
     client.read_all()
-    assert client.watchers[0].progress == [2]
+    assert client.watchers[0].progress == [2, 3, 4]
 
 
 def test_notifications_never_fill_a_queue(world: WatchedStore, monkeypatch: pytest.MonkeyPatch) -> None:
