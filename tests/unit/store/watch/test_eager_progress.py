@@ -10,6 +10,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.watch import hub as watch_hub
 from raftkv.store.watch import queue as watch_queue
 from raftkv.store.watch.progress import EAGER_SECONDS, EAGER_STREAMS, EAGER_WATCHERS
+from tests.support.builders.store_steps import apply_put
 from tests.unit.store.watch.world import Client, WatchedStore, watching
 
 
@@ -87,6 +88,20 @@ def test_a_watcher_with_a_backlog_is_not_notified(world: WatchedStore, monkeypat
     world.settle()
     write(world, b"other")
     assert client.watchers[0].progress == [4]
+
+
+def test_a_round_waits_for_the_events_of_a_new_revision(world: WatchedStore) -> None:
+    client = asking(world)
+    world.put(b"other")
+    apply_put(world.store, pb.PutRequest(key=b"k"))
+    assert world.eager_progress() == 0
+    assert not client.take()
+
+
+def test_a_closed_stream_is_forgotten(world: WatchedStore) -> None:
+    asking(world).stream.close()
+    world.put(b"other")
+    assert not world.hub.has_eager_progress()
 
 
 def test_the_changes_of_a_snapshot_are_not_overtaken(world: WatchedStore, tmp_path: Path) -> None:
