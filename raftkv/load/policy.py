@@ -402,7 +402,7 @@ FAN_OUT_SAVED_SECONDS: Final = 0.5
 EAGER_PROGRESS_RATE: Final = 30_000
 """Replaces `FAN_OUT_RATE` for eager progress notifications: about 1,000 writes to sockets."""
 EAGER_PROGRESS_BUDGET: Final = 128
-"""Cost of these notifications in one iteration. It is small, so that a pause after it takes only 4 ms."""
+"""Cost after which a step of these notifications ends. It is small, because the pause after a step grows with it."""
 
 # The turn of one connection
 

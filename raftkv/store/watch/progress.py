@@ -11,7 +11,7 @@ EAGER_SECONDS = 0.2
 EAGER_STREAMS = 100
 """Maximum number of streams in a round. A longer one would be slower than a client's next request."""
 EAGER_WATCHERS = 256
-"""Maximum number of a stream's watchers with `progress_notify`. A larger stream would use up `EAGER_PROGRESS_RATE`."""
+"""Maximum number of a stream's watchers with `progress_notify`. A larger stream would delay the others too much."""
 
 
 class ProgressWaits:
@@ -43,7 +43,7 @@ class ProgressWaits:
 
 
 class EagerStreams:
-    """The streams that have just requested progress. They are visited in rounds, of which a new revision starts one.
+    """The streams that have just requested progress. A new revision starts a round that visits each of them.
 
     Revisions that arrive during a round share the next one. While there are too many streams, no round starts.
     """
