@@ -22,6 +22,7 @@ from raftkv.server.member.states import State
 from raftkv.tools.simulation.calls import ClientConnection, Metadata
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.options import REPAIRS, Options
+from tests.simulation.auth import change, enable_auth, log_in
 from tests.simulation.calls import PUT, RANGE, call, put, wait_serving
 from tests.simulation.first_member import Call, cut_off, damage_manifest, fail_with_damage
 
@@ -75,27 +76,6 @@ def start_without_applying(cluster: SimulatedCluster) -> Any:
     applier.suspend()
     assert cluster.run_until(lambda: bool(cluster.process(0).replica.node.leader), 20.0)
     return applier
-
-
-def change(cluster: SimulatedCluster, method: str, request: Message, metadata: Metadata = ()) -> None:
-    """Call a method of Auth at the leader."""
-    path, tasks = f"/etcdserverpb.Auth/{method}", []
-    work = cluster.caller(-2).call(cluster.leader().number, path, [request.SerializeToString()], 9, metadata=metadata)
-    cluster.client_loop.run_in(lambda: tasks.append(asyncio.ensure_future(work)))
-    assert cluster.run_until(tasks[0].done, 10.0)
-    tasks[0].result()
-
-
-def enable_auth(cluster: SimulatedCluster) -> None:
-    change(cluster, "UserAdd", pb.AuthUserAddRequest(name="root", password="secret"))
-    change(cluster, "UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
-    change(cluster, "AuthEnable", pb.AuthEnableRequest())
-
-
-def log_in(cluster: SimulatedCluster, name: str = "root") -> Metadata:
-    request = pb.AuthenticateRequest(name=name, password="secret").SerializeToString()
-    answer = call(cluster, cluster.leader().number, "/etcdserverpb.Auth/Authenticate", request)
-    return (("token", pb.AuthenticateResponse.FromString(answer).token),)
 
 
 def grant(cluster: SimulatedCluster) -> pb.LeaseKeepAliveRequest:
