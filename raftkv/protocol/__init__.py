@@ -5,6 +5,7 @@
 - `phases`: the times at which a call has reached each phase.
 - `wire`: protobuf's wire format.
 - `checksum`: CRC-32C.
+- `compression`: zstd frames.
 - `chunked`: large messages, kept in chunks.
 - `shared`: responses that share all but their first bytes.
 - `enum_names`: names of protobuf enum values.

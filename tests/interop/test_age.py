@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities, zstd
+from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities
+from raftkv.protocol.compression import zstd
 from tests.support.builders.blocks import chunks, framed
 
 

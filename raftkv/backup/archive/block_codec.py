@@ -18,18 +18,13 @@ so an archive stays readable after encryption is turned on.
 
 import os
 import struct
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from raftkv.backup.archive.errors import ArchiveError, Damaged, missing_extra
 from raftkv.backup.archive.limits import is_manifest, max_decompressed_bytes, max_stored_bytes
 from raftkv.protocol.checksum import crc32c
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from raftkv.protocol.compression import compress, decompress
 
 _MAGIC = b"RKVA"
 _VERSION = 1
@@ -38,10 +33,6 @@ _FIELDS = struct.Struct("<4sBBI")
 _U32 = struct.Struct("<I")
 _CHUNK_BYTES = 1 << 20
 """Maximum bytes encrypted at once. pyrage holds the interpreter lock meanwhile, which stalls the event loop."""
-_ZSTD_OPTIONS: dict[int, int] = {
-    zstd.CompressionParameter.compression_level: 1,
-    zstd.CompressionParameter.checksum_flag: 1,
-}
 _SECRET_KEY = "AGE-SECRET-KEY-"
 
 
@@ -76,7 +67,7 @@ class BlockEncoder:
 
     def encode(self, plain: bytes) -> bytes:
         """Return one block that contains `plain`."""
-        payload = zstd.compress(plain, options=_ZSTD_OPTIONS)
+        payload = compress(plain)
         if self._recipients:
             encrypt, starts = _pyrage().encrypt, range(0, len(payload), _CHUNK_BYTES)
             chunks = (encrypt(payload[start : start + _CHUNK_BYTES], self._recipients) for start in starts)
@@ -106,9 +97,10 @@ class BlockDecoder:
                 continue
             try:
                 frame = b"".join(self._decrypt(name, payload)) if kind == _ENCRYPTED else payload
-                plain = _decompress(name, frame, limit)
-            except (zstd.ZstdError, struct.error):
-                raise _damaged(name, "a block cannot be decompressed") from None
+                plain = decompress(frame, limit)
+            except (ValueError, struct.error):
+                problem = f"a block cannot be decompressed within the limit of {max_decompressed_bytes(name)} bytes"
+                raise _damaged(name, problem) from None
             if whole:
                 limit -= len(plain)
             yield plain
@@ -202,18 +194,6 @@ def _blocks(name: str, data: bytes) -> Iterator[tuple[int, bytes]]:
             raise ArchiveError(f"{name} has format {version}, but this raftkv reads format {_VERSION}: upgrade raftkv")
         yield kind, payload
         offset = start + length
-
-
-def _decompress(name: str, frame: bytes, limit: int) -> bytes:
-    """Return the contents of exactly one zstd frame, which must declare a size of at most `limit` bytes."""
-    size = zstd.get_frame_info(frame).decompressed_size
-    if size is None or size > limit:
-        raise _damaged(name, f"it may decompress to more than the limit of {max_decompressed_bytes(name)} bytes")
-    decompressor = zstd.ZstdDecompressor()
-    plain = decompressor.decompress(frame, size + 1)
-    if not decompressor.eof or decompressor.unused_data:
-        raise _damaged(name, "a block does not have the size that it declares")
-    return plain
 
 
 def _block(kind: int, payload: bytes) -> bytes:
