@@ -1,7 +1,8 @@
 """Measure three members on the disks and links of a cloud, for etcd and raftkv.
 
 Disks and links are slowed from outside the servers. That needs root and Linux 5.19. The servers take turns, each run
-has a new cluster, and the table has the medians. A round of all scenarios takes about four minutes.
+has a new cluster, and the table has the medians. A round of all scenarios takes about six minutes.
+The first run of `join` records a real control plane in build/registry.json, which takes a minute.
 Progress and missed targets are printed to stderr.
 """
 
@@ -11,12 +12,14 @@ import sys
 import tempfile
 from pathlib import Path
 
+import pytest
+
 from benchmarks.argument_types import count, some_of
 from benchmarks.reports import page
 from benchmarks.reports.cloud import COLUMNS, misses, rows
-from benchmarks.runner import cloud
+from benchmarks.runner import cloud, registry
 from benchmarks.scenarios.cloud import SCENARIOS
-from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, missing, versions
+from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, missing, sources, versions
 from tests.support.load.errors import CheckFailed
 from tests.support.load.machine import describe
 
@@ -30,16 +33,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--rounds", type=count, default=3, help="runs of each scenario on each server (3)")
     add("--scale", type=float, default=1.0, help="factor for the duration of loads and the amount of data (1)")
     add("--forms", choices=FORMS, default=COMPILED.name, help="the form of raftkv (compiled)")
+    add("--tree", type=Path, help="measure the raftkv in this checkout or unpacked wheel instead")
     add("--json", type=Path, help="file for all figures of every run")
     page.add_write_flag(parser)
 
 
 def main(options: argparse.Namespace) -> int:
     """Run the command and return its exit status."""
-    contenders = ETCD, FORMS[options.forms]
+    contenders = ETCD, sources("raftkv", options.tree.resolve()) if options.tree else FORMS[options.forms]
     if absent := missing(contenders) or cloud.missing():
         print(absent, file=sys.stderr)
         return 2
+    if "join" in options.scenarios and not cloud.REGISTRY.exists():
+        print(f"recording {cloud.REGISTRY} …", file=sys.stderr)
+        try:
+            registry.record(cloud.REGISTRY)
+        except pytest.skip.Exception as error:
+            print(error, file=sys.stderr)
+            return 2
     results, status = {}, 0
     table: list[list[str]] = []
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as base:

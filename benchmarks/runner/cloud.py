@@ -15,6 +15,8 @@ from tests.support.programs.etcd_build import build_program
 
 SOURCES = ROOT / "benchmarks" / "generators" / "cloud"
 OBJECTS = ROOT / "tests" / "unit" / "raftctl" / "kubernetes" / "data" / "cluster.json"
+REGISTRY = ROOT / "build" / "registry.json"
+"""The recording for the scenario `join`."""
 TIMEOUT_SECONDS = 300
 """Maximum duration of a scenario at its normal size."""
 _ISOLATED = ("unshare", "--net")
@@ -22,7 +24,8 @@ _ISOLATED = ("unshare", "--net")
 
 def missing() -> str:
     """Return why the benchmark cannot run, or an empty string."""
-    for program, package in (("cc", "build-essential"), ("ip", "iproute2"), ("unshare", "util-linux")):
+    packages = {"cc": "build-essential", "ip": "iproute2", "unshare": "util-linux", "zstd": "zstd"}
+    for program, package in packages.items():
         if not shutil.which(program):
             return f"not installed: {program} (Debian: {package})"
     probe = subprocess.run([*_ISOLATED, "ip", "tuntap", "add", "mode", "tun"], capture_output=True, check=False)
@@ -37,7 +40,8 @@ class Cloud:
     def __init__(self, directory: Path, scale: float) -> None:
         model = directory / "model"
         subprocess.run(["cc", "-O2", "-o", model, *SOURCES.glob("model/*.c")], check=True)
-        self._command = str(build_program(SOURCES)), f"-model={model}", f"-objects={OBJECTS}", f"-scale={scale}"
+        files = f"-model={model}", f"-objects={OBJECTS}", f"-registry={REGISTRY}"
+        self._command = str(build_program(SOURCES)), *files, f"-scale={scale}"
         self._directory = directory
         self._timeout = TIMEOUT_SECONDS * max(1.0, scale)
 

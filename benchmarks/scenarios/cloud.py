@@ -48,6 +48,15 @@ SCENARIOS: dict[str, Rows] = {
     "import-large": _IMPORT,
     "burst": {"get at the leader, median ms": Target(1), "renewal, median ms": Target(3), "all puts, s": None},
     "absence": {"sent to it, MB": Target(1), "until it serves, s": Target(1), "put meanwhile, p99 ms": None},
+    "join": {
+        "with history, sent to it, MB": Target(0.12),
+        "with history, store after zstd -1, MB": None,
+        "with history, until it serves, s": Target(0.33),
+        "compacted, sent to it, MB": Target(0.22),
+        "compacted, store after zstd -1, MB": None,
+        "compacted, until it serves, s": None,
+    },
+    "join-random": {"random, sent to it, MB": None, "random, until it serves, s": None},
     "new-client": {"first list, median ms": None},
     "costs": {
         "idle second, KB between members": Target(1),

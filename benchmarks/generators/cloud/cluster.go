@@ -66,7 +66,7 @@ func kill(m int) {
 
 // waitUntilServing waits for a linearizable read. Each attempt has a new connection, to avoid gRPC's backoff.
 func waitUntilServing(m int) {
-	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(20 * ms) {
+	for began := time.Now(); time.Since(began) < time.Minute+seconds(60); time.Sleep(20 * ms) {
 		clients[m] = connect(m)
 		attempt, cancel := context.WithTimeout(ctx, 300*ms)
 		err := get(m)(attempt)

@@ -1,6 +1,6 @@
 // Command cloud runs a scenario against three members on modelled disks and links, and prints its figures as JSON.
 //
-//	cloud -model PROGRAM -objects FILE SCENARIO SERVER...
+//	cloud -model PROGRAM -objects FILE -registry FILE SCENARIO SERVER...
 //
 // It needs an empty working directory and an empty network namespace.
 package main
@@ -15,9 +15,10 @@ import (
 )
 
 var (
-	model      = flag.String("model", "", "the compiled program of the directory model")
-	objectFile = flag.String("objects", "", "a JSON file with Kubernetes objects")
-	scale      = flag.Float64("scale", 1, "factor for the duration of loads and the amount of data")
+	model        = flag.String("model", "", "the compiled program of the directory model")
+	objectFile   = flag.String("objects", "", "a JSON file with Kubernetes objects")
+	registryFile = flag.String("registry", "", "a JSON file with the changes that a control plane has made")
+	scale        = flag.Float64("scale", 1, "factor for the duration of loads and the amount of data")
 )
 
 var (

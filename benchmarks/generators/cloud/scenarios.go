@@ -31,6 +31,8 @@ var scenarios = map[string]func(){
 	"import-large":    func() { bulkImport(1, 1500*KB) },
 	"burst":           burst,
 	"absence":         absence,
+	"join":            joinRegistry,
+	"join-random":     joinRandom,
 	"new-client":      newClient,
 	"costs":           costs,
 }
