@@ -113,7 +113,7 @@ class ConfirmedStore(_message.Message):
     def __init__(self, index: _Optional[int] = ..., hash: _Optional[_Union[StateHash, _Mapping]] = ...) -> None: ...
 
 class SnapshotPart(_message.Message):
-    __slots__ = ("message", "size", "data", "hash", "index_bytes", "transfer_id", "offset")
+    __slots__ = ("message", "size", "data", "hash", "index_bytes", "transfer_id", "offset", "frame")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -121,6 +121,7 @@ class SnapshotPart(_message.Message):
     INDEX_BYTES_FIELD_NUMBER: _ClassVar[int]
     TRANSFER_ID_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    FRAME_FIELD_NUMBER: _ClassVar[int]
     message: Message
     size: int
     data: bytes
@@ -128,13 +129,16 @@ class SnapshotPart(_message.Message):
     index_bytes: int
     transfer_id: int
     offset: int
-    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ..., hash: _Optional[bytes] = ..., index_bytes: _Optional[int] = ..., transfer_id: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
+    frame: bytes
+    def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ..., hash: _Optional[bytes] = ..., index_bytes: _Optional[int] = ..., transfer_id: _Optional[int] = ..., offset: _Optional[int] = ..., frame: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotProgress(_message.Message):
-    __slots__ = ("offset",)
+    __slots__ = ("offset", "accepts_frames")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTS_FRAMES_FIELD_NUMBER: _ClassVar[int]
     offset: int
-    def __init__(self, offset: _Optional[int] = ...) -> None: ...
+    accepts_frames: bool
+    def __init__(self, offset: _Optional[int] = ..., accepts_frames: bool = ...) -> None: ...
 
 class DescribeRequest(_message.Message):
     __slots__ = ("caller", "leading", "listed", "superseded")

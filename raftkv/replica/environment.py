@@ -39,7 +39,7 @@ class Environment:
     send_snapshot: SendSnapshot
     """Send a copy of the store with its message, and return when the follower has installed it.
 
-    The third argument reads the next bytes of the copy, given their offset and maximum length.
+    The third argument reads and compresses the next bytes of the copy, given their offset and maximum length.
 
     Raises:
         ConnectionError: the transfer fails.

@@ -1,6 +1,7 @@
 """Snapshots, repairs and the log reach a member whose connections break after a few kilobytes."""
 
 import contextlib
+import random
 from collections.abc import Callable, Iterator
 from unittest.mock import patch
 
@@ -19,8 +20,13 @@ from tests.simulation.calls import get, put, wait_serving
 
 pytestmark = pytest.mark.slow
 
-VALUE, VALUES = b"v" * 2000, 60
+VALUES = 60
 CONNECTION_BYTES = 5000
+
+
+def value_of(key: bytes) -> bytes:
+    """Return a value that compresses to 2,000 bytes, which is four fifths of its size."""
+    return random.Random(key).randbytes(2000) + bytes(500)
 
 
 class Outage:
@@ -42,7 +48,8 @@ class Outage:
 
     def write(self, count: int, prefix: bytes = b"") -> None:
         for number in range(count):
-            put(self.cluster, self.cluster.leader().number, prefix + b"%d" % number, VALUE)
+            key = prefix + b"%d" % number
+            put(self.cluster, self.cluster.leader().number, key, value_of(key))
         self.cluster.run_for(3.0)
 
     def catch_up(self, seconds: float = 20.0) -> None:
@@ -52,7 +59,8 @@ class Outage:
         assert self.cluster.run_until(
             lambda: bool(absent.process) and absent.process.replica.state.index >= commit, seconds
         )
-        assert {get(self.cluster, absent.number, b"missed/%d" % number) for number in range(VALUES)} == {VALUE}
+        for key in (b"missed/%d" % number for number in range(VALUES)):
+            assert get(self.cluster, absent.number, key) == value_of(key)
 
     def begin_transfer(self) -> None:
         """Start the absent member, and wait until it has a part of a store on its disk."""

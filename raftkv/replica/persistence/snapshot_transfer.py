@@ -16,6 +16,7 @@ from functools import partial
 from typing import TypeVar
 
 from raftkv.load.memory import Holding, MemoryBudget
+from raftkv.protocol.compression import decompress
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence import quota
@@ -28,7 +29,7 @@ from raftkv.store.mvcc import Store
 from raftkv.system.backoff import Backoff
 from raftkv.system.disk import FULL_ERRNOS
 from raftkv.system.timeouts import SILENCE_SECONDS
-from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
+from raftkv.transport.peer.snapshot import Chunk, Read, SnapshotService, TransferInterrupted, chunks_of
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +41,7 @@ HOLD_SECONDS = 30.0
 REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 
-SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
+SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Read], Awaitable[None]]
 """The type of `Environment.send_snapshot`."""
 Install = Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
 """The type of `SnapshotInstaller.install`."""
@@ -69,7 +70,7 @@ class OutgoingSnapshots:
             send: transfers one snapshot over the network.
             report: tells Raft whether a peer has installed its snapshot.
             fetch_value: fetches another member's copy of a value that is damaged here.
-            thread: reads the files.
+            thread: reads and compresses the files.
         """
         self._fetch_value = fetch_value
         self._store = store
@@ -171,10 +172,14 @@ class OutgoingSnapshots:
             # Close the copy in the thread that reads it, because a read may be in progress.
             self._thread(copy.close, lambda error: None)
 
-    async def _read(self, copy: StoreCopy, offset: int, length: int) -> bytes:
+    async def _read(self, copy: StoreCopy, offset: int, length: int) -> list[Chunk]:
+        def read() -> list[Chunk]:
+            # One job does both, because each job waits for two event loop iterations.
+            return chunks_of(offset, copy.read(offset, length))
+
         while True:
             try:
-                return await in_thread(self._thread, partial(copy.read, offset, length))
+                return await in_thread(self._thread, read)
             except StoreDamaged:
                 if copy.missing is None:
                     raise
@@ -217,7 +222,7 @@ class IncomingSnapshots:
             install: installs a complete snapshot, and returns False if it is not needed.
             space: checks that a snapshot fits on the disk.
             purpose: the purpose under which `space` reports what is missing.
-            thread: writes the files.
+            thread: decompresses and writes the files.
             fail: stops the member if it cannot read the format of a snapshot.
             memory: counts the index of the new store, which is loaded beside the old one.
             reconnect_seconds: the time for which a partial snapshot is kept after its connection has broken.
@@ -288,6 +293,10 @@ class IncomingSnapshot:
             raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {space.problem(purpose)}")
         # Count the index now, so that clients have given way by the time it is loaded.
         self._index.resize(min(index_bytes, self._owner.memory.limits.max_index_bytes))
+
+    async def decompress(self, frame: bytes, max_bytes: int) -> bytes:
+        """Call `raftkv.protocol.compression.decompress` in the thread."""
+        return await in_thread(self._owner.thread, partial(decompress, frame, max_bytes))
 
     async def write(self, data: bytes) -> None:
         """Write the next bytes.

@@ -86,7 +86,7 @@ class Config:
         kinds.COUNT,
     )
     snapshot_send_bytes_per_second: int = _setting(
-        64 << 20, "Maximum rate at which the store is sent to a follower.", kinds.BYTES
+        64 << 20, "Maximum rate at which the store is sent to a follower, after compression.", kinds.BYTES
     )
     feature_gates: tuple[tuple[str, bool], ...] = _setting(
         (), "etcd's feature gates: NAME=true or NAME=false, separated by commas.", kinds.GATES

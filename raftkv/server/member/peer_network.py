@@ -1,7 +1,7 @@
 """The connections of one replica to the other members, over real sockets."""
 
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.raft import InstallSnapshot
@@ -63,9 +63,7 @@ class PeerNetwork(PeerTransport):
         self._replica = replica
         self._remember = remember
 
-    async def send_snapshot(
-        self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
-    ) -> None:
+    async def send_snapshot(self, message: InstallSnapshot, copy: StoreCopy, read: peer_snapshot.Read) -> None:
         """Send a copy of the store, as `Environment.send_snapshot` does."""
 
         async def connect(on_response: Callable[[bytes], None]) -> peer_snapshot.Call:

@@ -9,6 +9,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Coroutine
+from hashlib import shake_128
 from typing import Any
 
 from google.protobuf.message import Message
@@ -192,9 +193,10 @@ class _Client:
         return b"k/%03d" % min(self.rng.randrange(count), self.rng.randrange(count))
 
     def value(self) -> bytes:
-        """Return a value that contains the number of the next operation."""
+        """Return a value that contains the number of the next operation. One in four is easy to compress."""
         size = self.rng.choice((0, 0, 10, 100, self.cluster.options.value_bytes))
-        return b"%d." % (len(self.clients.history.operations) + 1) + b"x" * size
+        number = len(self.clients.history.operations) + 1
+        return b"%d." % number + (shake_128(b"%d" % number).digest(size) if number % 4 else b"x" * size)
 
     async def call(self, kind: str, request: Message, timeout: float = 5.0) -> ClientOperation:
         """Perform and record an operation, whatever its outcome."""

@@ -5,7 +5,7 @@ and the member's own removal. Unlike the real one, it does not repeat the report
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -308,9 +308,7 @@ class SimulatedTransport:
         urls = self._addresses.urls.get(peer, ())
         return next((url for url in urls if self._peers.listening(peer, (url,)) is not None), None)
 
-    async def send_snapshot(
-        self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
-    ) -> None:
+    async def send_snapshot(self, message: InstallSnapshot, copy: StoreCopy, read: snapshot.Read) -> None:
         """Send a copy of the store, as `Environment.send_snapshot` does."""
         await snapshot.send_snapshot(
             partial(self._open_snapshot_call, message.to),

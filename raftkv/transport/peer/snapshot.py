@@ -10,6 +10,9 @@ A proxy reports a broken connection as UNAVAILABLE, so the receiver never ends a
 A call has its own connection, so that messages never wait behind it, and a limited rate, so that it does not saturate
 the network. Memory use does not depend on the size of the store.
 
+Each part is compressed by itself, so a transfer can continue at any part. The rate counts the bytes that are sent.
+Offsets, sizes, the window and the checksum refer to the plain bytes.
+
 The checksum covers the whole transfer. It is CRC-32C, as in the store's files, because it runs in the event loop, where
 SHA-256 would take ten times as long.
 """
@@ -27,6 +30,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.pb import peer_pb2
 from raftkv.protocol.checksum import crc32c
+from raftkv.protocol.compression import compress
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.system.backoff import Backoff
@@ -39,7 +43,7 @@ from raftkv.transport.peer.paths import SNAPSHOT
 logger = logging.getLogger(__name__)
 
 CHUNK_BYTES = 256 << 10
-"""Maximum size of the data in one part."""
+"""Maximum size of the plain data in one part. A receiver refuses a frame that expands to more."""
 MAX_READ_BYTES = 4 << 20
 """Maximum size of one read from the store. At most twice as much is unacknowledged."""
 MIN_READ_BYTES = 256
@@ -48,6 +52,27 @@ RECONNECT_SECONDS = (0.01, 1.0)
 """Pause after a call that has made progress, and longest pause after calls that have not."""
 RESPONSE_SECONDS = 600.0
 """Time for the receiver to write a part, or to load a complete store. Pings detect a dead receiver earlier."""
+
+
+class Chunk(NamedTuple):
+    """The data of one part, and its zstd frame if that is smaller."""
+
+    offset: int
+    data: bytes
+    frame: bytes = b""
+
+    @property
+    def end(self) -> int:
+        return self.offset + len(self.data)
+
+
+def chunks_of(offset: int, data: bytes) -> list[Chunk]:
+    """Split and compress the bytes of a store that begin at `offset`. Blocks."""
+    chunks = []
+    for start in range(0, len(data), CHUNK_BYTES):
+        frame = compress(plain := data[start : start + CHUNK_BYTES])
+        chunks.append(Chunk(offset + start, plain, frame if len(frame) < len(plain) else b""))
+    return chunks
 
 
 class Call(Protocol):
@@ -70,8 +95,8 @@ Connect = Callable[[Callable[[bytes], None]], Awaitable[Call]]
 Raises:
     OSError: the receiver is unreachable.
 """
-Read = Callable[[int, int], Awaitable[bytes]]
-"""Returns the next bytes of the store, given their offset and maximum length. No byte is read twice."""
+Read = Callable[[int, int], Awaitable[list[Chunk]]]
+"""Returns `chunks_of` the next bytes of the store, given their offset and maximum length. No byte is read twice."""
 
 
 class TransferInterrupted(ConnectionError):
@@ -114,7 +139,7 @@ async def send_snapshot(
         size_bytes: the size of the store.
         read: reads the store. Its errors are passed on.
         transfer_id: a number of 64 bits that no other transfer from this member has, also after a restart.
-        bytes_per_second: the limit on the average rate.
+        bytes_per_second: the limit on the average rate, after compression.
         index_bytes: the memory that the receiver needs to load the store.
 
     Raises:
@@ -125,15 +150,6 @@ async def send_snapshot(
         message=codec.encode(message), size=size_bytes, index_bytes=index_bytes, transfer_id=transfer_id
     )
     await _Sender(connect, head, read, bytes_per_second).run()
-
-
-class _Chunk(NamedTuple):
-    offset: int
-    data: bytes
-
-    @property
-    def end(self) -> int:
-        return self.offset + len(self.data)
 
 
 class _Transfer(NamedTuple):
@@ -155,9 +171,10 @@ class _Sender:
         self._read = read
         self._bytes_per_second = bytes_per_second
         self._clock = asyncio.get_running_loop().time
-        self._kept: deque[_Chunk] = deque()
+        self._kept: deque[Chunk] = deque()
         """Recent reads."""
         self._acknowledged = self._read_bytes = self._checksum = 0
+        self._accepts_frames = False
         self._connected = False
         """Whether the connection of the current call has opened."""
         self._began_at = -1
@@ -217,10 +234,11 @@ class _Sender:
 
     def _take_response(self, encoded: bytes) -> None:
         try:
-            offset = peer_pb2.SnapshotProgress.FromString(encoded).offset
+            progress = peer_pb2.SnapshotProgress.FromString(encoded)
         except DecodeError:
             return
-        self._acknowledged = max(self._acknowledged, min(offset, self._read_bytes))
+        self._accepts_frames = progress.accepts_frames
+        self._acknowledged = max(self._acknowledged, min(progress.offset, self._read_bytes))
         if self._began_at < 0:
             self._began_at = self._acknowledged
         while self._kept and self._kept[0].end <= self._acknowledged:
@@ -261,26 +279,30 @@ class _Sender:
             offset = max(offset, self._acknowledged)
             # Read as much as the rate allows by now. A read takes two event loop iterations, which are long on a busy
             # leader. With reads of a fixed size, its log could grow faster than the store is sent.
-            data = await self._data_at(offset, min(max(rate.overdue_bytes(), least), self._window_bytes()))
-            for start in range(0, len(data), CHUNK_BYTES):
-                part = peer_pb2.SnapshotPart(offset=offset + start, data=data[start : start + CHUNK_BYTES])
+            length, sent_bytes = min(max(rate.overdue_bytes(), least), self._window_bytes()), 0
+            for chunk in await self._chunks_at(offset, length):
+                frame = chunk.frame if self._accepts_frames else b""
+                part = peer_pb2.SnapshotPart(offset=chunk.offset, data=b"" if frame else chunk.data, frame=frame)
                 call.write(part.SerializeToString())
-            offset += len(data)
-            if pause := rate.pause_after(len(data)):
+                offset, sent_bytes = chunk.end, sent_bytes + len(frame or chunk.data)
+            if pause := rate.pause_after(sent_bytes):
                 await asyncio.sleep(pause)
         if offset >= self._head.size:
             call.write(peer_pb2.SnapshotPart(hash=self._checksum.to_bytes(4)).SerializeToString())
 
-    async def _data_at(self, offset: int, length: int) -> bytes:
-        """Return up to `length` bytes, which are read from the store unless an earlier call has sent them."""
+    async def _chunks_at(self, offset: int, length: int) -> list[Chunk]:
+        """Return up to `length` bytes to send, which are read from the store unless an earlier call has sent them."""
         if offset < self._read_bytes:
-            start, data = next(kept for kept in self._kept if offset < kept.end)
-            return data[offset - start : offset - start + length]
-        data = await self._read(offset, length)
-        self._kept.append(_Chunk(offset, data))
-        self._read_bytes += len(data)
-        self._checksum = crc32c(data, self._checksum)
-        return data
+            kept = next(kept for kept in self._kept if offset < kept.end)
+            if self._accepts_frames and 0 < len(kept.frame) <= length:
+                return [kept]
+            # A frame cannot be cut, and a larger one might never pass a link that keeps breaking.
+            return [Chunk(offset, kept.data[offset - kept.offset : offset - kept.offset + length])]
+        chunks = await self._read(offset, length)
+        for chunk in chunks:
+            self._kept.append(chunk)
+            self._read_bytes, self._checksum = chunk.end, crc32c(chunk.data, self._checksum)
+        return chunks
 
 
 class Sink(Protocol):
@@ -288,6 +310,9 @@ class Sink(Protocol):
 
     async def reserve(self, size_bytes: int, index_bytes: int) -> None:
         """Make room for a store on disk, and for its index in memory, before any of it is written."""
+
+    async def decompress(self, frame: bytes, max_bytes: int) -> bytes:
+        """Call `raftkv.protocol.compression.decompress` in a thread."""
 
     async def write(self, data: bytes) -> None: ...
 
@@ -347,7 +372,7 @@ class SnapshotService:
         try:
             await transfer.settle()
             while not transfer.complete:
-                yield peer_pb2.SnapshotProgress(offset=transfer.received_bytes).SerializeToString()
+                yield peer_pb2.SnapshotProgress(offset=transfer.received_bytes, accepts_frames=True).SerializeToString()
                 await transfer.take(await _next_part(stream))
         finally:
             transfer.count_calls(-1)
@@ -417,6 +442,9 @@ class _Receiver:
     async def take(self, part: peer_pb2.SnapshotPart) -> None:
         """Write what is new in a part, or install the store if the part is its hash. Errors are those of `settle`."""
         await self.settle()
+        if part.frame and self._sink is not None:
+            self._start(partial(_decompress, self._sink, part))
+            await self.settle()
         sink, size = self._sink, self.identity.size_bytes
         if sink is None:
             return
@@ -482,6 +510,13 @@ class _Receiver:
             *(self.received_bytes, size, message.sender),
         )
         self.abandon(Code.NOT_FOUND, "raftkv: this member has discarded the snapshot, because its sender was silent")
+
+
+async def _decompress(sink: Sink, part: peer_pb2.SnapshotPart) -> None:
+    try:
+        part.data = await sink.decompress(part.frame, CHUNK_BYTES)
+    except ValueError as error:
+        raise StatusError(Code.DATA_LOSS, f"raftkv: a part of the snapshot is damaged: {error}") from error
 
 
 async def _next_part(stream: AsyncIterator[bytes]) -> peer_pb2.SnapshotPart:

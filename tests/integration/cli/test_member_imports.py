@@ -11,6 +11,7 @@ from tests.support.programs.processes import Cluster
 
 MAX_OWN_MODULES = 400
 LIBRARIES = {
+    "backports",
     "bcrypt",
     "fastcrc",
     "google",

@@ -13,7 +13,7 @@ from tests.integration.upgrade.steps import cluster_version, files, load, run
 from tests.support.builders.restoring import restored
 from tests.support.paths import ROOT
 from tests.support.programs import installation
-from tests.support.programs.processes import START_SECONDS, cluster, wait_log
+from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, cluster, wait_log
 from tests.support.programs.zygote import raftctl
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
@@ -72,6 +72,24 @@ def test_an_upgrade_from_the_pinned_commit_loses_no_write(tmp_path: Path) -> Non
             assert "differ" not in member.log()
             assert not (member.data / "member/quarantine").exists()
         assert len(hashes) == 1
+
+
+def test_snapshots_pass_between_builds_with_and_without_compression(tmp_path: Path) -> None:
+    pinned = build(PINNED, tmp_path / "pinned")
+    flags = "--snapshot-count=20", "--snapshot-catchup-entries=5", *STABLE_LEADER
+    for name, sender, receiver in (("to", RAFTKV, pinned), ("from", pinned, RAFTKV)):
+        with cluster(tmp_path / name, 3, *flags, program=sender) as running:
+            leader = running.leader()
+            absent, _ = running.others(leader)
+            absent.stop()
+            with leader.client() as client:
+                for number in range(100):
+                    client.put(str(number), "v" * 10_000)
+            wait_log(leader, "compacted the log up to")
+            run(absent, receiver)
+            wait_log(absent, "continues from a snapshot")
+            with absent.client() as client:
+                assert [item.value for item in client.scan()] == [b"v" * 10_000] * 100
 
 
 @pytest.mark.parametrize("direction", ["upgrade", "downgrade"])

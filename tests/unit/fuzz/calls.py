@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError
 from raftkv.load.tasks import finish
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.compression import compress, decompress
 from raftkv.protocol.status import StatusError
 from raftkv.raft import (
     AppendEntries,
@@ -28,6 +29,7 @@ from raftkv.store.mvcc import validate
 from raftkv.transport.http.revocations import Revocations
 from raftkv.transport.http.tls import common_name, matches_host
 from raftkv.transport.peer.codec import decode_batch, encode_framed
+from raftkv.transport.peer.snapshot import CHUNK_BYTES
 from tests.support.builders.auth_world import RestrictedUser
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.files import file_of
@@ -219,9 +221,16 @@ def peer_seeds() -> tuple[bytes, ...]:
     return (b"".join(map(encode_framed, messages)), *(encode_framed(message) for message in messages))
 
 
+def snapshot_frame(data: bytes) -> None:
+    """A compressed part of a snapshot is refused, or stays within the limit."""
+    with contextlib.suppress(ValueError):
+        assert len(decompress(data, CHUNK_BYTES)) <= CHUNK_BYTES
+
+
 TARGETS = (
     Target("requests", requests, request_seeds(), 1024),
     Target("token", token, token_seeds(), 1024),
     Target("certificate", certificate, (FIELDS,), 2048),
     Target("peer", peer, peer_seeds(), 1024),
+    Target("snapshot_frame", snapshot_frame, (compress(FIELDS), compress(bytes(CHUNK_BYTES))), 1024),
 )

@@ -1,7 +1,6 @@
 """A failed transfer of a snapshot is repeated after growing pauses, and the log is kept for it until it succeeds."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
@@ -19,7 +18,7 @@ from raftkv.replica.persistence.snapshot_transfer import (
     OutgoingSnapshots,
 )
 from raftkv.store.mvcc import Store
-from raftkv.transport.peer.snapshot import TransferInterrupted
+from raftkv.transport.peer.snapshot import Read, TransferInterrupted
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.stores import NEW, copy_of, make_store
 from tests.support.replica.threads import Thread
@@ -56,9 +55,7 @@ class Sender:
         self.reported.append((asyncio.get_running_loop().time(), ok))
         self.ended.set()
 
-    async def _send(
-        self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
-    ) -> None:
+    async def _send(self, message: InstallSnapshot, copy: StoreCopy, read: Read) -> None:
         assert message.metadata.index == NEW
         assert copy.index_bytes > 0
         await read(0, 100)

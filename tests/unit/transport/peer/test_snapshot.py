@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
@@ -14,6 +15,7 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.protocol.checksum import crc32c
+from raftkv.protocol.compression import compress, decompress, zstd
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
 from raftkv.system.listening import listen
@@ -21,13 +23,15 @@ from raftkv.transport.grpc import Context, Method, Requests
 from raftkv.transport.peer import codec, snapshot
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.paths import SNAPSHOT
-from raftkv.transport.peer.snapshot import SnapshotService, TransferInterrupted
+from raftkv.transport.peer.snapshot import CHUNK_BYTES, Chunk, SnapshotService, TransferInterrupted, chunks_of
 from tests.support.serving import grpc_app, http_server
 
 MESSAGE = InstallSnapshot(
     sender=1, to=2, term=7, metadata=SnapshotMetadata(index=90, term=6, conf_state=ConfState(voters=(1, 2, 3)))
 )
 FILE = random.Random(3).randbytes(3_000_000)
+TEXT = FILE.translate(b"abcd" * 64)
+"""Compresses to less than a third."""
 FAST = 1e12
 BOUND_SECONDS = 90.0
 
@@ -43,6 +47,10 @@ class Sink:
     async def reserve(self, size_bytes: int, index_bytes: int) -> None:
         assert not self.data
         self.index_bytes = index_bytes
+
+    async def decompress(self, frame: bytes, max_bytes: int) -> bytes:
+        await asyncio.sleep(0)
+        return decompress(frame, max_bytes)
 
     async def write(self, data: bytes) -> None:
         self.data += data
@@ -123,8 +131,8 @@ async def send_snapshot(url: str, size_bytes: int, read: snapshot.Read, **option
     await snapshot.send_snapshot(connect, MESSAGE, size_bytes, read, transfer_id=1, **options)
 
 
-async def read(offset: int, length: int) -> bytes:
-    return FILE[offset : offset + length]
+async def read(offset: int, length: int, file: bytes = FILE) -> list[Chunk]:
+    return chunks_of(offset, file[offset : offset + length])
 
 
 async def test_a_store_arrives_unchanged() -> None:
@@ -139,8 +147,8 @@ async def test_a_store_damaged_in_transit_is_refused(monkeypatch: pytest.MonkeyP
     encode = snapshot.peer_pb2.SnapshotPart
 
     def damaged(**fields: object) -> object:
-        if fields.get("data") == FILE[: snapshot.CHUNK_BYTES]:
-            fields["data"] = b"X" + FILE[1 : snapshot.CHUNK_BYTES]
+        if fields.get("data") == FILE[:CHUNK_BYTES]:
+            fields["data"] = b"X" + FILE[1:CHUNK_BYTES]
         return encode(**fields)  # type: ignore[arg-type]
 
     damaged.FromString = encode.FromString  # type: ignore[attr-defined]
@@ -154,8 +162,8 @@ async def test_a_store_damaged_in_transit_is_refused(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.parametrize("announced", [len(FILE) - 1, len(FILE) + 1])
 async def test_a_store_of_another_size_than_announced_is_refused(announced: int) -> None:
-    async def misread(offset: int, length: int) -> bytes:
-        return FILE[offset : offset + length] if offset < len(FILE) - 1 else b"more than there is"
+    async def misread(offset: int, length: int) -> list[Chunk]:
+        return await read(offset, length) if offset < len(FILE) - 1 else chunks_of(offset, b"more than there is")
 
     async with receiver() as (url, sinks):
         with pytest.raises(ConnectionError, match="DATA_LOSS"):
@@ -173,14 +181,14 @@ async def test_a_store_for_another_member_is_refused() -> None:
 async def test_a_transfer_is_abandoned_when_its_sender_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async with receiver() as (url, sinks):
 
-        async def stall(offset: int, length: int) -> bytes:
+        async def stall(offset: int, length: int) -> list[Chunk]:
             if offset:
                 while not (sinks and sinks[0].data):
                     await asyncio.sleep(0.01)
                 monkeypatch.setattr(snapshot, "SILENCE_SECONDS", 0.05)
                 raise OSError("the disk of the sender fails")
             # `length` grows with the time that has passed, and may cover the whole file.
-            return await read(offset, snapshot.CHUNK_BYTES)
+            return await read(offset, CHUNK_BYTES)
 
         with pytest.raises(OSError, match="of the sender"):
             await send_snapshot(url, len(FILE), stall, bytes_per_second=FAST)
@@ -205,9 +213,9 @@ async def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: p
         now = loop.time()
         monkeypatch.setattr(loop, "time", lambda: now + len(lengths) / 16)
 
-        async def slow_read(offset: int, length: int) -> bytes:
+        async def slow_read(offset: int, length: int) -> list[Chunk]:
             lengths.append(length)
-            return bytes(min(length, size - offset))
+            return chunks_of(offset, random.randbytes(min(length, size - offset)))
 
         await send_snapshot(url, size, slow_read, bytes_per_second=rate)
         monkeypatch.undo()
@@ -220,34 +228,37 @@ async def test_a_transfer_is_abandoned_when_its_sender_is_silent(monkeypatch: py
     """Otherwise a suspended sender would keep the space of its store in use."""
     async with receiver() as (url, sinks):
 
-        async def hang(offset: int, length: int) -> bytes:
+        async def hang(offset: int, length: int) -> list[Chunk]:
             monkeypatch.setattr(snapshot, "SILENCE_SECONDS", 0.05)
             while offset and not sinks[0].abandoned:
                 await asyncio.sleep(0.01)
-            return await read(offset, snapshot.CHUNK_BYTES)
+            return await read(offset, CHUNK_BYTES)
 
         with pytest.raises(ConnectionError, match="silent"):
             await send_snapshot(url, len(FILE), hang, bytes_per_second=FAST)
         assert not sinks[0].finished
 
 
-@pytest.mark.parametrize(("after_bytes", "size"), [(700_000, len(FILE)), (20_000, 100_000)])
-async def test_a_transfer_continues_where_its_connection_broke(after_bytes: int, size: int) -> None:
-    """The second link breaks before a part of the usual size has passed."""
-    position = 0
+@pytest.mark.parametrize(
+    ("kind", "after_bytes", "size"),
+    [("random", 700_000, len(FILE)), ("random", 20_000, 100_000), ("text", 20_000, 400_000)],
+)
+async def test_a_transfer_continues_where_its_connection_broke(kind: str, after_bytes: int, size: int) -> None:
+    """A link of 20,000 bytes breaks before a part of the usual size has passed."""
+    position, file = 0, TEXT if kind == "text" else FILE
 
-    async def read_once(offset: int, length: int) -> bytes:
+    async def read_once(offset: int, length: int) -> list[Chunk]:
         nonlocal position
         assert offset == position
         position = min(offset + length, size)
-        return FILE[offset:position]
+        return chunks_of(offset, file[offset:position])
 
     async with receiver() as (inner, sinks):
         async with breaking_link(inner, after_bytes) as (url, carried):
             await send_snapshot(url, size, read_once, bytes_per_second=FAST)
         (sink,) = sinks
-        assert (sink.finished, sink.data) == (True, FILE[:size])
-        assert len(carried) > size / after_bytes
+        assert (sink.finished, sink.data) == (True, file[:size])
+        assert len(carried) > size / after_bytes / (4 if kind == "text" else 1)
         assert sum(carried) < 3 * size
 
 
@@ -329,8 +340,8 @@ async def test_how_long_a_sender_keeps_calling(
             raise ConnectionRefusedError
         return ScriptedCall(step, on_response)
 
-    async def read_short(offset: int, length: int) -> bytes:
-        return FILE[offset:6]
+    async def read_short(offset: int, length: int) -> list[Chunk]:
+        return chunks_of(offset, FILE[offset:6])
 
     now = started = loop.time()
     with monkeypatch.context() as patch:
@@ -343,6 +354,69 @@ async def test_how_long_a_sender_keeps_calling(
             await asyncio.sleep(0)
     assert type(sending.exception()) is (error or type(None))
     assert now - started == pytest.approx(seconds, abs=2, rel=0.05)
+
+
+class RecordingCall:
+    """Acknowledges and records each part."""
+
+    def __init__(self, on_response: Callable[[bytes], None], parts: list[Any], *, accepts_frames: bool) -> None:
+        self._on_response, self._parts, self._accepts_frames = on_response, parts, accepts_frames
+        self.ended: asyncio.Future[tuple[int | None, str]] = asyncio.get_running_loop().create_future()
+
+    def write(self, message: bytes) -> None:
+        part = peer_pb2.SnapshotPart.FromString(message)
+        if part.hash:
+            self.ended.set_result((Code.OK, ""))
+        elif not part.size:
+            self._parts.append(part)
+        end = part.offset + len(part.data or (part.frame and decompress(part.frame, CHUNK_BYTES)))
+        progress = peer_pb2.SnapshotProgress(offset=end, accepts_frames=self._accepts_frames)
+        self._on_response(progress.SerializeToString())
+
+    def close(self) -> None:
+        pass
+
+
+@pytest.mark.loop("virtual")
+@pytest.mark.parametrize("accepts_frames", [True, False], ids=["this build", "an earlier build"])
+async def test_a_part_is_compressed_if_that_helps_and_the_rate_counts_what_is_sent(accepts_frames: bool) -> None:
+    file, parts, rate = TEXT[:CHUNK_BYTES] + FILE[:CHUNK_BYTES], list[Any](), 100_000
+
+    async def connect(on_response: Callable[[bytes], None]) -> snapshot.Call:
+        return RecordingCall(on_response, parts, accepts_frames=accepts_frames)
+
+    clock = asyncio.get_running_loop().time
+    started = clock()
+    await snapshot.send_snapshot(
+        connect, MESSAGE, len(file), partial(read, file=file), transfer_id=1, bytes_per_second=rate
+    )
+    assert [(bool(part.frame), bool(part.data)) for part in parts] == [
+        (accepts_frames, not accepts_frames),
+        (False, True),
+    ]
+    assert clock() - started == pytest.approx(sum(len(part.frame or part.data) for part in parts) / rate, rel=0.01)
+
+
+@pytest.mark.loop("virtual")
+async def test_a_part_that_was_lost_is_sent_compressed_again() -> None:
+    file, parts, lost = bytes(3 * CHUNK_BYTES), list[Any](), list[Any]()
+
+    async def connect(on_response: Callable[[bytes], None]) -> snapshot.Call:
+        def break_at_second_part(response: bytes) -> None:
+            if len(parts) == 2 and not lost:
+                lost.append(parts.pop())
+                call.ended.set_result((None, "broken"))
+            else:
+                on_response(response)
+
+        call = RecordingCall(break_at_second_part, parts, accepts_frames=True)
+        return call
+
+    await snapshot.send_snapshot(
+        connect, MESSAGE, len(file), partial(read, file=file), transfer_id=1, bytes_per_second=1e5
+    )
+    assert all(part.frame for part in parts)
+    assert lost == parts[1:2]
 
 
 class Caller:
@@ -421,6 +495,57 @@ async def test_a_call_that_lingers_repeats_no_byte(begun: Begun) -> None:
     # The sender of this call has missed the end of the last one.
     assert await Caller(service, offset=6).open() is None
     assert [(sink.data, sink.finished) for sink in sinks] == [(b"abcdef", True)]
+
+
+async def test_calls_that_decompress_at_once_repeat_no_byte(begun: Begun) -> None:
+    service, sinks, first = begun
+    second = Caller(service, offset=3)
+    await second.open()
+    await asyncio.gather(first.send(offset=3, frame=compress(b"de")), second.send(frame=compress(b"abcdef")))
+    assert await second.send(hash=hash_of(b"abcdef")) is None
+    assert [(sink.data, sink.finished) for sink in sinks] == [(b"abcdef", True)]
+
+
+def understated(size_bytes: int) -> bytes:
+    """Return a frame of zeros that declares 1,000 bytes."""
+    frame = compress(bytes(size_bytes))
+    lying = frame[:6] + (1000).to_bytes(4, "little") + frame[10:]
+    assert zstd.get_frame_info(lying).decompressed_size == 1000
+    return lying
+
+
+FRAME = compress(TEXT[:1000])
+BAD_FRAMES: dict[str, Callable[[], bytes]] = {
+    "too large": lambda: compress(bytes(CHUNK_BYTES + 1)),
+    "understated": lambda: understated(16 << 20),
+    "undeclared": lambda: zstd.compress(bytes(16 << 20), options={zstd.CompressionParameter.content_size_flag: 0}),
+    "two frames": lambda: FRAME + FRAME,
+    "truncated": lambda: FRAME[:-1],
+    "flipped bit": lambda: FRAME[:-20] + bytes([FRAME[-20] ^ 1]) + FRAME[-19:],
+    "no frame": lambda: b"plain",
+}
+
+
+@pytest.mark.parametrize("name", BAD_FRAMES)
+async def test_a_bad_frame_ends_a_transfer_in_little_memory(name: str) -> None:
+    service, sinks = recording_service()
+    caller, frame = Caller(service, size=1 << 30), BAD_FRAMES[name]()
+    await caller.open()
+    tracemalloc.start()
+    try:
+        with pytest.raises(StatusError, match="a part of the snapshot is damaged") as raised:
+            await caller.send(frame=frame)
+        assert tracemalloc.get_traced_memory()[1] < 4 * CHUNK_BYTES
+    finally:
+        tracemalloc.stop()
+    assert (raised.value.code, sinks[0].data, sinks[0].abandoned) == (Code.DATA_LOSS, b"", True)
+
+
+async def test_a_frame_cannot_exceed_the_announced_size(begun: Begun) -> None:
+    _, sinks, first = begun
+    with pytest.raises(StatusError, match="exceeds the announced size"):
+        await first.send(offset=3, frame=compress(b"defg"))
+    assert sinks[0].abandoned
 
 
 async def test_a_gap_ends_a_transfer(begun: Begun) -> None:
