@@ -1,7 +1,10 @@
 """An absent member gets what it lacks from the log on disk, or else a snapshot (docs/decisions/0047)."""
 
 import contextlib
+import errno
+import random
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import pytest
 
@@ -26,7 +29,9 @@ HELD, MISSED = 60, 20
 class Absence:
     """Three members with a store, of which one will be absent."""
 
-    def __init__(self) -> None:
+    def __init__(self, random_bytes: int = VALUE_BYTES) -> None:
+        """Each value has `random_bytes` that cannot be compressed, and then zeros."""
+        self._random_bytes, self._rng = random_bytes, random.Random(1)
         options = Options(
             seed=1,
             snapshot_count=2,
@@ -53,7 +58,8 @@ class Absence:
     def write(self, count: int) -> None:
         """Put values, and wait until the logs are compacted."""
         for number in range(count):
-            put(self.cluster, self.cluster.leader().number, b"%d" % number, b"v" * VALUE_BYTES)
+            value = self._rng.randbytes(self._random_bytes).ljust(VALUE_BYTES, b"\0")
+            put(self.cluster, self.cluster.leader().number, b"%d" % number, value)
         self.cluster.run_for(3.0)
 
     def leave(self) -> None:
@@ -94,6 +100,26 @@ def test_it_gets_only_what_it_lacks_and_then_nothing_is_kept(absence: Absence) -
     assert absence.sent_bytes < 1.2 * MISSED * VALUE_BYTES
     absence.cluster.run_for(3.0)
     assert not any(map(retired, absence.cluster.machines))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("ratio", "snapshots"), [(0.15, 1), (0.35, 0)])
+def test_it_gets_what_is_smaller_after_compression(ratio: float, snapshots: int) -> None:
+    """It lacks a quarter of the values, and no snapshot was sent before."""
+    absence = Absence(int(ratio * VALUE_BYTES))
+    with contextlib.closing(absence.cluster):
+        absence.leave()
+        assert absence.come_back() == snapshots
+
+
+@pytest.mark.slow
+def test_an_unreadable_store_does_not_keep_it_from_the_log(absence: Absence) -> None:
+    absence.leave()
+    segments = absence.leader.process.replica.state.store.backend.durable.segments
+    with contextlib.ExitStack() as stack:
+        for segment in segments:
+            stack.enter_context(patch.object(segment.file.file, "read", side_effect=OSError(errno.EIO, "unreadable")))
+        assert absence.come_back() == 0
 
 
 @pytest.mark.slow

@@ -1,20 +1,43 @@
 """Catching up from the log on disk: a member that was absent gets only the entries it lacks (docs/decisions/0047)."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from raftkv.load.memory import Holding
+from raftkv.protocol.compression import compress
 from raftkv.raft import Entry, EntryKind, Fetch, NodeId, RaftNode
 from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
+from raftkv.store.engine.files import SegmentFile
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Cursor, EntriesUnavailable, Log
+from raftkv.transport.peer.snapshot import CHUNK_BYTES
 
 logger = logging.getLogger(__name__)
 
 READ_MESSAGES = 3
 """Estimated memory of a read, in full appends: the result, the entry before it, and the records being decoded."""
+SAMPLES = 16
+"""Maximum number of parts that are compressed to estimate the size of a snapshot."""
+
+
+def compression_ratio(files: Sequence[SegmentFile]) -> float:
+    """Estimate the share of a store's size that a snapshot sends, from parts at equal distances. Blocks."""
+    sizes = [one.values_bytes + one.index_bytes for one in files]
+    plain_bytes = sent_bytes = 0
+    for offset in range(0, sum(sizes), max(CHUNK_BYTES, sum(sizes) // SAMPLES + 1)):
+        sample = b""
+        for one, size in zip(files, sizes, strict=True):
+            if (start := max(offset, 0)) < (end := min(offset + CHUNK_BYTES, size)):
+                # Damage is left to the scrub, because the log can serve a follower without these files.
+                with suppress(OSError):
+                    sample += one.file.read(start, end - start)
+            offset -= size
+        plain_bytes += len(sample)
+        sent_bytes += min(len(sample), len(compress(sample)))
+    return sent_bytes / plain_bytes if plain_bytes else 1.0
 
 
 class EntryFetcher:
@@ -37,7 +60,7 @@ class EntryFetcher:
         Args:
             node: the Raft node, which asks for entries and receives them.
             wal: the write-ahead log.
-            store: the store, which is sent instead if it is smaller than the entries.
+            store: the store, which is sent instead if it is smaller than the entries after compression.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: reads the log.
             fail_stop: shows whether the member has stopped.
@@ -73,7 +96,9 @@ class EntryFetcher:
 
     def _begin(self, fetch: Fetch) -> None:
         cursor = self._cursors.pop(fetch.peer, None)
-        store_bytes, max_bytes = self._store.backend.size_bytes, self._node.config.max_message_bytes
+        backend, max_bytes = self._store.backend, self._node.config.max_message_bytes
+        # Dead values are sent as zeros, which compress to almost nothing.
+        live_bytes, segments = backend.size_bytes - backend.dead_bytes, backend.durable.segments
         if (progress := self._node.followers().get(fetch.peer)) is not None:
             max_bytes = progress.append_bytes(max_bytes)
         entries: list[Entry] = []
@@ -82,7 +107,8 @@ class EntryFetcher:
             nonlocal cursor
             try:
                 if cursor is None or fetch.first < cursor.first:
-                    cursor = self._open(fetch, store_bytes)
+                    ratio = compression_ratio([segment.file for segment in segments if segment.file is not None])
+                    cursor = self._open(fetch, round(ratio * live_bytes))
                 found = cursor.read(fetch.first, fetch.last, max_bytes)
                 entries.extend([Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found])
             except (EntriesUnavailable, OSError) as error:
@@ -105,11 +131,11 @@ class EntryFetcher:
     def _count_reads(self) -> None:
         self._memory.resize(len(self._reading) * READ_MESSAGES * self._node.config.max_message_bytes)
 
-    def _open(self, fetch: Fetch, store_bytes: int) -> Cursor:
+    def _open(self, fetch: Fetch, snapshot_bytes: int) -> Cursor:
         """Return a cursor, unless a snapshot serves the follower better. Blocks."""
         cursor, size = self._wal.open_cursor(fetch.first)
-        if size > store_bytes:
-            raise EntriesUnavailable(f"it lacks {size} bytes of the log, but the store has only {store_bytes}")
+        if size > snapshot_bytes:
+            raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot has about {snapshot_bytes}")
         # Entries take space twice, in the log and in the store. A snapshot that does not fit is refused without harm.
         if 2 * size > fetch.room_bytes:
             raise EntriesUnavailable(f"its disk has no room for the {size} bytes of the log that it lacks")
