@@ -4,18 +4,22 @@ import contextlib
 import errno
 import random
 from collections.abc import Iterator
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.protocol import compression
+from raftkv.protocol.compression import zstd
 from raftkv.raft import AppendEntries, Message
+from raftkv.replica.runtime.background import Done, Work
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.failover import GAP_SECONDS
 from raftkv.tools.simulation.machine import Machine
 from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.threads import SimulatedThread
 from tests.simulation.calls import PUT, begin, call, put, wait_serving
 from tests.simulation.mutants import MUTANTS
 
@@ -110,6 +114,34 @@ def test_it_gets_what_is_smaller_after_compression(ratio: float, snapshots: int)
     with contextlib.closing(absence.cluster):
         absence.leave()
         assert absence.come_back() == snapshots
+
+
+@pytest.mark.slow
+def test_it_gets_the_log_if_the_smaller_snapshot_does_not_fit_on_its_disk() -> None:
+    absence = Absence(VALUE_BYTES // 10)
+    with contextlib.closing(absence.cluster):
+        absence.leave()
+        absence.absent.disk.leave_free((HELD + MISSED) * VALUE_BYTES)
+        assert absence.come_back() == 0
+
+
+@pytest.mark.plain_python("replaces a method")
+def test_zstd_never_runs_in_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader compresses for its estimate and for the snapshot, and the follower decompresses."""
+    run, in_threads, in_loop = SimulatedThread.run, Mock(wraps=zstd), Mock(wraps=zstd)
+    monkeypatch.setattr(compression, "zstd", in_loop)
+
+    def run_and_record(thread: SimulatedThread, work: Work, done: Done) -> None:
+        run(thread, patch.object(compression, "zstd", in_threads)(work), done)
+
+    monkeypatch.setattr(SimulatedThread, "run", run_and_record)
+    absence = Absence(VALUE_BYTES // 10)
+    with contextlib.closing(absence.cluster):
+        absence.leave()
+        assert absence.come_back() == 1
+    assert not in_loop.method_calls
+    assert in_threads.compress.called
+    assert in_threads.ZstdDecompressor.called
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ SAMPLES = 16
 
 
 def compression_ratio(files: Sequence[SegmentFile]) -> float:
-    """Estimate the share of a store's size that a snapshot sends, from parts at equal distances. Blocks."""
+    """Estimate the share of a store's size that a snapshot sends, from evenly spaced parts. Blocks."""
     sizes = [one.values_bytes + one.index_bytes for one in files]
     plain_bytes = sent_bytes = 0
     for offset in range(0, sum(sizes), max(CHUNK_BYTES, sum(sizes) // SAMPLES + 1)):
@@ -97,8 +97,7 @@ class EntryFetcher:
     def _begin(self, fetch: Fetch) -> None:
         cursor = self._cursors.pop(fetch.peer, None)
         backend, max_bytes = self._store.backend, self._node.config.max_message_bytes
-        # Dead values are sent as zeros, which compress to almost nothing.
-        live_bytes, segments = backend.size_bytes - backend.dead_bytes, backend.durable.segments
+        store_bytes, dead_bytes, segments = backend.size_bytes, backend.dead_bytes, backend.durable.segments
         if (progress := self._node.followers().get(fetch.peer)) is not None:
             max_bytes = progress.append_bytes(max_bytes)
         entries: list[Entry] = []
@@ -108,7 +107,8 @@ class EntryFetcher:
             try:
                 if cursor is None or fetch.first < cursor.first:
                     ratio = compression_ratio([segment.file for segment in segments if segment.file is not None])
-                    cursor = self._open(fetch, round(ratio * live_bytes))
+                    # Dead values are sent as zeros, which compress to almost nothing.
+                    cursor = self._open(fetch, store_bytes, round(ratio * (store_bytes - dead_bytes)))
                 found = cursor.read(fetch.first, fetch.last, max_bytes)
                 entries.extend([Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found])
             except (EntriesUnavailable, OSError) as error:
@@ -131,10 +131,11 @@ class EntryFetcher:
     def _count_reads(self) -> None:
         self._memory.resize(len(self._reading) * READ_MESSAGES * self._node.config.max_message_bytes)
 
-    def _open(self, fetch: Fetch, snapshot_bytes: int) -> Cursor:
+    def _open(self, fetch: Fetch, store_bytes: int, snapshot_bytes: int) -> Cursor:
         """Return a cursor, unless a snapshot serves the follower better. Blocks."""
         cursor, size = self._wal.open_cursor(fetch.first)
-        if size > snapshot_bytes:
+        # The follower writes a snapshot uncompressed, so it may have room only for the entries.
+        if size > snapshot_bytes and store_bytes <= fetch.room_bytes:
             raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot has about {snapshot_bytes}")
         # Entries take space twice, in the log and in the store. A snapshot that does not fit is refused without harm.
         if 2 * size > fetch.room_bytes:
