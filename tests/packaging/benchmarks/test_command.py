@@ -73,7 +73,7 @@ def test_every_output_format_is_measured(capfd: pytest.CaptureFixture[str]) -> N
 def test_the_cloud_slows_the_disks_and_links_of_both_servers(capfd: pytest.CaptureFixture[str]) -> None:
     status = python("-m", "benchmarks", "cloud", "--forms=plain", "--rounds=1", "--scale=0.1")
     output, errors = capfd.readouterr()
-    if "namespaces need root" in errors:
+    if "namespaces need root" in errors or "put micromamba in PATH" in errors:
         pytest.skip(errors)
     assert status == 0, errors
     for row, least_ms in (("| `regions` | get at the leader", 50), ("| `disks` | put", 11)):
