@@ -11,7 +11,7 @@ from raftkv.backup.snapshot.snapshot_file import Progress, Summary, no_progress
 from raftkv.store.auth import import_auth
 from raftkv.store.engine import Backend
 from raftkv.store.lease import write_leases
-from raftkv.store.mvcc import Importer, write_bump, write_revision
+from raftkv.store.mvcc import Importer, Store, write_bump, write_revision
 from raftkv.store.mvcc.interval import Interval
 
 ALL_KEYS: Interval = (b"", None)
@@ -20,12 +20,12 @@ FLUSH_BYTES = 24 << 20
 
 def convert(
     file: EtcdFile, backend: Backend, records: Iterable[EtcdRecord] | None = None, progress: Progress = no_progress
-) -> None:
-    """Write the contents of a snapshot to an empty store, durably.
+) -> Store:
+    """Write the contents of a snapshot to an empty backend, durably, and return the store on it.
 
     Args:
         file: the open snapshot.
-        backend: the backend of the empty store.
+        backend: the empty backend.
         records: the changes to write instead of the file's.
         progress: called with the bytes processed so far, and their total.
 
@@ -53,6 +53,7 @@ def convert(
     write_revision(backend, revision, file.compacted_revision)
     backend.flush()
     progress(file.size_bytes, file.size_bytes)
+    return Store(backend, importer.index)
 
 
 def examine(path: str, progress: Progress = no_progress, *, skip_hash_check: bool = False) -> Summary:

@@ -14,7 +14,6 @@ from raftkv.pb.kv_pb2 import Event, KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.status import StatusError
 from raftkv.store.engine import Backend
-from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import contains, interval
 
 PAGE_BYTES = 1 << 20
@@ -63,9 +62,8 @@ class Keyspace:
             progress: called with the bytes read so far, and their total.
         """
         self._file = file
-        backend = Backend()
-        convert(file, backend, _stubs(file, functools.partial(contains, interval(key, range_end)), progress))
-        self._store = Store(backend)
+        stubs = _stubs(file, functools.partial(contains, interval(key, range_end)), progress)
+        self._store = convert(file, Backend(), stubs)
         self.revisions = range(max(file.compacted_revision, 1), self._store.revision + 1)
         """The revisions that can be read."""
 

@@ -31,7 +31,7 @@ def defragment(path: str) -> tuple[int, int]:
         before = backend.size_bytes
         if RECEIVED in os.listdir(data_dir.store):
             raise OfflineError(f"the member in {path} was installing a snapshot: start it once, and stop it again")
-        store = _compacted(backend)
+        store = _compacted(Store(backend))
         backend.tidy()
         store.flush()
         first = 0
@@ -69,9 +69,8 @@ def accept_loss(path: str) -> int | None:
         return contents.snapshot.index + len(contents.entries)
 
 
-def _compacted(backend: Backend) -> Store:
-    """Open a store, and complete its compaction in memory."""
-    store = Store(backend)
+def _compacted(store: Store) -> Store:
+    """Complete the compaction of a store in memory, and return the store."""
     while store.compaction_step():
         pass
     return store
@@ -88,10 +87,9 @@ def hash_offline(path: str, revision: int = 0) -> EtcdHash:
     """
     if os.path.isdir(path):
         with _stopped_member(path) as (_, backend):
-            return _hash(backend, revision)
+            return _hash(Store(backend), revision)
     with EtcdFile(path, skip_hash_check=None) as file, _temporary_store() as backend:
-        convert(file, backend)
-        return _hash(backend, revision)
+        return _hash(convert(file, backend), revision)
 
 
 @contextlib.contextmanager
@@ -111,13 +109,12 @@ def _temporary_store() -> Iterator[Backend]:
         raise OfflineError(problem.format(error.problem)) from error
 
 
-def _hash(backend: Backend, revision: int) -> EtcdHash:
-    store = _compacted(backend)
+def _hash(store: Store, revision: int) -> EtcdHash:
     try:
         store.check_revision(revision)
     except StatusError as error:
         raise OfflineError(error.message) from error
-    return hash_as_etcd(store.view(), revision)
+    return hash_as_etcd(_compacted(store).view(), revision)
 
 
 @contextlib.contextmanager

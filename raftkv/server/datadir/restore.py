@@ -150,9 +150,8 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None
     disk.make_directory(directory)
     backend = _copy(disk, plan.path, directory, writing) if source is None else Backend(directory, disk)
     with contextlib.closing(backend):
-        if source is not None:
-            convert(source, backend, progress=writing)
-        identity = take_over(Store(backend), identity, members, plan.bump_revision, restored)
+        store = Store(backend) if source is None else convert(source, backend, progress=writing)
+        identity = take_over(store, identity, members, plan.bump_revision, restored)
     if len(members) > 1:
         # A forgotten --force-new-cluster would split the restored cluster.
         disk.create(os.path.join(os.path.dirname(scratch), FORCE_USED), 0).close()

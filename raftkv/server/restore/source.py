@@ -120,8 +120,7 @@ class RestoreSource:
             EtcdFile(self.location, progress=partial(progress, "checking the file")) as file,
             contextlib.closing(Backend(directory, disk)) as backend,
         ):
-            convert(file, backend, progress=partial(progress, "reading the file"))
-            store = Store(backend)
+            store = convert(file, backend, progress=partial(progress, "reading the file"))
             return RestoredState(revision=store.revision, hash=hash_state(store.view(), 0).digest)
 
 

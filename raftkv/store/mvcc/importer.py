@@ -12,11 +12,12 @@ class Importer:
     def __init__(self, backend: Backend, index: KeyIndex | None = None) -> None:
         """Append to `backend`, which must be empty unless `index`, the key index of its `Keyspace`, is given."""
         self._history = backend.history
-        self._index = KeyIndex([]) if index is None else index
+        self.index = KeyIndex([]) if index is None else index
+        """The key index of the backend. A `Keyspace` that is given it need not build its own."""
 
     def version(self, main: int, sub: int, kv: kv_pb2.KeyValue) -> None:
         """Store a version of a key."""
-        key, previous = self._index.set(kv.key, self._history.end)
+        key, previous = self.index.set(kv.key, self._history.end)
         self._history.append(
             key,
             enc.encode_kv(key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease),
@@ -30,5 +31,5 @@ class Importer:
 
     def deletion(self, main: int, sub: int, key: bytes) -> None:
         """Store the deletion of a key."""
-        key, previous = self._index.set(key, -self._history.end)
+        key, previous = self.index.set(key, -self._history.end)
         self._history.append_deletions([key], [previous], revision=main, first_sub=sub)

@@ -20,6 +20,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.store.engine import META, Backend, Flush, Tables, View
 from raftkv.store.engine.segment import QUOTA_RECORD_BYTES
 from raftkv.store.mvcc.attachments import LeaseAttachments
+from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.loading import load_index
 from raftkv.store.mvcc.records import COMPACTED, CURRENT, NUMBER, stored_compaction, stored_revision
@@ -77,11 +78,11 @@ class Keyspace:
     4. Physical compaction removes nothing that a read in progress may need.
     """
 
-    def __init__(self, backend: Backend, *, batch_keys: int = BATCH_ITEMS) -> None:
-        """Build the index from the backend."""
+    def __init__(self, backend: Backend, index: KeyIndex | None = None, *, batch_keys: int = BATCH_ITEMS) -> None:
+        """Build the index from the backend, unless `index`, that of the `Importer` that has filled it, is given."""
         self.backend = backend
         self.history = backend.history
-        self.index = load_index(self.history)
+        self.index = load_index(self.history) if index is None else index
         self.counts = StoreCounters()
         self.leases = LeaseAttachments()
         self.batch_keys = batch_keys

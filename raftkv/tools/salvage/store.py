@@ -101,7 +101,7 @@ class SalvageableStore:
                         progress(done + segment.offset(row), total)
             done += entry.values_bytes
             progress(done, total)
-        return self._doubts(Store(target), suspect_before, report)
+        return self._doubts(Store(target, importer.index), suspect_before, report)
 
     def _copy_record(self, segment: Segment, row: int, importer: Importer, report: SalvageReport) -> None:
         key, main, sub = segment.keys[row], segment.mod_revision[row], segment.sub_revision[row]
