@@ -1,4 +1,4 @@
-"""Compile the modules that every request passes through, in a copy of raftkv. docs/decisions/0011 explains why.
+"""Compile the modules that requests and restores pass through, in a copy of raftkv. docs/decisions/0011 explains why.
 
 setup.py runs this for wheels, and `make sim COMPILED=1` for the simulation.
 """
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
+    "backup/snapshot/bbolt/database backup/snapshot/bbolt/pages backup/snapshot/conversion backup/snapshot/etcd_file",
     "load/accounts load/allocations load/memory load/policy load/scheduler load/tasks",
     "protocol/checksum protocol/chunked protocol/phases protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
@@ -51,7 +52,7 @@ MODULES = (
     "store/lease/lessor",
     "store/mvcc/duplicates store/mvcc/encoding store/mvcc/events store/mvcc/index store/mvcc/interval",
     "store/mvcc/keyspace store/mvcc/ranges store/mvcc/responses store/mvcc/store store/mvcc/txn store/mvcc/validate",
-    "store/mvcc/view store/mvcc/writer",
+    "store/mvcc/importer store/mvcc/view store/mvcc/writer",
     "store/wal/extent store/wal/format store/wal/log store/wal/reader",
     "store/watch/backlog store/watch/event store/watch/history store/watch/hub store/watch/index store/watch/lag",
     "store/watch/progress store/watch/queue store/watch/stream",
@@ -65,7 +66,7 @@ MODULES = (
     "transport/peer/codec transport/peer/connection transport/peer/lanes transport/peer/transport",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute
-named `_thread`, which is not a valid name in C. `unsafe` finds other problems."""
+named `_thread` or `_inline`, which becomes a keyword in C. `unsafe` finds other problems."""
 
 SIMULATOR = (
     "raft/succession",

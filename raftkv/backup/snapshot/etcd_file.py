@@ -47,14 +47,10 @@ _INT64_MAX = (1 << 63) - 1
 _SUB_MAX = (1 << 32) - 1
 _PROGRESS_RECORDS = 1000
 
+EtcdRecord = tuple[int, int, bool, kv_pb2.KeyValue]
+"""One change of one key: main and sub revision, whether it is a deletion, and the new version or only the deleted key.
 
-class EtcdRecord(NamedTuple):
-    """One change of one key. `kv` is the new version, or only the key of a deletion."""
-
-    main: int
-    sub: int
-    deleted: bool
-    kv: kv_pb2.KeyValue
+It is a plain tuple, because compiled code would call the interpreter to create each named one."""
 
 
 class LeaseRecord(NamedTuple):
@@ -137,13 +133,13 @@ class EtcdFile:
         last, done = (0, -1), 0
         with self._reading():
             for number, (key, value) in enumerate(self._buckets[_KEY].items()):
-                record = _record(key, value)
-                if (record.main, record.sub) <= last:
-                    raise DamagedFile(f"revision {record.main}.{record.sub} appears twice")
-                last, done = (record.main, record.sub), done + len(value)
+                main, sub, deleted, kv = _record(key, value)
+                if (main, sub) <= last:
+                    raise DamagedFile(f"revision {main}.{sub} appears twice")
+                last, done = (main, sub), done + len(value)
                 if number % _PROGRESS_RECORDS == 0:
                     progress(done, self.size_bytes)
-                yield record
+                yield main, sub, deleted, kv
 
     def version(self, main: int, sub: int) -> kv_pb2.KeyValue:
         """Read a version of a key again, which `records` has returned with this revision."""
@@ -151,7 +147,8 @@ class EtcdFile:
         with self._reading():
             if (encoded := self._buckets[_KEY].get(packed)) is None:
                 raise DamagedFile(f"revision {main}.{sub} is not where the branch pages say")
-            return _record(packed, encoded).kv
+            _, _, _, kv = _record(packed, encoded)
+        return kv
 
     def summary(self) -> Summary:
         """Return what `etcdutl snapshot status` prints. The hash is a CRC-32C over all buckets.
@@ -193,7 +190,7 @@ def _record(packed: bytes, encoded: bytes) -> EtcdRecord:
     sound = bool(kv.key) if mark else not encoded or _is_version(kv, main)
     if not sound:
         raise DamagedFile(f"revision {main}.{sub} is not a valid version of a key")
-    return EtcdRecord(main, sub, bool(mark), kv)
+    return main, sub, bool(mark), kv
 
 
 def _is_version(kv: kv_pb2.KeyValue, main: int) -> bool:

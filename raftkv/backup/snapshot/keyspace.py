@@ -47,7 +47,7 @@ def _stubs(file: EtcdFile, wanted: Callable[[bytes], bool], progress: Progress) 
             stub.version, stub.lease = kv.version, kv.lease
         # An empty record before the compaction would stand for a bumped revision.
         if stub.key or main > file.compacted_revision:
-            yield EtcdRecord(main, sub, deleted, stub)
+            yield main, sub, deleted, stub
 
 
 class Keyspace:

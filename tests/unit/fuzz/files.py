@@ -140,7 +140,7 @@ def bbolt(data: bytes) -> None:
     with file_of(bytes(content)) as path:
         try:
             with EtcdFile(path, skip_hash_check=True) as file:
-                places = [(record.main, record.sub) for record in file.records()]
+                places = [(main, sub) for main, sub, _, _ in file.records()]
                 assert places == sorted(set(places))
                 file.summary()
                 range_of_file(file, rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"))

@@ -107,14 +107,14 @@ class BoltBucket:
         """
         self._database = database
         self._root = root
-        self._inline = inline
+        self._inline_page = inline
         self._where = where
         self._branches: dict[int, list[tuple[bytes, int]]] = {}
         """The first keys and the children of the branch pages that `get` has passed."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
-        if self._inline is not None:
+        if self._inline_page is not None:
             return dict(self.items()).get(key)
         page_id, seen = self._root, set[int]()
         while page_id not in seen:
@@ -123,7 +123,7 @@ class BoltBucket:
                 kind, count, page = self._database.page(page_id)
                 where = f"page {page_id} of {self._where}"
                 if kind == pages.LEAF:
-                    return next((one.value for one in pages.leaf(page, count, where) if one.key == key), None)
+                    return next((value for _, found, value in pages.leaf(page, count, where) if found == key), None)
                 self._branches[page_id] = list(pages.branch(page, count, where))
             if not (before := bisect.bisect_right(self._branches[page_id], key, key=lambda child: child[0])):
                 return None
@@ -134,15 +134,17 @@ class BoltBucket:
         """Iterate over keys and nested buckets. After a DamagedFile, the elements returned before were well-formed."""
         last: bytes | None = None
         for where, page, count in self._leaves():
-            for element in pages.leaf(page, count, where):
-                if last is not None and element.key <= last:
+            for is_bucket, key, value in pages.leaf(page, count, where):
+                if last is not None and key <= last:
                     raise DamagedFile(f"{where} has keys out of order")
-                last = element.key
-                yield element
+                last = key
+                yield is_bucket, key, value
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over keys and values, as `elements` does."""
-        return ((key, value) for is_bucket, key, value in self.elements() if not is_bucket)
+        for is_bucket, key, value in self.elements():
+            if not is_bucket:
+                yield key, value
 
     def buckets(self) -> Iterator[tuple[bytes, "BoltBucket"]]:
         """Iterate over the nested buckets."""
@@ -156,8 +158,8 @@ class BoltBucket:
 
     def _leaves(self) -> Iterator[tuple[str, bytes, int]]:
         """Iterate over the leaf pages from left to right: name, bytes and number of elements."""
-        if self._inline is not None:
-            yield self._inline_leaf(self._inline)
+        if self._inline_page is not None:
+            yield self._inline_leaf(self._inline_page)
             return
         seen: set[int] = set()
         waiting = [self._root]

@@ -12,16 +12,16 @@ Everything is little endian. `pos` counts from the element itself. A page with o
 
 import struct
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 BRANCH, LEAF, META, FREE_LIST = 0x01, 0x02, 0x04, 0x10
 BUCKET = 0x01
 """Flag of an element that is a bucket."""
 
-HEADER = struct.Struct("<QHHI")
-BUCKET_HEADER = struct.Struct("<QQ")
-BRANCH_ELEMENT = struct.Struct("<IIQ")
-LEAF_ELEMENT = struct.Struct("<IIII")
+HEADER: Final[struct.Struct] = struct.Struct("<QHHI")
+BUCKET_HEADER: Final[struct.Struct] = struct.Struct("<QQ")
+BRANCH_ELEMENT: Final[struct.Struct] = struct.Struct("<IIQ")
+LEAF_ELEMENT: Final[struct.Struct] = struct.Struct("<IIII")
 META_BYTES = 64
 PAGE_BYTES_MIN, PAGE_BYTES_MAX = 512, 1 << 24
 
@@ -46,12 +46,8 @@ class Meta(NamedTuple):
     transaction: int
 
 
-class Element(NamedTuple):
-    """An element of a leaf page: a key with its value, or a bucket."""
-
-    is_bucket: bool
-    key: bytes
-    value: bytes
+Element = tuple[bool, bytes, bytes]
+"""An element of a leaf page: whether it is a bucket, its key and its value."""
 
 
 def fnv1a(data: bytes) -> int:
@@ -111,7 +107,7 @@ def leaf(page: bytes, count: int, where: str) -> Iterator[Element]:
         if flags not in (0, BUCKET):
             raise DamagedFile(f"{where} has an element of unknown kind {flags:#x}")
         start, free = place + pos, _within(page, place + pos, key_size + value_size, free, where)
-        yield Element(bool(flags), page[start : start + key_size], page[start + key_size : free])
+        yield bool(flags), page[start : start + key_size], page[start + key_size : free]
 
 
 def _elements_end(page: bytes, count: int, size: int, where: str) -> int:

@@ -37,7 +37,7 @@ def used_pages(database: Database, root: int) -> Iterator[int]:
             assert count >= 2
             waiting += [child for _, child in pages.branch(page, count, "")]
         else:
-            buckets = [element.value for element in pages.leaf(page, count, "") if element.is_bucket]
+            buckets = [value for is_bucket, _, value in pages.leaf(page, count, "") if is_bucket]
             waiting += [pages.BUCKET_HEADER.unpack(value)[0] for value in buckets]
 
 

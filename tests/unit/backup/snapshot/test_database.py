@@ -132,6 +132,7 @@ INVALID_ROOTS: dict[str, tuple[Callable[[Builder], int], str]] = {
     "a leaf that is referenced many times": (lambda builder: builder.branch([(b"a", builder.leaf([]))] * 200), "twice"),
     "a meta page": (lambda builder: 1, "does not exist"),
     "a page beyond the end": (lambda builder: 1 << 40, "does not exist"),
+    "the highest page": (lambda builder: (1 << 64) - 1, "does not exist"),
     "the free list": (lambda builder: 2, "has flags 0x10"),
 }
 

@@ -82,9 +82,9 @@ def test_a_damaged_file_without_a_hash_is_rejected_or_well_formed(tmp_path: Path
     if found is None:
         return
     records, _, _ = found
-    places = [(record.main, record.sub) for record in records]
+    places = [(main, sub) for main, sub, _, _ in records]
     assert places == sorted(set(places))
-    assert all(record.kv.key for record in records)
+    assert all(kv.key for _, _, _, kv in records)
     with EtcdFile(str(path), skip_hash_check=True) as file:
         all_keys = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
         result_or_none(lambda: range_of_file(file, all_keys))
@@ -108,6 +108,11 @@ INVALID_RECORDS: dict[str, tuple[bytes, bytes]] = {
     "unknown mark": (revision(200, 0, b"x"), b""),
     "negative": (struct.pack(">Q1sQ", 1 << 63, b"_", 0), b""),
     "sub beyond bounds": (revision(200, 1 << 32), b""),
+    "largest numbers": (revision((1 << 64) - 1, (1 << 64) - 1), b""),
+    "negative version": (
+        revision(200, 0),
+        kv_pb2.KeyValue(key=b"a", create_revision=20, mod_revision=200, version=-(1 << 63)).SerializeToString(),
+    ),
     "invalid protobuf message": (revision(200, 0), b"\xff\xff"),
     "mod revision of another record": (
         revision(200, 0),
