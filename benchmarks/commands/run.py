@@ -14,7 +14,7 @@ from benchmarks.argument_types import count, counts, loads, some_of
 from benchmarks.reports import json_file, page, plots, summary, table
 from benchmarks.runner.archive import ARCHIVE, measure_archive
 from benchmarks.runner.cell import Cell
-from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, PYTHON, RESTART, measure
+from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, PYTHON, RESTART, RESTORE, measure
 from benchmarks.runner.plan import CURVE, Plan
 from benchmarks.runner.storage import STORAGE, measure_storage
 from benchmarks.scenarios.storage import STEPS, Workload
@@ -32,7 +32,7 @@ EXAMPLES = (
     "--work values,keyspace,watchers --members 1 --plots plots",
 )
 WORKS = (STORAGE, ARCHIVE, *NAMES)
-USUAL = (STORAGE, ARCHIVE, "put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)
+USUAL = (STORAGE, ARCHIVE, "put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, RESTORE, PYTHON)
 TLS = ("off", "on")
 ENGINES = {ETCD.name: ETCD, **FORMS}
 

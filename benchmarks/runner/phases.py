@@ -30,6 +30,7 @@ from benchmarks.scenarios.repeated_request import (
     sized,
 )
 from benchmarks.scenarios.restart import restart, store_small
+from benchmarks.scenarios.restore import restore, save
 from benchmarks.scenarios.stored_keys import store_many, store_mixed
 from benchmarks.scenarios.watch import CROWD_SIZES, ONE_KEY, SHAPES, Shape, WatchJob
 from benchmarks.servers.engines import Engine, EngineError, running, settle
@@ -38,7 +39,7 @@ from tests.support.load.errors import CheckFailed
 MIXED, OVERLOADED, BACKGROUND, RENEW = "mixed", "overload", "background", "renew"
 FAN_OUT, WATCH, CLI, MEMORY, RESTART = "fanout", "watch", "cli", "memory", "restart"
 VALUES, KEYSPACE, WATCHERS = "values", "keyspace", "watchers"
-PYTHON = "python"
+PYTHON, RESTORE = "python", "restore"
 NAMES = (
     *WORKS,
     PYTHON,
@@ -51,6 +52,7 @@ NAMES = (
     CLI,
     MEMORY,
     RESTART,
+    RESTORE,
     VALUES,
     KEYSPACE,
     WATCHERS,
@@ -66,7 +68,8 @@ MIXTURE = f"{READS:.0%} reads, {1 - READS:.0%} puts of 256 B"
 FEW_IN_FLIGHT = Load(10, 1)
 """The load for values of all sizes."""
 SMALL_PER_LARGE = 10
-"""Number of keys of 256 B that `restart` stores for each key of 1 KiB that other benchmarks store."""
+"""Number of keys of 256 B that `restart` stores for each key of 1 KiB that other benchmarks store. `restore`
+stores half as many."""
 PYTHON_CALLS_PER_SECOND = 1000
 """Number of calls that `python` makes for each second of a run."""
 
@@ -84,7 +87,7 @@ def measure(plan: Plan, directory: Path) -> Iterator[Cell]:
     with keep_awake.processors() if plan.keep_awake else contextlib.nullcontext(()) as idle_loops:
         for size, tls, (wanted, phase) in itertools.product(plan.members, plan.tls, _PHASES):
             works = [work for work in plan.works if work in wanted]
-            if not works or (phase is _restart and (size, tls) != (1, plan.tls[0])):
+            if not works or (phase in (_restart, _restore) and (size, tls) != (1, plan.tls[0])):
                 continue
             if phase is _python and (size, tls) != (plan.members[0], False):
                 continue
@@ -209,6 +212,23 @@ def _restart(runner: Runner, _: list[str]) -> Iterator[Cell]:
     yield memory_cell
 
 
+def _restore(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    """Let all engines restore the same snapshot, which the first one saves."""
+    keys, file = runner.plan.keys * SMALL_PER_LARGE // 2, runner.body.with_name("snapshot.db")
+    cell = runner.cell(RESTORE, f"CPU time of a restore and the start with {keys:,} keys of 256 B", unit="s")
+    say(f"{runner.engines[0].kind}: saving a snapshot with {keys:,} keys of 256 B")
+    expected_hash = save(runner.engines[0], keys, file)
+    for engine in [*runner.engines] * runner.plan.rounds:
+        try:
+            seconds = restore(engine, file, expected_hash)
+        except (CheckFailed, EngineError) as error:
+            cell.fail(f"{engine.kind}: {error}")
+            break
+        cell.add_figure(engine.kind, seconds)
+        say(f"  {engine.kind} {seconds:.1f} s")
+    yield cell
+
+
 def _python(runner: Runner, _: list[str]) -> Iterator[Cell]:
     """Measure the CPU time of the Python clients. The server is the last contender."""
     plan, engine = runner.plan, runner.engines[-1]
@@ -257,6 +277,7 @@ _PHASES: tuple[tuple[set[str], Phase], ...] = (
     ({BACKGROUND}, _background),
     ({RENEW}, _renew),
     ({RESTART}, _restart),
+    ({RESTORE}, _restore),
     ({VALUES}, _values),
     ({KEYSPACE}, _keyspace),
     ({WATCHERS}, _watchers),

@@ -14,7 +14,7 @@ from tests.support.programs.s3_server import WEED
 @needs_h2load
 @pytest.mark.etcd
 @pytest.mark.parametrize(
-    "works", ["txn,fanout", pytest.param("storage,archive,put,txn,range,fanout,mixed", marks=pytest.mark.soak)]
+    "works", ["txn,fanout", pytest.param("storage,archive,put,txn,range,fanout,mixed,restore", marks=pytest.mark.soak)]
 )
 def test_the_load_generators_measure_both_servers(works: str, tmp_path: Path) -> None:
     if reason := go_client.missing():

@@ -9,6 +9,7 @@ COMPACT = "/etcdserverpb.KV/Compact"
 WATCH = "/etcdserverpb.Watch/Watch"
 STATUS = "/etcdserverpb.Maintenance/Status"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
+HASH_KV = "/etcdserverpb.Maintenance/HashKV"
 DEFRAGMENT = "/etcdserverpb.Maintenance/Defragment"
 
 FRAME_HEAD_BYTES = 5
