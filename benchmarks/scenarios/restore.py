@@ -26,7 +26,7 @@ def save(engine: Engine, count: int, file: Path) -> int:
         CheckFailed: some keys are missing.
     """
     channel = engine.leader().channel
-    # Keys in ascending order would be cheaper to index than those of a real cluster.
+    # A real cluster does not write its keys in ascending order. That order is cheaper to index, especially for etcd.
     numbers = random.Random(0).sample(range(count), count)
     put_in_transactions(channel, (pb.PutRequest(key=PREFIX + b"%09d" % number, value=SMALL) for number in numbers))
     check_count(channel, PREFIX, count)
