@@ -20,6 +20,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.restore import Restored, install, take_over
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, replace_file
 from raftkv.system.failpoints import failpoint
@@ -36,6 +37,8 @@ class PreparedRestore:
         self.path = os.path.join(data_dir.path, PREPARED)
         self.store = os.path.join(self.path, "store")
         self._offer = os.path.join(self.path, "offer")
+        self.index: KeyIndex | None = None
+        """The key index of `store`, if this process has rebuilt it. Otherwise `install` has to build one."""
 
     def recover(self) -> RestoreOffer | None:
         """Return the offer of an earlier process, with its store in place. Without a usable one, delete the rest."""
@@ -51,6 +54,7 @@ class PreparedRestore:
 
     def discard(self) -> None:
         """Delete the directory if it exists, beginning with the offer."""
+        self.index = None
         if PREPARED in self._disk.list(self._data_dir.path):
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(self._offer)
@@ -75,7 +79,7 @@ class PreparedRestore:
             self._disk.remove_directory(unused)
         with contextlib.closing(Backend(self.store, self._disk)) as backend:
             backend.tidy()
-            store = Store(backend)
+            store = Store(backend, self.index)
             take_over(store, identity, members, start_revision - store.revision, restored)
         install(self._disk, self.path, identity, members, self._segment_bytes)
         failpoint("restore-installed")

@@ -167,7 +167,7 @@ class Restorer:
         history.check_not_repeated(listing)
         rebuild = partial(self._source.rebuild, self._target, self._host.store_disk, prepared.store, self._progress)
         self._target = self._source.target
-        state = await in_thread(self._thread, rebuild)
+        state, prepared.index = await in_thread(self._thread, rebuild)
         history.check_not_repeated(listing, state)
         offer = self._without_offer(RestoreOffer.PREPARING)
         offer.state.CopyFrom(state)

@@ -22,11 +22,13 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.system import files
 from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)
+Rebuilt = tuple[RestoredState, KeyIndex]
 
 
 def digest(*parts: object) -> str:
@@ -86,8 +88,8 @@ class RestoreSource:
             return digest("file", os.path.basename(self.location))
         return digest(self.target.revision, self.target.time_us, self.target.timeline)
 
-    def rebuild(self, target: Target, disk: Disk, directory: str, progress: replay.Progress) -> RestoredState:
-        """Write the store of a target to an empty directory, durably. Blocks.
+    def rebuild(self, target: Target, disk: Disk, directory: str, progress: replay.Progress) -> Rebuilt:
+        """Write the store of a target to an empty directory, durably. Return its state and its key index. Blocks.
 
         Args:
             target: the restore point in an archive.
@@ -113,15 +115,15 @@ class RestoreSource:
             state = RestoredState(timeline=done.timeline, index=index, revision=revision, hash=done.hash().digest)
             done.store.flush()
         logger.info("rebuilt %s of timeline %s", done.point, done.timeline)
-        return state
+        return state, done.store.index
 
-    def _convert(self, disk: Disk, directory: str, progress: replay.Progress) -> RestoredState:
+    def _convert(self, disk: Disk, directory: str, progress: replay.Progress) -> Rebuilt:
         with (
             EtcdFile(self.location, progress=partial(progress, "checking the file")) as file,
             contextlib.closing(Backend(directory, disk)) as backend,
         ):
             store = convert(file, backend, progress=partial(progress, "reading the file"))
-            return RestoredState(revision=store.revision, hash=hash_state(store.view(), 0).digest)
+            return RestoredState(revision=store.revision, hash=hash_state(store.view(), 0).digest), store.index
 
 
 def _decode_metadata(store: Store) -> None:

@@ -3,7 +3,9 @@
 Tests of the protocol restore a file, because that has no timeline to watch.
 """
 
+import asyncio
 import os
+import random
 import re
 import shutil
 import signal
@@ -11,6 +13,8 @@ import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from pyrage.x25519 import Identity
@@ -23,10 +27,17 @@ from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.pb.log_pb2 import Ancestry
+from raftkv.replica.runtime.background import WorkerThread
 from raftkv.server.config import Config
+from raftkv.server.config.flags import parse
+from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.restore.history import RestoreHistory
+from raftkv.server.restore.offers import Offers
+from raftkv.server.restore.prepared import PreparedRestore
+from raftkv.server.restore.restorer import Restorer
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.engine import AUTH, LEASES, MANIFEST, META
+from raftkv.store.mvcc import keyspace
 from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
@@ -381,6 +392,31 @@ def test_the_flags_that_export_prints_restore_the_same_point(archive: Path, tmp_
         one.members[0].arguments.remove("--restore-rev=9")
         one.start()
         assert state(one.members)[:2] == (b"good", 3 + REVISION_MARGIN)
+
+
+@pytest.mark.parametrize("is_file", [True, False])
+async def test_a_restore_builds_one_index(
+    from_file: tuple[str, ...],
+    archive: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    request: pytest.FixtureRequest,
+    is_file: bool,
+) -> None:
+    """The import of a file builds it step by step. A replay loads it from the base backup."""
+    caplog.set_level("INFO")
+    monkeypatch.setattr(keyspace, "load_index", load_index := Mock(wraps=keyspace.load_index))
+    config = parse(from_file if is_file else [f"--restore-from=file://{archive}"], {})
+    request.addfinalizer((thread := WorkerThread("restore")).stop)
+    host = SimpleNamespace(store_disk=OsDisk(), rng=random.Random(0), open_bucket=open_bucket)
+    host.blocking, host.repair_thread = asyncio.to_thread, lambda: thread.run
+    prepared = PreparedRestore(OsDisk(), DataDir(str(tmp_path / "data")))
+    OsDisk().make_directory(prepared.path)
+    assert await Restorer(config, prepared, None, host, print).restore("", lambda: asyncio.sleep(0, Offers()))
+    assert "restored 1 keys" in caplog.text
+    assert load_index.call_count == (0 if is_file else 1)
+    assert prepared.index is None
 
 
 # The remedies of the other refusals
