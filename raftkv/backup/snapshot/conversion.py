@@ -37,11 +37,10 @@ def convert(
     importer = Importer(backend)
     for main, sub, deleted, kv in file.records(progress) if records is None else records:
         revision = max(revision, main)
-        if not kv.key and main <= file.compacted_revision:
-            write_bump(backend, main)
         if not kv.key:
-            continue
-        if deleted:
+            if main <= file.compacted_revision:
+                write_bump(backend, main)
+        elif deleted:
             importer.deletion(main, sub, kv.key)
         else:
             importer.version(main, sub, kv)

@@ -14,7 +14,7 @@ read if the check is skipped; a changed bit in a value then goes unnoticed.
 import contextlib
 import struct
 from collections.abc import Iterator
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -38,14 +38,16 @@ LEASE_ID, LEASE_TTL, LEASE_REMAINING_TTL = 1, 2, 3
 
 N = TypeVar("N", auth_pb2.User, auth_pb2.Role)
 
-_REVISION = struct.Struct(">Q1sQ")
-_TOMBSTONE = b"t"
+_REVISION: Final = struct.Struct(">Q1sQ")
+_REVISION_BYTES: Final = _REVISION.size
+_TOMBSTONE: Final = b"t"
 _KEY, _LEASE, _META = b"key", b"lease", b"meta"
 _COMPACTIONS = (b"scheduledCompactRev", b"finishedCompactRev")
 _ID = struct.Struct(">q")
-_INT64_MAX = (1 << 63) - 1
-_SUB_MAX = (1 << 32) - 1
-_PROGRESS_RECORDS = 1000
+_INT64_MAX: Final = (1 << 63) - 1
+_SUB_MAX: Final = (1 << 32) - 1
+_PROGRESS_RECORDS: Final = 1000
+_decode_kv: Final = kv_pb2.KeyValue.FromString
 
 EtcdRecord = tuple[int, int, bool, kv_pb2.KeyValue]
 """One change of one key: main and sub revision, whether it is a deletion, and the new version or only the deleted key.
@@ -130,13 +132,13 @@ class EtcdFile:
 
     def records(self, progress: Progress = no_progress) -> Iterator[EtcdRecord]:
         """Iterate over all changes in the file, by revision."""
-        last, done = (0, -1), 0
+        last_main, last_sub, done = 0, -1, 0
         with self._reading():
             for number, (key, value) in enumerate(self._buckets[_KEY].items()):
                 main, sub, deleted, kv = _record(key, value)
-                if (main, sub) <= last:
+                if main < last_main or (main == last_main and sub <= last_sub):
                     raise DamagedFile(f"revision {main}.{sub} appears twice")
-                last, done = (main, sub), done + len(value)
+                last_main, last_sub, done = main, sub, done + len(value)
                 if number % _PROGRESS_RECORDS == 0:
                     progress(done, self.size_bytes)
                 yield main, sub, deleted, kv
@@ -169,7 +171,7 @@ class EtcdFile:
 
 
 def _revision(packed: bytes) -> tuple[int, int]:
-    if len(packed) < _REVISION.size:
+    if len(packed) < _REVISION_BYTES:
         raise DamagedFile(f"{packed!r} is not a revision")
     main, separator, sub = _REVISION.unpack_from(packed)
     if separator != b"_" or not 0 < main <= _INT64_MAX or sub > _SUB_MAX:
@@ -179,11 +181,11 @@ def _revision(packed: bytes) -> tuple[int, int]:
 
 def _record(packed: bytes, encoded: bytes) -> EtcdRecord:
     main, sub = _revision(packed)
-    mark = packed[_REVISION.size :]
+    mark = packed[_REVISION_BYTES:]
     if mark not in (b"", _TOMBSTONE):
         raise DamagedFile(f"{packed!r} is not a revision")
     try:
-        kv = kv_pb2.KeyValue.FromString(encoded)
+        kv = _decode_kv(encoded)
     except DecodeError:
         raise DamagedFile(f"revision {main}.{sub} is not a key-value pair") from None
     # `etcdutl` leaves a revision without a key when it bumps revisions.

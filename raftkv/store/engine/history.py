@@ -26,6 +26,8 @@ BATCH_BYTES: Final = 1 << 20
 """Size of values after which a step of reading ends."""
 READ_COST: Final = 4
 """Cost of reading a small value from the kernel's cache."""
+_UNSIGNED: Final = ("number", "sub_revision", "skip", "size", "checksum")
+"""The columns that are unsigned until a flush, because Python appends to such an array in half the time."""
 
 
 class ColdRead:
@@ -106,7 +108,7 @@ class RecordHistory:
         self.quota_bytes += segment.quota_bytes()
 
     def _begin_segment(self) -> None:
-        self._columns: dict[str, array[int]] = {name: array("q") for name in COLUMNS}
+        self._columns: dict[str, array[int]] = {name: array("Q" if name in _UNSIGNED else "q") for name in COLUMNS}
         """The columns of the last segment."""
         self._keys: list[bytes] = []
         self._last: Segment = Segment(self._keys, self._columns, None, first=self.end)
@@ -324,8 +326,9 @@ class RecordHistory:
         columns["number"].extend(range(self.end, self.end + count))
         columns["mod_revision"].extend(array("q", [revision]) * count)
         columns["sub_revision"].extend(range(first_sub, first_sub + count))
-        for name in ("create_revision", "version", "lease", "size"):
+        for name in ("create_revision", "version", "lease"):
             columns[name].extend(zeros)
+        columns["size"].extend(array("Q", [0]) * count)
         columns["previous"].extend(previous)
         columns["skip"].extend(map(abs, previous))
         columns["growth"].extend([-1 if number > 0 else 0 for number in previous])

@@ -76,7 +76,7 @@ class View(Tables):
         hashes = {name: hashlib.sha256() for name in ("mod_revision", "sub_revision", "size", "checksum")}
         for segment, wanted in self._between(0, end):
             for name, running in hashes.items():
-                running.update(little_endian(array("q", compress(getattr(segment, name), wanted))))
+                running.update(little_endian(array("Q", compress(getattr(segment, name), wanted))))
         return hashlib.sha256(b"".join(running.digest() for running in hashes.values())).digest()
 
     def _between(self, first: int, end: int) -> Iterator[Source]:

@@ -18,14 +18,15 @@ class Importer:
     def version(self, main: int, sub: int, kv: kv_pb2.KeyValue) -> None:
         """Store a version of a key."""
         key, previous = self.index.set(kv.key, self._history.end)
+        create_revision, version, lease = kv.create_revision, kv.version, kv.lease
         self._history.append(
             key,
-            enc.encode_kv(key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease),
+            enc.encode_kv(key, create_revision, kv.mod_revision, version, kv.value, lease),
             revision=main,
             sub=sub,
-            create_revision=kv.create_revision,
-            version=kv.version,
-            lease=kv.lease,
+            create_revision=create_revision,
+            version=version,
+            lease=lease,
             previous=previous,
         )
 

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 BRANCH, LEAF, META, FREE_LIST = 0x01, 0x02, 0x04, 0x10
-BUCKET = 0x01
+BUCKET: Final = 0x01
 """Flag of an element that is a bucket."""
 
 HEADER: Final[struct.Struct] = struct.Struct("<QHHI")
