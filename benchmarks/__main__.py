@@ -12,7 +12,6 @@ from benchmarks.commands import (
     embed,
     failover,
     fleet,
-    idle_workers,
     kubernetes,
     outage,
     pairs,
@@ -32,7 +31,6 @@ COMMANDS = {
     "kubernetes": kubernetes,
     "shell": shell,
     "backup-cost": backup_cost,
-    "idle-workers": idle_workers,
     "embed": embed,
 }
 

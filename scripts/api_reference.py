@@ -30,7 +30,7 @@ _INTERNAL = (
     "start, acquire"
 )
 """Members of the client's classes that only its own modules use."""
-_PUBLIC = ("Lock.acquire", "Schedule.start", "Queue.start")
+_PUBLIC = ("Lock.acquire",)
 """The exceptions to `_INTERNAL`."""
 _CONSTRUCTED = ("Client", "Get", "GetRange", "Put", "Delete", "Txn")
 """The client's classes that programs construct, besides dataclasses. Constructors of handles take private types."""
@@ -76,7 +76,7 @@ def _client_name(name: str) -> Iterator[str]:
     elif not isinstance(found, type):
         yield from _entry("###", name, _lookup(client.__name__, name))
     else:
-        constructed = name in _CONSTRUCTED or (is_dataclass(found) and name not in ("BoundKey", "JobInfo"))
+        constructed = name in _CONSTRUCTED or (is_dataclass(found) and name != "BoundKey")
         hidden = {one for one in _INTERNAL.split(", ") if f"{name}.{one}" not in _PUBLIC}
         # The page places the methods of these two one by one.
         hidden = set(_members(found)) if name in ("Client", "Namespace") else hidden

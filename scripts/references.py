@@ -110,8 +110,7 @@ def wrong_dependencies(nodes: list[ast.AST]) -> Iterator[str]:
     imported = _imported_packages(nodes)
     for name in sorted(imported - declared.keys()):
         yield f"pyproject.toml: {name} is imported, but not declared with a lower bound"
-    # The standard library's zoneinfo imports tzdata.
-    for name in sorted(declared.keys() - imported - {"tzdata"}):
+    for name in sorted(declared.keys() - imported):
         yield f"pyproject.toml: {name} is declared, but not imported"
     for name, version in sorted(declared.items() - _pins("lowest").items()):
         yield f"requirements/lowest.lock: {name} is not pinned to its lower bound, {version}"

@@ -19,7 +19,7 @@ REPLACEMENTS = {
     r"an `async with`": "a `with`",
     r"\b(async|await) ": "",
     r"AsyncGenerator\[(.+), None\]": r"Generator[\1, None, None]",
-    r"(?:Awaitable\[|Coroutine\[Any, Any, )(\w+)\]": r"\1",
+    r"Awaitable\[(\w+)\]": r"\1",
     r"\bAsync(?=[A-Z])|(?<=\bStop)Async|\basync(?=contextmanager)|(?<=\benter_)async_": "",
     r"\b(__)?a(enter__|exit__|iter__|next__|next\b|close\b|closing\b)": r"\1\2",
     r"\btask(s?)\b": r"thread\1",

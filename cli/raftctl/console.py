@@ -28,7 +28,7 @@ from raftkv.tools.doctor.relays import list_members
 @click.command("console", cls=Command)
 @click.option("--listen", default="0", metavar="[HOST:]PORT", help="Address of the page; default: a port on loopback.")
 @switch("--no-browser", help="Print the URL without opening it.")
-@switch("--read-only", help="Refuse to change keys, and to run or remove schedules.")
+@switch("--read-only", help="Refuse to change keys.")
 def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
     """Browse, watch and edit the cluster in a web browser.
 

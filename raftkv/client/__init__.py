@@ -12,7 +12,7 @@ In the examples, `client` is a client of an empty store, and the comment after a
 # The private modules:
 #   _async     the asyncio client, in which all logic is written
 #   _sync      the blocking client, generated from it
-#   _core      what both share: requests, failover, settings and the states of jobs
+#   _core      what both share: requests, failover and settings
 #   _process   forks, signals and greenlets
 #   _results   the types that reads and watches return
 
@@ -27,20 +27,14 @@ if TYPE_CHECKING:
     from raftkv.client._async.lease import AsyncLease
     from raftkv.client._async.namespace import AsyncNamespace
     from raftkv.client._async.recipes.election import AsyncElection, AsyncTerm
-    from raftkv.client._async.recipes.job import AsyncJob
     from raftkv.client._async.recipes.lock import AsyncHeldLock, AsyncLock
     from raftkv.client._async.recipes.mirror import AsyncMirror
-    from raftkv.client._async.recipes.queue import AsyncQueue
     from raftkv.client._async.recipes.registration import AsyncRegistration
-    from raftkv.client._async.recipes.schedule import AsyncRun, AsyncSchedule
-    from raftkv.client._async.recipes.worker import AsyncWorker
     from raftkv.client._async.stm import AsyncTransaction
     from raftkv.client._async.watch import AsyncWatch
     from raftkv.client._core.cluster import Alarm, AuthStatus, KeyHash, Member, Permission, Snapshot, Status
     from raftkv.client._core.conditions import BoundKey, Condition, Key
-    from raftkv.client._core.jobs import JobInfo
     from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn, TxnResult
-    from raftkv.client._core.schedule_status import RunInfo, ScheduleStatus
     from raftkv.client._core.scope import NO_END
     from raftkv.client._core.tls import ClientTls
     from raftkv.client._core.view import MirrorView
@@ -51,13 +45,9 @@ if TYPE_CHECKING:
     from raftkv.client._sync.lease import Lease
     from raftkv.client._sync.namespace import Namespace
     from raftkv.client._sync.recipes.election import Election, Term
-    from raftkv.client._sync.recipes.job import Job
     from raftkv.client._sync.recipes.lock import HeldLock, Lock
     from raftkv.client._sync.recipes.mirror import Mirror
-    from raftkv.client._sync.recipes.queue import Queue
     from raftkv.client._sync.recipes.registration import Registration
-    from raftkv.client._sync.recipes.schedule import Run, Schedule
-    from raftkv.client._sync.recipes.worker import Worker
     from raftkv.client._sync.stm import Transaction
     from raftkv.client._sync.watch import Watch
     from raftkv.client.codecs import Codec
@@ -66,7 +56,6 @@ if TYPE_CHECKING:
         Closed,
         Conflict,
         DecodeError,
-        JobLost,
         LeadershipLost,
         LeaseLost,
         LockLost,
@@ -87,19 +76,14 @@ __all__ = [
     "AsyncClient",
     "AsyncElection",
     "AsyncHeldLock",
-    "AsyncJob",
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
     "AsyncNamespace",
-    "AsyncQueue",
     "AsyncRegistration",
-    "AsyncRun",
-    "AsyncSchedule",
     "AsyncTerm",
     "AsyncTransaction",
     "AsyncWatch",
-    "AsyncWorker",
     "Auth",
     "AuthStatus",
     "Batch",
@@ -120,9 +104,6 @@ __all__ = [
     "Header",
     "HeldLock",
     "Item",
-    "Job",
-    "JobInfo",
-    "JobLost",
     "Key",
     "KeyHash",
     "LeadershipLost",
@@ -141,14 +122,9 @@ __all__ = [
     "OutcomeUnknown",
     "Permission",
     "Put",
-    "Queue",
     "Range",
     "Refused",
     "Registration",
-    "Run",
-    "RunInfo",
-    "Schedule",
-    "ScheduleStatus",
     "Snapshot",
     "Status",
     "Term",
@@ -158,7 +134,6 @@ __all__ = [
     "Unavailable",
     "Watch",
     "WatchCompacted",
-    "Worker",
     "codecs",
 ]
 
@@ -169,20 +144,14 @@ _MODULES = {
     "_async.lease": "AsyncLease",
     "_async.namespace": "AsyncNamespace",
     "_async.recipes.election": "AsyncElection AsyncTerm",
-    "_async.recipes.job": "AsyncJob",
     "_async.recipes.lock": "AsyncHeldLock AsyncLock",
     "_async.recipes.mirror": "AsyncMirror",
-    "_async.recipes.queue": "AsyncQueue",
     "_async.recipes.registration": "AsyncRegistration",
-    "_async.recipes.schedule": "AsyncRun AsyncSchedule",
-    "_async.recipes.worker": "AsyncWorker",
     "_async.stm": "AsyncTransaction",
     "_async.watch": "AsyncWatch",
     "_core.cluster": "Alarm AuthStatus KeyHash Member Permission Snapshot Status",
     "_core.conditions": "BoundKey Condition Key",
-    "_core.jobs": "JobInfo",
     "_core.operations": "Delete Get GetRange Operation Put Txn TxnResult",
-    "_core.schedule_status": "RunInfo ScheduleStatus",
     "_core.scope": "NO_END",
     "_core.tls": "ClientTls",
     "_core.view": "MirrorView",
@@ -193,13 +162,9 @@ _MODULES = {
     "_sync.lease": "Lease",
     "_sync.namespace": "Namespace",
     "_sync.recipes.election": "Election Term",
-    "_sync.recipes.job": "Job",
     "_sync.recipes.lock": "HeldLock Lock",
     "_sync.recipes.mirror": "Mirror",
-    "_sync.recipes.queue": "Queue",
     "_sync.recipes.registration": "Registration",
-    "_sync.recipes.schedule": "Run Schedule",
-    "_sync.recipes.worker": "Worker",
     "_sync.stm": "Transaction",
     "_sync.watch": "Watch",
     "codecs": "Codec",

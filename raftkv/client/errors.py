@@ -5,7 +5,7 @@ ClientError
 │   ├── Conflict         a key has changed since it was read
 │   ├── WatchCompacted   the history that a watch needs is gone
 │   └── Lost             something that this client held is no longer its own
-│       └── LeaseLost, LockLost, LeadershipLost, JobLost
+│       └── LeaseLost, LockLost, LeadershipLost
 ├── Unavailable          a read or a login got no response from any endpoint: no write was sent
 │   └── NotConnected     no endpoint could be reached: neither a read nor a write was sent
 ├── OutcomeUnknown       a write was sent, but there was no definite response: it was carried out once or not at all
@@ -95,10 +95,6 @@ class LockLost(Lost):
 
 class LeadershipLost(Lost):
     """The term of a leader, or its candidacy, has ended."""
-
-
-class JobLost(Lost):
-    """The claim of a job, or of a schedule's run, has ended. Another worker may have it."""
 
 
 class Unavailable(ClientError):

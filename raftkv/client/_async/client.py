@@ -8,8 +8,6 @@ from raftkv.client import codecs
 from raftkv.client._async.admin import AsyncAdmin
 from raftkv.client._async.auth import AsyncAuth
 from raftkv.client._async.namespace import AsyncNamespace
-from raftkv.client._async.recipes.worker import is_job_of, stop_workers
-from raftkv.client._async.runtime import Background
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.scope import Scope
 from raftkv.client._core.settings import configure
@@ -106,8 +104,8 @@ class AsyncClient(AsyncNamespace[bytes]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, _: object, error: object, *__: object) -> None:
-        await self._close(None, error)
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -119,11 +117,8 @@ class AsyncClient(AsyncNamespace[bytes]):
         """The default limit of a call in seconds."""
         return self._session.timeout
 
-    async def close(self, *, timeout: float | None = None) -> None:
-        """Close the workers as `AsyncWorker.close` does with `timeout`, and then the connections.
-
-        Calls and waits in progress raise an error, and so do later ones. If a worker's function calls this, it returns
-        at once, and the connections close after that job.
+    async def close(self) -> None:
+        """Close the connections. Calls and waits in progress raise an error, and so do later ones.
 
         Leases and locks count as lost. They are not revoked, because another task may still rely on them.
 
@@ -133,16 +128,7 @@ class AsyncClient(AsyncNamespace[bytes]):
             finally:
                 await client.close()
         """
-        await self._close(timeout)
-
-    async def _close(self, timeout: float | None, error: object = None) -> None:
-        try:
-            await stop_workers(self._session, timeout, error)
-        finally:
-            if is_job_of(self._session):
-                Background("raftkv-close").start(lambda: self.close(timeout=timeout))
-            else:
-                await self._session.close()
+        await self._session.close()
 
     async def call(self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None) -> A:
         """Call any unary RPC of etcd's API, and return the protobuf response.

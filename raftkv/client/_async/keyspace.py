@@ -57,8 +57,8 @@ class AsyncKeyspace(Generic[V]):
     takes effect only while that lock or term is held, and otherwise raises its kind of `Lost`. `AsyncClient` lists
     the errors that are common to all methods.
 
-    With any codec but `BYTES`, reads and watches of a range leave out the keys of locks, elections and queues.
-    Those contain `/.raftkv/`, `.raftkv-queue/` or `.raftkv-schedule/`, so writing a key that does raises `ValueError`.
+    With any codec but `BYTES`, reads and watches of a range leave out the keys of locks and elections.
+    Those contain `/.raftkv/`, so writing a key that does raises `ValueError`.
     """
 
     def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
@@ -276,7 +276,7 @@ class AsyncKeyspace(Generic[V]):
             ttl: the seconds after which the key expires. It gets a lease of its own, instead of `lease`.
             lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
             if_revision: change the key only if this is its `Item.revision`; 0 stands for a missing key.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -325,7 +325,7 @@ class AsyncKeyspace(Generic[V]):
             end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
             prefix: selects all keys that begin with it, instead of `key` and `end`.
             if_revision: change the key only if this is its `Item.revision`; 0 stands for a missing key.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -366,7 +366,7 @@ class AsyncKeyspace(Generic[V]):
             value: the new value.
             ttl: the seconds after which the key expires. It gets a lease of its own, instead of `lease`.
             lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -411,7 +411,7 @@ class AsyncKeyspace(Generic[V]):
             key: the key to change.
             expected: the value that it must have. A missing key never matches.
             value: the new value.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -444,7 +444,7 @@ class AsyncKeyspace(Generic[V]):
             key: the key to change. It keeps its lease.
             function: computes the new value. It runs again after a conflict, so it should have no side effects.
             default: the value that the function receives if the key is missing.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit of all attempts in seconds; None: no limit.
 
         Raises:
@@ -480,7 +480,7 @@ class AsyncKeyspace(Generic[V]):
             seconds = deadline.request_seconds(self._session.timeout)
             if await self.txn(when=[unchanged], then=[put], fence=fence, timeout=seconds):
                 break
-            await back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
+            await _back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
         return value
 
     async def txn(
@@ -502,7 +502,7 @@ class AsyncKeyspace(Generic[V]):
             when: the conditions, such as `Key("a").exists`.
             then: the operations to run if all conditions hold.
             otherwise: the operations to run if one does not.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -567,7 +567,7 @@ class AsyncKeyspace(Generic[V]):
                 commit, seconds = transaction.finish(), deadline.request_seconds(self._session.timeout)
                 if commit is None or await self._txn(commit, encoded, fence, seconds):
                     break
-            await back_off(attempt, deadline, "the transaction could not commit without a conflict")
+            await _back_off(attempt, deadline, "the transaction could not commit without a conflict")
         return result
 
     @opens
@@ -790,7 +790,7 @@ def _plain(result: T, method: str) -> T:
     return result
 
 
-async def back_off(attempt: int, deadline: Deadline, failure: str) -> None:
+async def _back_off(attempt: int, deadline: Deadline, failure: str) -> None:
     """Pause for a random time that grows with each attempt, so that competing writers spread out."""
     if not deadline.remaining:
         raise deadline.error(failure)

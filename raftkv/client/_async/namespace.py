@@ -1,21 +1,14 @@
 """Namespaces: a keyspace with the recipes that are built on it."""
 
-from datetime import timedelta
 from typing import Any, TypeVar, overload
 
 from raftkv.client._async.keyspace import AsyncKeyspace
 from raftkv.client._async.recipes.election import AsyncElection
 from raftkv.client._async.recipes.lock import AsyncLock
 from raftkv.client._async.recipes.mirror import AsyncMirror
-from raftkv.client._async.recipes.queue import AsyncQueue
 from raftkv.client._async.recipes.registration import AsyncRegistration
-from raftkv.client._async.recipes.schedule import AsyncSchedule
 from raftkv.client._async.runtime import opens
-from raftkv.client._core.deadline import in_seconds
-from raftkv.client._core.jobs import QueueSpec, Retries
-from raftkv.client._core.schedules import MissedRuns, ScheduleSpec
-from raftkv.client._core.scope import AnyKey, Scope, key_bytes
-from raftkv.client._core.timetable import Timetable
+from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client.codecs import Codec, Value
 
 V = TypeVar("V")
@@ -109,77 +102,3 @@ class AsyncNamespace(AsyncKeyspace[V]):
             print(await client.count("web/"))  # 0
         """
         return await AsyncRegistration.start(self._session, self._scope, key, value, ttl, timeout)
-
-    def queue(
-        self,
-        name: AnyKey,
-        *,
-        max_attempts: int | None = 12,
-        backoff: float | timedelta = 2,
-        max_backoff: float | timedelta = 3600,
-    ) -> AsyncQueue[V]:
-        """Return a work queue. The limits are not stored, so give the same ones to all its workers.
-
-        By default, a job that fails is retried for 68 minutes.
-
-        Args:
-            name: the name of the queue. Its keys begin with it and `.raftkv-queue/`.
-            max_attempts: the number of claims after which a job that fails is dead; None: no limit.
-            backoff: the seconds for which a job is delayed after its first failure. Each further failure doubles them.
-            max_backoff: the longest such delay in seconds.
-
-        Example:
-            mail = client.queue("mail")
-            await mail.put("ada@example.com")
-            async with mail.claim() as job:
-                print(job.value)  # b'ada@example.com'
-        """
-        retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))
-        return AsyncQueue(self._session, QueueSpec(self._scope, key_bytes(name), retries))
-
-    def schedule(
-        self,
-        name: AnyKey,
-        *,
-        every: int | timedelta | None = None,
-        cron: str | None = None,
-        timezone: str = "UTC",
-        catch_up: int = 1,
-        max_late: float | timedelta | None = None,
-        max_attempts: int | None = 12,
-        backoff: float | timedelta = 2,
-        max_backoff: float | timedelta = 3600,
-    ) -> AsyncSchedule[V]:
-        """Return a periodic job that runs once among all its workers.
-
-        `start` and `claim` store the timetable: `every`, `cron` and `timezone`. The other methods need only the name.
-        The limits are not stored, so give the same ones to all workers. By default, a run that fails is retried for 68
-        minutes, or until the next one is due.
-
-        Args:
-            name: the name of the schedule. Its keys begin with it and `.raftkv-schedule/`.
-            every: the seconds or the `timedelta` between due times, which are counted from 1970 in UTC.
-            cron: instead of `every`, an expression of Debian's cron, such as "0 3 * * *" or "@daily". A sixth field, in
-                front, gives the seconds.
-            timezone: the IANA name of the time zone for `cron`, such as "Europe/Berlin".
-            catch_up: how many of the latest due times are run, the oldest first, if several have passed. With 1, a
-                run that has failed is given up when the next one is due. Otherwise, later due times wait for it.
-            max_late: the seconds after which a due time is skipped, unless its run has begun; None: no limit.
-            max_attempts: the number of claims after which a run that fails is given up; None: no limit.
-            backoff: the seconds for which a run is delayed after its first failure. Each further failure doubles them.
-            max_backoff: the longest such delay in seconds.
-
-        Raises:
-            TypeError: both `every` and `cron` are given.
-            ValueError: the expression, the time zone or a number is invalid.
-
-        Example:
-            async def report(run):
-                await client.put(f"reports/{run.due.date()}", "sent", fence=run)
-            worker = await client.schedule("report", cron="0 3 * * *").start(report, time_limit=3600)
-            await worker.close()
-        """
-        times = None if every is None and cron is None else Timetable(every, cron, timezone)
-        retries = Retries(max_attempts, in_seconds(backoff), in_seconds(max_backoff))
-        spec = ScheduleSpec(self._scope, key_bytes(name), retries)
-        return AsyncSchedule(self._session, spec, times, MissedRuns(catch_up, in_seconds(max_late)))

@@ -4,15 +4,9 @@ import asyncio
 import contextlib
 import contextvars
 import functools
-import inspect
-import itertools
-import signal
 import time
-import traceback
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
-from threading import current_thread, main_thread
-from types import FrameType
 from typing import Any, Generic, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -98,79 +92,6 @@ class Background:
         """Wait until the function has returned, if it was started."""
         if self._task is not None and not self._task.done():
             await asyncio.wait([self._task])
-
-
-def at_exit(function: Callable[[], object]) -> None:
-    """Do nothing: no event loop runs when the interpreter exits, and its end has cancelled all tasks."""
-
-
-class Executor:
-    """Calls the program's functions one at a time, each in a new task, and catches whatever they raise."""
-
-    GRACE_SECONDS = 1.0
-    """Time that a function gets to end after `abandon`."""
-    CANCELLATIONS: tuple[type[BaseException], ...] = (asyncio.CancelledError,)
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._task: asyncio.Task[BaseException | None] | None = None
-
-    def submit(self, function: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
-        """Call `function` and await its result. Then pass its exception, or None, to `done`."""
-
-        def report(task: asyncio.Task[BaseException | None]) -> None:
-            try:
-                error = task.result()
-            except BaseException as raised:
-                error = raised
-            if error is None and task is not self._task:
-                # A function that swallows its cancellation has not finished.
-                error = asyncio.CancelledError()
-            done(error)
-
-        self._task = asyncio.create_task(_catch(function), name=self._name)
-        self._task.add_done_callback(report)
-
-    def abandon(self) -> None:
-        """Cancel the current function, if there is one."""
-        if self._task is not None and not self._task.get_loop().is_closed() and self._task.cancel():
-            self._task = None
-
-
-async def _catch(function: Callable[[], object]) -> BaseException | None:
-    """Return the exception of a function. If SystemExit left its task, it would stop the event loop."""
-    try:
-        if inspect.isawaitable(result := function()):
-            await result
-    except BaseException as error:
-        if _is_from_signal(error):
-            raise
-        if isinstance(error, SystemExit) and not error.code:
-            # A signal handler or a subtask may have raised it here, and nothing tells those apart reliably.
-            error.add_note("an exit does not complete an async job: catch SystemExit in the function, and return")
-        return error
-    return None
-
-
-def _is_from_signal(error: BaseException) -> bool:
-    """Return whether a signal handler wants to end the program. It raises that in whichever task is running."""
-    if not isinstance(error, SystemExit | KeyboardInterrupt) or current_thread() is not main_thread():
-        return False
-    handlers = [signal.getsignal(number) for number in signal.valid_signals()]
-    if isinstance(error, KeyboardInterrupt) and signal.default_int_handler in handlers:
-        # This handler is written in C, so it leaves no frame.
-        return True
-    # The handler of `asyncio.run` is a `functools.partial`.
-    codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers}
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    # A callable object, or a handler that has uninstalled itself, is recognized by an argument: the interrupted frame.
-    return any(frame.f_code in codes or _has_argument(frame, caller) for caller, frame in itertools.pairwise(frames))
-
-
-def _has_argument(frame: FrameType, value: object) -> bool:
-    names, rest_name, _, variables = inspect.getargvalues(frame)
-    rest = variables.get(rest_name or "")
-    return any(one is value for one in (*map(variables.get, names), *(rest if isinstance(rest, tuple) else ())))
 
 
 class Opening(Coroutine[Any, Any, C], Generic[C]):

@@ -56,8 +56,6 @@ class AsyncSession:
         """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
         self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
         """The lock objects that each task has entered, by their stored names."""
-        self.timetables: set[object] = set()
-        """The pairs of a schedule's stored name and a timetable that this client has stored or found."""
         self._settings = settings
         self._links: dict[Any, _Link] = {}
         """The links by the result of `running_loop`."""

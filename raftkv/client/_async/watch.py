@@ -27,21 +27,14 @@ class AsyncWatch(Generic[V]):
     may read. The watch ends with `close`, at the end of an `async with` block, or when its last reference is gone.
     """
 
-    def __init__(
-        self, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest, reached: int = 0
-    ) -> None:
-        """Begin to create the watch. Without a `start_revision`, use `start`, which waits until it is active.
-
-        Args:
-            session, scope, request: as for `start`.
-            reached: a revision that the cluster is known to have reached.
-        """
+    def __init__(self, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest) -> None:
+        """Begin to create the watch. Without a `start_revision`, use `start`, which waits until it is active."""
         # Keep the session alive as long as the watch. Store the stream separately, because a fork replaces the
         # session's.
         self._session = session
         self._stream = session.watches
         self._scope = scope if request.range_end else scope.showing_recipes()
-        self._watcher = Subscription(request, reached)
+        self._watcher = Subscription(request)
         self._events: deque[kv_pb2.Event] = deque()
         """The unread events of the response that `_header` belongs to."""
         self._header = rpc_pb2.ResponseHeader()

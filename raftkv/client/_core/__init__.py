@@ -7,6 +7,5 @@
 - `conditions`, `operations`: the parts of a transaction.
 - `paging`, `resume`: the position in a large range, and in a watch.
 - `candidates`, `view`: the state of an election, and of a mirror.
-- `jobs`: the states of a queue's jobs, and their keys.
 - `cluster`, `relay`: the results of administrative calls, and the call that passes them to another member.
 """

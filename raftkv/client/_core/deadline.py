@@ -2,18 +2,9 @@
 
 import math
 import time
-from datetime import timedelta
-from typing import TypeVar
-
-T = TypeVar("T")
 
 MIN_REQUEST_SECONDS = 1.0
 """Minimum timeout of a request that a deadline shortens. A write that is cut off has an unknown outcome."""
-
-
-def in_seconds(duration: T | timedelta) -> T | float:
-    """Return a `timedelta` in seconds, and anything else unchanged."""
-    return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
 class Deadline:

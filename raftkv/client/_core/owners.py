@@ -1,4 +1,4 @@
-"""The names that show who holds a lock or runs a job."""
+"""The names that show who holds a lock."""
 
 import os
 import socket
@@ -7,14 +7,9 @@ LOCK_MARK = b"raftkv lock of "
 """The start of the value of a lock's key. It tells the key from data, such as an entry of a service registry."""
 
 
-def this_process() -> str:
-    """Return the default name of an owner: HOST:PID."""
-    return f"{socket.gethostname()}:{os.getpid()}"
-
-
 def lock_value(owner: str | None) -> bytes:
-    """Return the value of a lock's key. None stands for the calling process."""
-    return LOCK_MARK + (owner or this_process()).encode(errors="replace")
+    """Return the value of a lock's key. None stands for the calling process, as HOST:PID."""
+    return LOCK_MARK + (owner or f"{socket.gethostname()}:{os.getpid()}").encode(errors="replace")
 
 
 def lock_owner(value: bytes) -> str:

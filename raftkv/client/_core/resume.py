@@ -20,9 +20,7 @@ class ResumePoint:
     1. If `next_revision` is not 0, every event below it has been delivered, and none at or above it.
     """
 
-    def __init__(self, request: rpc_pb2.WatchCreateRequest, reached: int = 0) -> None:
-        """`reached` is a revision that the cluster is known to have reached."""
-        self._reached = reached
+    def __init__(self, request: rpc_pb2.WatchCreateRequest) -> None:
         self._request = request
         self.next_revision = request.start_revision
         self._starts_now = False
@@ -36,7 +34,7 @@ class ResumePoint:
         instead, because servers report no progress on a stream while one of its watchers starts in the future.
         """
         self._fragments.clear()
-        self._starts_now = not 0 < self.next_revision <= max(known_revision, self._reached)
+        self._starts_now = not 0 < self.next_revision <= known_revision
         request = rpc_pb2.WatchCreateRequest()
         request.CopyFrom(self._request)
         request.start_revision = 0 if self._starts_now else self.next_revision

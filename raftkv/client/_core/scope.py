@@ -20,11 +20,6 @@ NO_END = b"\0"
 """The end of a range that includes all keys from the first one on."""
 RECIPE_MARK = b"/.raftkv/"
 """What follows the name of a lock or election in its keys. With the codec `BYTES`, they keep etcd's names."""
-QUEUE_MARK = b".raftkv-queue/"
-SCHEDULE_MARK = b".raftkv-schedule/"
-"""What follows the name of a queue or schedule in its keys. The name comes first, so that a role for a prefix covers
-them. No slash follows it, because all keys under NAME/ belong to the lock of that name."""
-_QUEUE_MARKS = re.compile(b"%b|%b" % (re.escape(QUEUE_MARK), re.escape(SCHEDULE_MARK)))
 _ENDS_WITH_LEASE_ID = re.compile(rb"/[1-9a-f][0-9a-f]{10,15}\Z")
 """Matches nearly all IDs that etcd, raftkv and this client choose, but few other names."""
 
@@ -45,21 +40,6 @@ def key_bytes(key: AnyKey) -> bytes:
 def key_text(key: bytes) -> str:
     """Return a key as text. `key_bytes` restores it exactly, even if it is not UTF-8."""
     return key.decode("utf-8", "surrogateescape")
-
-
-def queue_of(stored: bytes) -> tuple[bytes, bytes] | None:
-    """Return the name and the mark of the queue or schedule that a key belongs to, if there is one."""
-    return (stored[: found.start()], found[0]) if (found := _QUEUE_MARKS.search(stored)) else None
-
-
-def recipe_mark(stored: bytes) -> bytes:
-    """Return the mark of a recipe that a key contains; empty if there is none."""
-    if b".raftkv" not in stored:
-        return b""
-    if queue := queue_of(stored):
-        _, mark = queue
-        return mark
-    return RECIPE_MARK if RECIPE_MARK in stored else b""
 
 
 def key_range(
@@ -101,11 +81,11 @@ class Scope(Generic[V]):
     prefix: bytes
     codec: Codec[V]
     with_recipes: bool = False
-    """Whether ranges include the keys of locks, elections and queues. With the codec `BYTES`, they always do."""
+    """Whether ranges include the keys of locks and elections. With the codec `BYTES`, they always do."""
 
     @property
     def hides_recipes(self) -> bool:
-        """Whether ranges leave out the keys of locks, elections and queues, which are not the program's data."""
+        """Whether ranges leave out the keys of locks and elections, which are not the program's data."""
         return self.codec is not BYTES and not self.with_recipes
 
     def showing_recipes(self) -> "Scope[V]":
@@ -116,14 +96,14 @@ class Scope(Generic[V]):
         """Return whether ranges leave out a stored key. `value` is None if it was not read."""
         if not self.hides_recipes:
             return False
-        if recipe_mark(stored):
+        if RECIPE_MARK in stored:
             return True
         # Other locks and elections name their keys after their leases. So do some service registries, which are data.
         return lease != 0 and value is not None and stored.endswith(b"/%x" % lease) and not self._is_value(value)
 
     def may_hide(self, stored: bytes) -> bool:
         """Return whether `hides` needs a key's value and lease. etcd 3.7 omits both when it lists only keys."""
-        return self.hides_recipes and not recipe_mark(stored) and _ENDS_WITH_LEASE_ID.search(stored) is not None
+        return self.hides_recipes and RECIPE_MARK not in stored and _ENDS_WITH_LEASE_ID.search(stored) is not None
 
     def hides_event(self, event: kv_pb2.Event) -> bool:
         """Return whether watches of a range leave out an event. Only `prev_kv` has the lease of a deleted key."""
@@ -155,9 +135,9 @@ class Scope(Generic[V]):
         """
         stored = self.key(key)
         if self.hides(stored):
-            mark = key_text(recipe_mark(stored))
+            mark = key_text(RECIPE_MARK)
             raise ValueError(
-                f"the key {key_text(stored)!r} contains {mark}, which marks the keys of locks, elections and queues, "
+                f"the key {key_text(stored)!r} contains {mark}, which marks the keys of locks and elections, "
                 "so scans would leave it out: choose another name, or use the codec BYTES"
             )
         return stored

@@ -12,8 +12,6 @@ from raftkv.client._core.tls import ClientTls, File
 from raftkv.client._sync.admin import Admin
 from raftkv.client._sync.auth import Auth
 from raftkv.client._sync.namespace import Namespace
-from raftkv.client._sync.recipes.worker import is_job_of, stop_workers
-from raftkv.client._sync.runtime import Background
 from raftkv.client._sync.session import Session
 from raftkv.client.rpcs import A, Q, Rpc
 
@@ -107,8 +105,8 @@ class Client(Namespace[bytes]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, _: object, error: object, *__: object) -> None:
-        self._close(None, error)
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -120,11 +118,8 @@ class Client(Namespace[bytes]):
         """The default limit of a call in seconds."""
         return self._session.timeout
 
-    def close(self, *, timeout: float | None = None) -> None:
-        """Close the workers as `Worker.close` does with `timeout`, and then the connections.
-
-        Calls and waits in progress raise an error, and so do later ones. If a worker's function calls this, it returns
-        at once, and the connections close after that job.
+    def close(self) -> None:
+        """Close the connections. Calls and waits in progress raise an error, and so do later ones.
 
         Leases and locks count as lost. They are not revoked, because another thread may still rely on them.
 
@@ -134,16 +129,7 @@ class Client(Namespace[bytes]):
             finally:
                 client.close()
         """
-        self._close(timeout)
-
-    def _close(self, timeout: float | None, error: object = None) -> None:
-        try:
-            stop_workers(self._session, timeout, error)
-        finally:
-            if is_job_of(self._session):
-                Background("raftkv-close").start(lambda: self.close(timeout=timeout))
-            else:
-                self._session.close()
+        self._session.close()
 
     def call(self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None) -> A:
         """Call any unary RPC of etcd's API, and return the protobuf response.

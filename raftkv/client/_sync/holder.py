@@ -18,7 +18,7 @@ from raftkv.client import codecs, rpcs
 from raftkv.client._core.conditions import Condition, Key
 from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client._core.operations import Get, GetRange, Put, Txn, Unbound
-from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text, queue_of, recipe_mark
+from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
 from raftkv.client._sync.lease import Lease
 from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
@@ -44,7 +44,7 @@ def _within(lease: Lease, seconds: float) -> float:
 
 
 class Holder(Generic[V]):
-    """A held lock, term or job. It ends with `release`, at the end of a `with` block, or with its lease.
+    """A held lock or term. It ends with `release`, at the end of a `with` block, or with its lease.
 
     After a loss, another client may take over before this one notices. To be safe, pass the holder as the `fence` of
     writes, or let other resources reject a `token` that is lower than the highest that they have seen.
@@ -56,7 +56,7 @@ class Holder(Generic[V]):
     """What is held, for messages."""
 
     def __init__(self, session: Session, scope: Scope[V], name: AnyKey, lease: Lease) -> None:
-        """Create a holder without sending a request. Programs get one from a lock, an election or a queue.
+        """Create a holder without sending a request. Programs get one from a lock or an election.
 
         Args:
             session: the client's session.
@@ -70,7 +70,7 @@ class Holder(Generic[V]):
         self._connections = session.connections
         self._scope = scope
         self._name = key_bytes(name)
-        marked = scope.hides_recipes and not recipe_mark(self._name)
+        marked = scope.hides_recipes and RECIPE_MARK not in self._name
         self._key = self._name + (RECIPE_MARK if marked else b"/") + b"%x" % lease.id
         self._released = False
         self._deleted = False
@@ -314,10 +314,6 @@ class Holder(Generic[V]):
             raise self.rejected()
         self._seen = response.header.revision
         older = response.responses[0].response_range.kvs
-        if older and (queue := queue_of(older[0].key)):
-            name, _ = queue
-            blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the keys of {self._scope.name(name)!r}"
-            raise Refused(Code.FAILED_PRECONDITION, f"{blocked}: use a name without a queue or schedule under it")
         if older and not older[0].lease:
             blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the key {self._scope.name(older[0].key)!r}"
             raise Refused(Code.FAILED_PRECONDITION, f"{blocked}, which has no lease: use a name without data under it")

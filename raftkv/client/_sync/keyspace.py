@@ -58,8 +58,8 @@ class Keyspace(Generic[V]):
     takes effect only while that lock or term is held, and otherwise raises its kind of `Lost`. `Client` lists
     the errors that are common to all methods.
 
-    With any codec but `BYTES`, reads and watches of a range leave out the keys of locks, elections and queues.
-    Those contain `/.raftkv/`, `.raftkv-queue/` or `.raftkv-schedule/`, so writing a key that does raises `ValueError`.
+    With any codec but `BYTES`, reads and watches of a range leave out the keys of locks and elections.
+    Those contain `/.raftkv/`, so writing a key that does raises `ValueError`.
     """
 
     def __init__(self, session: Session, scope: Scope[V]) -> None:
@@ -277,7 +277,7 @@ class Keyspace(Generic[V]):
             ttl: the seconds after which the key expires. It gets a lease of its own, instead of `lease`.
             lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
             if_revision: change the key only if this is its `Item.revision`; 0 stands for a missing key.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -326,7 +326,7 @@ class Keyspace(Generic[V]):
             end: the end of the range, which is excluded; `NO_END`: all keys from `key` on.
             prefix: selects all keys that begin with it, instead of `key` and `end`.
             if_revision: change the key only if this is its `Item.revision`; 0 stands for a missing key.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -367,7 +367,7 @@ class Keyspace(Generic[V]):
             value: the new value.
             ttl: the seconds after which the key expires. It gets a lease of its own, instead of `lease`.
             lease: the lease, or its ID, whose end deletes the key; None: the key has no lease.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -412,7 +412,7 @@ class Keyspace(Generic[V]):
             key: the key to change.
             expected: the value that it must have. A missing key never matches.
             value: the new value.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -445,7 +445,7 @@ class Keyspace(Generic[V]):
             key: the key to change. It keeps its lease.
             function: computes the new value. It runs again after a conflict, so it should have no side effects.
             default: the value that the function receives if the key is missing.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit of all attempts in seconds; None: no limit.
 
         Raises:
@@ -481,7 +481,7 @@ class Keyspace(Generic[V]):
             seconds = deadline.request_seconds(self._session.timeout)
             if self.txn(when=[unchanged], then=[put], fence=fence, timeout=seconds):
                 break
-            back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
+            _back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
         return value
 
     def txn(
@@ -503,7 +503,7 @@ class Keyspace(Generic[V]):
             when: the conditions, such as `Key("a").exists`.
             then: the operations to run if all conditions hold.
             otherwise: the operations to run if one does not.
-            fence: a held lock, a term or a job. The write takes effect only while it is held.
+            fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
@@ -568,7 +568,7 @@ class Keyspace(Generic[V]):
                 commit, seconds = transaction.finish(), deadline.request_seconds(self._session.timeout)
                 if commit is None or self._txn(commit, encoded, fence, seconds):
                     break
-            back_off(attempt, deadline, "the transaction could not commit without a conflict")
+            _back_off(attempt, deadline, "the transaction could not commit without a conflict")
         return result
 
     def watch(
@@ -787,7 +787,7 @@ def _plain(result: T, method: str) -> T:
     return result
 
 
-def back_off(attempt: int, deadline: Deadline, failure: str) -> None:
+def _back_off(attempt: int, deadline: Deadline, failure: str) -> None:
     """Pause for a random time that grows with each attempt, so that competing writers spread out."""
     if not deadline.remaining:
         raise deadline.error(failure)

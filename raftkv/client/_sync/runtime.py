@@ -4,21 +4,16 @@ A signal handler can raise an exception in the main thread after almost any inst
 `threading.Condition` or `Event` acquired for ever, so nothing here shares one with another thread.
 """
 
-import atexit
 import contextlib
-import inspect
-import itertools
 import math
-import os
 import queue
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar
 
-from raftkv.client._process.threads import are_greenlets, spawn
+from raftkv.client._process.threads import spawn
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -110,78 +105,3 @@ class Background:
         # While the interpreter exits, daemon threads no longer run.
         if self._claimed.locked() and not sys.is_finalizing():
             self._changed.wait_for(lambda: self._finished, math.inf)
-
-
-def at_exit(function: Callable[[], object]) -> None:
-    """Call a function once when the interpreter exits, before the exit functions that were registered so far."""
-    atexit.unregister(function)
-    atexit.register(function)
-    # A child of `multiprocessing` may end with `os._exit`. It calls that library's finalizers, highest priority first.
-    if (library := sys.modules.get("multiprocessing")) and library.parent_process():
-        library.util.Finalize(None, function, exitpriority=100)
-
-
-class Executor:
-    """Calls the program's functions one at a time in another thread, and catches whatever they raise.
-
-    The thread is reused, because libraries such as Django keep a database connection for each thread.
-    """
-
-    GRACE_SECONDS = 0.0
-    """Time that a function gets to end after `abandon`: none, because a thread cannot be cancelled."""
-    CANCELLATIONS: tuple[type[BaseException], ...] = ()
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._calls: queue.SimpleQueue[Callable[[], None] | None] | None = None
-
-    def submit(self, function: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
-        """Call `function`. Then pass its exception, or None, to `done`. That may be the failure to start a thread."""
-        if self._calls is None:
-            calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-            if are_greenlets():
-                spawn(self._name, lambda: _serve(calls))
-            else:
-                # Unlike `spawn`, this reports a failure. Otherwise the caller would wait for ever.
-                try:
-                    threading.Thread(target=_serve, args=(calls,), name=self._name, daemon=True).start()
-                except RuntimeError as error:
-                    done(error)
-                    return
-            self._calls = calls
-        self._calls.put(lambda: done(_catch(function)))
-
-    def abandon(self) -> None:
-        """Let the thread end after its current function, if there is one. The next function gets a new thread."""
-        calls, self._calls = self._calls, None
-        if calls is not None:
-            calls.put(None)
-
-
-def _serve(calls: "queue.SimpleQueue[Callable[[], None] | None]") -> None:
-    pid = os.getpid()
-    # If a function forks, nobody submits another one in the child.
-    while pid == os.getpid() and (call := calls.get()):
-        call()
-        del call
-
-
-def _catch(function: Callable[[], object]) -> BaseException | None:
-    try:
-        if inspect.iscoroutine(result := function()):
-            result.close()
-            raise TypeError(f"the function returned {result!r}, which never ran: use the client for asyncio")
-    except BaseException as error:
-        if isinstance(error, SystemExit) and error.code in (0, None):
-            if _is_own(error):
-                return None
-            error.add_note("an exit from a subtask or under gevent does not complete a job: catch it, and return")
-        return error
-    return None
-
-
-def _is_own(error: SystemExit) -> bool:
-    """Return whether an exit comes straight from this thread's calls. Signal handlers run only in the main thread."""
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    # If another thread or task has passed it on, the traceback has a frame that its predecessor did not call.
-    return not are_greenlets() and all(outer in (inner, inner.f_back) for outer, inner in itertools.pairwise(frames))

@@ -53,8 +53,8 @@ ALL_WATCHERS = -1
 class Subscription:
     """The buffer and state of one watch. The stream appends to the buffer, and the watch takes from it."""
 
-    def __init__(self, request: WatchCreateRequest, reached: int = 0) -> None:
-        self.place = ResumePoint(request, reached)
+    def __init__(self, request: WatchCreateRequest) -> None:
+        self.place = ResumePoint(request)
         self.changed = Signal()
         self.creations = 0
         """Number of times that a server has created the watcher."""

@@ -6,7 +6,6 @@ overview   the call for the health of the members
 keys       the calls that browse, edit and watch keys
 values     converts keys and values to and from text
 listings   the calls for leases, locks, users and roles
-queues     the calls for queues and schedules
 diagnosis  the calls for the Doctor, Top and Space pages
 static/    the page itself, beginning with main.js
 """
@@ -19,7 +18,6 @@ from raftkv.tools.console.header import Header
 from raftkv.tools.console.keys import KeyBrowser
 from raftkv.tools.console.listings import Listings
 from raftkv.tools.console.overview import Overview
-from raftkv.tools.console.queues import Queues
 from raftkv.tools.console.site import Site
 from raftkv.tools.console.values import ObjectFormat
 
@@ -53,15 +51,12 @@ def connect(
         read_only: refuse the calls that write.
     """
     keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
-    queues = Queues(client)
     site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.changes)
-    writes = (keys.save, keys.delete, queues.run_schedule, queues.remove_schedule)
     if read_only:
-        site.refuse_calls("This console was started with --read-only.", *writes)
+        site.refuse_calls("This console was started with --read-only.", keys.save, keys.delete)
     else:
-        site.add_calls(*writes)
+        site.add_calls(keys.save, keys.delete)
     header = Header(client, tls, user, read_only=read_only)
     site.add_calls(header.session, header.cluster)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
     site.add_calls(diagnosis.doctor, diagnosis.top, diagnosis.usage)
-    site.add_calls(queues.queue_names, queues.queue, queues.schedule)

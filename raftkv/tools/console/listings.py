@@ -5,7 +5,7 @@ import asyncio
 from raftkv import errors
 from raftkv.client import AsyncClient, LeaseInfo, Permission, Refused
 from raftkv.client._core.owners import lock_owner
-from raftkv.client._core.scope import RECIPE_MARK, key_bytes, queue_of
+from raftkv.client._core.scope import RECIPE_MARK, key_bytes
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code
 from raftkv.tools.console.site import Json
@@ -88,7 +88,7 @@ def _lock_name(key: str) -> str:
 
 def _is_lock_key(key: str, lease: int) -> bool:
     """Return whether a key has the form NAME/LEASE of etcd's locks and elections."""
-    return bool(lease) and key.endswith(f"/{lease:x}") and queue_of(key_bytes(key)) is None
+    return bool(lease) and key.endswith(f"/{lease:x}")
 
 
 def _permission(permission: Permission) -> Json:

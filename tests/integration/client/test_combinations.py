@@ -72,10 +72,7 @@ def test_recipes_are_not_among_the_data_of_a_namespace(keys, codec):
     with app.watch(prefix="") as changes, app.mirror() as early, contextlib.ExitStack() as held:
         held.enter_context(app.lock("a-lock", ttl=LONG).acquire())
         held.enter_context(app.election("an-election", ttl=LONG).campaign(7))
-        queue = app.namespace("nested/").queue("queue")
-        for delay in (0, 0, LONG):
-            queue.put(1, delay=delay)
-        held.enter_context(queue.claim(ttl=LONG))
+        held.enter_context(app.namespace("nested/").lock("lock", ttl=LONG).acquire())
         app.txn(then=[Put("x", 1), Put("y", 2)])
 
         data = {"x": 1, "y": 2}
@@ -171,7 +168,7 @@ def test_a_refused_write_leaves_no_lease_behind(keys, numbers):
     with pytest.raises(LockLost):
         numbers.create("b", 1, ttl=LONG, fence=released)
     with pytest.raises(LockLost):
-        numbers.queue("q").put(1, delay=LONG, fence=released)
+        numbers.put("c", 1, ttl=LONG, fence=released)
     assert set(keys.lease_ids()) <= before
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, Put, codecs
+from raftkv.client import Client, Put
 from raftkv.testing import until
 from tests.support.paths import ROOT
 from tests.support.programs.etcd_programs import etcd_cluster
@@ -22,7 +22,6 @@ from tests.support.programs.servers import SLOW_KINDS, serve
 EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
 SERVICE = ROOT / "examples/fastapi_service.py"
 """The example that embeds a member. tests/integration/embed runs it."""
-NUMBERS = range(40)
 
 
 class Example:
@@ -70,21 +69,52 @@ def test_the_examples_pass_mypy_in_a_plain_installation(pure_wheel, tmp_path):
     plain.run("mypy", "--strict", shutil.copy(ROOT / "tests/packaging/installation/typed_client.py", tmp_path))
 
 
-def test_the_nightly_report_runs_on_request_and_has_a_status(tmp_path):
-    def output(command: str) -> str:
-        example = Example(tmp_path / command, endpoint, "nightly_report", command)
-        example.process.communicate(timeout=CALL_SECONDS)
-        return "\n".join(example.lines())
+def recorded_once(client: Client, copies: list[Example]) -> bool:
+    """Return whether the periodic task has recorded consecutive periods, and each only once."""
+    stored = {int(one.key): one.version for one in client.namespace("reports/").scan()}
+    printed = [period for copy in copies for period in copy.lines("recorded")]
+    return stored == dict.fromkeys(range(min(stored), max(stored) + 1), 1) and len(set(printed)) == len(printed)
 
-    with serve("raftkv", tmp_path) as endpoint:
-        worker = Example(tmp_path / "worker", endpoint, "nightly_report")
-        with worker.process, contextlib.ExitStack() as stack:
-            stack.callback(worker.process.kill)
-            until(lambda: worker.lines("waiting"))
-            due = output("now").removeprefix("due ")
-            until(lambda: due in worker.lines("reported"))
-            assert "last_success=RunInfo(" in output("status")
-            worker.interrupt()
+
+def test_the_periodic_task_records_no_period_twice_although_its_copies_are_paused_and_killed(tmp_path):
+    def last() -> int:
+        return int(until(lambda: client.get("last-report")).value)
+
+    def pause_the_leader_in_its_task() -> Example | None:
+        for copy in running:
+            if (line := copy.lines()[-1:]) and line[0].startswith("begins"):
+                copy.process.send_signal(signal.SIGSTOP)
+                if client.get(f"reports/{line[0].split()[1]}") is None:
+                    return copy
+                copy.process.send_signal(signal.SIGCONT)
+        return None
+
+    def wait_for_a_successor() -> None:
+        before = last()
+        until(lambda: last() >= before + 2, "another copy has recorded the unfinished period and the next one")
+
+    with serve("raftkv", tmp_path) as endpoint, contextlib.ExitStack() as stack:
+        client = stack.enter_context(Client(endpoint, timeout=CALL_SECONDS))
+        copies = [Example(tmp_path / name, endpoint, "periodic_task", name) for name in "abc"]
+        for copy in copies:
+            stack.enter_context(copy.process)
+            stack.callback(copy.process.kill)
+        running = list(copies)
+        until(lambda: client.count("reporter/") == 3 and last(), "all copies campaign")
+
+        paused = until(pause_the_leader_in_its_task, "a copy runs the task")
+        wait_for_a_successor()
+        paused.process.send_signal(signal.SIGCONT)
+        until(lambda: client.count("reporter/") == 3, "the paused copy campaigns again")
+        assert recorded_once(client, copies)
+
+        killed = until(pause_the_leader_in_its_task, "a copy runs the task")
+        killed.process.kill()
+        running.remove(killed)
+        wait_for_a_successor()
+        for copy in running:
+            copy.interrupt()
+        assert recorded_once(client, running)
 
 
 def test_the_config_cache_keeps_its_last_good_settings(tmp_path):
@@ -125,19 +155,14 @@ def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
             until(lambda: len(cache.lines()) > answers)
             return cache.says(expected)
 
-        def invoices() -> list[int]:
-            return [int(number) for biller in billers for number in biller.lines("invoice")]
+        def reports() -> int:
+            return sum(len(reporter.lines("recorded")) for reporter in reporters)
 
         services = [start(name, "service_registry", name, f"{name}:80") for name in "ab"]
-        billers = [start(name, "elected_job", name) for name in "xy"]
-        workers = [start(name, "work_queue") for name in "vw"]
-        reporters = [start(name, "nightly_report") for name in "rs"]
+        reporters = [start(name, "periodic_task", name) for name in "xy"]
         cache = start("cache", "config_cache")
-        until(lambda: all(reporter.lines("waiting") for reporter in reporters))
         until(lambda: all(service.says("instances: {'a': 'a:80', 'b': 'b:80'}") for service in services))
-        until(lambda: greets("Hello, Ada!") and invoices() and client.count("billing/") == 2)
-        producer = start("producer", "work_queue", *map(str, NUMBERS))
-        until(lambda: producer.lines(), pause=0.002)
+        until(lambda: greets("Hello, Ada!") and reports() and client.count("reporter/") == 2)
 
         getattr(leader, fault)()
         running.leader(other_than=leader)
@@ -152,22 +177,14 @@ def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
         services[0].interrupt()
         until(lambda: services[1].says("instances: {'b': 'b:80', 'c': 'c:80'}"))
 
-        until(lambda: len(producer.lines()) == len(NUMBERS) and client.queue("numbers").count() == 0)
-        squares = client.namespace("squares/", codec=codecs.INTEGER)
-        assert {int(one.key): (one.value, one.version) for one in squares.scan()} == {n: (n * n, 1) for n in NUMBERS}
+        issued = reports()
+        until(lambda: reports() > issued)
+        elected = until(lambda: client.election("reporter").leader())
+        reporters.sort(key=lambda reporter: reporter.process.args[-1] != elected.value.decode())
+        reporters[0].interrupt()
+        issued = reports()
+        until(lambda: reports() > issued)
+        assert recorded_once(client, reporters)
 
-        due = client.schedule("report").run_now().isoformat()
-        until(lambda: any(due in reporter.lines("reported") for reporter in reporters))
-        assert (client.get(f"reports/{due}").value, client.get(f"reports/{due}").version) == (b"40 squares", 1)
-
-        issued = len(invoices())
-        until(lambda: len(invoices()) > issued)
-        elected = until(lambda: client.election("billing").leader())
-        billers.sort(key=lambda biller: biller.process.args[-1] != elected.value.decode())
-        billers[0].interrupt()
-        issued = len(invoices())
-        until(lambda: len(invoices()) > issued)
-        assert len(set(invoices())) == len(invoices())
-
-        for example in (services[1], billers[1], *workers, *reporters, cache):
+        for example in (services[1], reporters[1], cache):
             example.interrupt()

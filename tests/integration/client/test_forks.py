@@ -172,9 +172,5 @@ def test_greenlets_that_wait_for_a_lock_do_not_block_others(live: str, prefix: s
     run(greenlets.waiting_for_locks, live, prefix, first=GEVENT)
 
 
-def test_an_exit_under_gevent_completes_no_unfinished_job(server: str, prefix: str) -> None:
-    run(greenlets.exits, server, prefix, first=GEVENT, quiet=False)
-
-
 def test_greenlets_that_wait_for_a_member_do_not_block_others(server: str, member: Process, prefix: str) -> None:
     run(greenlets.waiting_for_a_member, server, prefix, member.endpoint, member.pid, first=GEVENT)

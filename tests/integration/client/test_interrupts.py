@@ -98,7 +98,6 @@ def test_closing_a_client_makes_all_waits_and_iterations_raise(
         keys.lock("lock", ttl=60).acquire,
         lambda: keys.election("election", ttl=60).campaign("me"),
         lambda: list(keys.election("election", ttl=60).terms("me")),
-        keys.queue("queue").claim,
         mirror.wait_changed,
         *(lambda iteration=iteration: list(iteration) for iteration in endless),
     ]

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from raftkv.client import AsyncClient, Client, Closed, Delete, Key, Put, Refused, codecs
+from raftkv.client import Client, Closed, Delete, Key, Put, Refused, codecs
 from tests.support.programs.processes import CALL_SECONDS
 
 
@@ -70,17 +70,6 @@ def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys, timeo
     assert list(keys.keys()) == ["reports/1"]
 
 
-@pytest.mark.parametrize("forgotten", [lambda job: job.complete(then=[Put("result", "1")]), lambda job: job.release()])
-async def test_a_forgotten_await_does_not_lose_a_job(live, prefix, forgotten):
-    async with AsyncClient(live, timeout=CALL_SECONDS) as client:
-        queue = client.namespace(prefix).queue("q", backoff=0)
-        await queue.put("a")
-        async with queue.claim() as job:
-            forgotten(job).close()
-        async with queue.claim(timeout=0) as again:
-            assert again.attempt == 2
-
-
 def test_a_nested_block_of_a_lock_does_not_wait_for_itself(live, prefix):
     with Client(live, timeout=CALL_SECONDS) as client:
         with client.lock(prefix + "a"), client.lock(prefix + "b"):
@@ -97,4 +86,4 @@ def test_a_wrong_ttl_or_timeout_is_named(keys):
         with pytest.raises(ValueError, match="ttl must be"):
             recipe("a", ttl=0.5)
     with pytest.raises(TypeError, match="number of seconds"):
-        keys.queue("q").claim(timeout=timedelta(seconds=1))
+        keys.lock("a").acquire(timeout=timedelta(seconds=1))

@@ -128,7 +128,6 @@ FENCED: dict[str, Callable[..., object]] = {
     "update": lambda keys, fence: keys.update("k", bytes.upper, fence=fence),
     "otherwise": lambda keys, fence: keys.txn(when=[Key("k").missing], otherwise=[Put("k", "new")], fence=fence),
     "stm": lambda keys, fence: keys.stm(lambda transaction: transaction.put("k", "new"), fence=fence),
-    "queue": lambda keys, fence: keys.queue("k").put("new", fence=fence),
 }
 
 

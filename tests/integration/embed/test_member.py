@@ -221,7 +221,7 @@ def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
 
 def test_the_example_of_the_readme(root, capfd):
     code = re.search(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)[1]
-    assert len(code.splitlines()) <= 10
+    assert len(code.splitlines()) <= 12
     ports = iter(free_ports(3))
     code = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda _: str(next(ports)), code)
     printed = []
@@ -229,7 +229,7 @@ def test_the_example_of_the_readme(root, capfd):
     def reports():
         output = capfd.readouterr()
         assert "data_dir is relative" not in output.err
-        printed.extend(re.findall("[abc] writes the report of (.*)", output.out))
+        printed.extend(re.findall(r"([abc]) writes a report with token (\d+)", output.out))
         return len(printed)
 
     with contextlib.ExitStack() as stack:
@@ -239,7 +239,6 @@ def test_the_example_of_the_readme(root, capfd):
             until(lambda name=name: not RunDirectory.of(root / f"{name}.raftkv").problem("/version"), "the copy runs")
         until(lambda: reports() >= 2, "the job has run twice")
         assert [one.poll() for one in copies] == [None] * 3
-        assert len(set(printed)) == len(printed)
 
         with member(root / "a.raftkv", attach_only=True) as client:
             leader = until(lambda: client.admin.status().leader_id, "there is a leader")
@@ -249,11 +248,16 @@ def test_the_example_of_the_readme(root, capfd):
         stopped.wait(CALL_SECONDS)
         os.kill(supervisor_pid(root / f"{name}.raftkv"), signal.SIGKILL)
         wait_until_ended(root / f"{name}.raftkv")
-        before = reports()
-        until(lambda: reports() >= before + 2, "the job goes on without the leader's copy")
+        # Depose the elected copy, whichever it is. Only a cluster that still works can elect the next one.
+        with member(root / f"{'abc'.replace(name, '')[0]}.raftkv", attach_only=True) as client:
+            revision = until(lambda: client.put("deposed", "", timeout=5), "the others have a leader")
+            until(lambda: client.delete(prefix="reporter/") or True)
+        until(
+            lambda: reports() and sum(int(token) > revision for _, token in printed) >= 2,
+            "the job goes on without the leader's copy",
+        )
         assert [one.poll() for one in copies] == [None] * 2
-    # The killed copy may have printed a report that it did not complete.
-    assert len(set(printed[before:])) == len(printed[before:])
+    assert len(set(printed)) == len({token for _, token in printed}), "each term belongs to one copy"
 
 
 def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(root):

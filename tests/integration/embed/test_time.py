@@ -24,7 +24,7 @@ import os, pathlib
 def send_report():
     client.put("session", "", ttl={TTL})
     client.put("long", "", ttl=3600)
-    client.queue("mail").put("hello", delay={TTL})
+    registration = client.register("services/mail", "", ttl={TTL})
     if os.environ["KILL_MEMBER"]:
         os.kill(int(pathlib.Path("a/embed/supervisor").read_text()), 9)
     os.kill(os.getpid(), 9)
@@ -32,7 +32,7 @@ def send_report():
 CHECK = """
 def send_report():
     assert client.get("session") is None and client.get("long")
-    assert client.queue("mail").claim(timeout=0).value == b"hello"
+    assert client.get("services/mail") is None
     raise SystemExit(42)
 """
 WRONG_CLOCKS = {

@@ -47,12 +47,10 @@ TESTS_OF_LIBRARIES = (
 """Tests of the code that calls the libraries which a plain cluster leaves unused, or uses only in part."""
 EXAMPLES = {
     ("config_cache.py",): "Hello, Ada!",
-    ("elected_job.py", "me"): "invoice 1",
+    ("periodic_task.py", "me"): "recorded",
     ("service_registry.py", "web", "a:80"): "instances: {'web': 'a:80'}",
-    ("work_queue.py", "3"): "added 3",
-    ("work_queue.py",): "squared 3",
 }
-"""The commands of the examples that need only raftkv, and a line that each prints."""
+"""The commands of the examples that need only raftkv, and the beginning of a line that each prints."""
 
 
 @pytest.fixture(scope="module")
@@ -70,7 +68,7 @@ def check_examples(installation: Installation, endpoints: str) -> None:
         with subprocess.Popen(command, env=environment(ETCD_ENDPOINTS=endpoints), text=True, **pipes) as example:
             try:
                 print("Ada", file=example.stdin, flush=True)
-                assert f"{line}\n" in example.stdout, name
+                assert any(printed.startswith(line) for printed in example.stdout), name
             finally:
                 example.kill()
 

@@ -17,12 +17,10 @@ from raftkv.client import (
     Get,
     GetRange,
     Item,
-    JobInfo,
     Key,
     Namespace,
     Operation,
     Put,
-    Queue,
     Range,
     Transaction,
     Txn,
@@ -66,11 +64,10 @@ def use_blocking(client: Client) -> None:
 
     assert assert_type(tasks.stm(count), int) == 1
 
-    queue: Queue[Task] = tasks.queue("queue")
-    queue.put(Task("b"))
-    assert [assert_type(info, JobInfo[Task]).value for info in queue.jobs()] == [Task("b")]
-    with queue.claim(ttl=300) as job:
-        job.complete(then=[Put("b", assert_type(job.value, Task)), Put(counts.key("b"), 2)])
+    with tasks.election("e", ttl=300).campaign(Task("b")) as term:
+        leader = tasks.election("e").leader()
+        assert leader is not None
+        tasks.txn(then=[Put("b", assert_type(leader.value, Task)), Put(counts.key("b"), 2)], fence=term)
 
 
 async def use_asyncio() -> None:
@@ -92,7 +89,6 @@ def mistakes(client: Client) -> list[Callable[[], object]]:
         lambda: counts.compare_and_swap("a", "1", 2),  # type: ignore[arg-type]
         lambda: counts.register("a", "1"),  # type: ignore[arg-type]
         lambda: counts.election("a").campaign("1"),  # type: ignore[arg-type]
-        lambda: tasks.queue("a").put("text"),  # type: ignore[arg-type]
         lambda: client.txn(then=[Put("a", 5)]),  # type: ignore[arg-type]
         lambda: tasks.txn(then=[Txn(then=[Put("a", "text")])]),  # type: ignore[arg-type]
         lambda: tasks.txn(then=[Put(counts.key("a"), Task("a"))]),  # type: ignore[misc]

@@ -2,11 +2,9 @@
 
 import contextlib
 import re
-import time
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,7 +15,7 @@ from raftctl.kubernetes.compression import compress
 from raftctl.kubernetes.encryption import read_keyring
 from raftctl.kubernetes.objects import decode
 from raftkv import __version__
-from raftkv.client import Client, Run
+from raftkv.client import Client
 from raftkv.testing import until
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
 from tests.support.builders import registry
@@ -262,7 +260,7 @@ def test_keys_and_values_are_never_html(page: Page, client: Client, url: str) ->
 
 @both_servers
 def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> None:
-    client.queue("not a lock").put("", delay=600)
+    client.put("not a lock/1f", "", ttl=600)
     with client.lock("jobs/nightly", ttl=600, owner="billing"):
         (holder,) = client.range(prefix="jobs/").items
         client.put("jobs/nightly/1", "", lease=client.lease(900, lease_id=1).id)
@@ -271,64 +269,6 @@ def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> No
         expect(cells).to_have_text(["jobs/nightly", "billing", f"{holder.create_revision:,}", "1"])
         expect(page.get_by_role("row", name="of 900 s jobs/nightly/1")).to_be_visible()
         check_usable(page)
-
-
-@both_servers
-def test_a_queue_and_a_schedule_of_one_name_are_listed(page: Page, client: Client, url: str) -> None:
-    mail, tick = client.queue("app/mail"), client.schedule("app/mail", every=1)
-    for delay in (0, 0, 0, 600):
-        mail.put("", delay=delay)
-    mail.claim(ttl=600, timeout=0).reject("no such address")
-    with mail.claim(ttl=600, timeout=0), tick.claim(ttl=600, timeout=60) as run:
-        owner = tick.status().current.owner
-        page.goto(url + "#queues?prefix=app/")
-        queue, schedule = (named(page, "region", name).get_by_role("cell") for name in ("Queues", "Schedules"))
-        expect(queue).to_have_text(["app/mail", "1", "2", "1", "0", owner, "no such address"])
-        expect(schedule.first).to_have_text("app/mailevery 1 s")
-        expect(schedule.nth(2)).to_have_text(f"{run.due.isoformat()}running{owner}")
-        check_usable(page)
-
-
-@one_server
-def test_a_schedule_is_inspected_run_and_removed(page: Page, client: Client, url: str) -> None:
-    def run_now() -> Run[bytes]:
-        named(page, "button", "Run now").click()
-        save(page, "Run")
-        expect(cells.nth(1)).not_to_contain_text(due)
-        return schedule.claim(ttl=600, timeout=60)
-
-    schedule = client.schedule(b"report\xff", cron="0 3 29 2 *", timezone="Europe/Berlin")
-    with pytest.raises(TimeoutError):
-        schedule.claim(timeout=0)
-    page.goto(url + "#queues")
-    cells, due = named(page, "region", "Schedules").get_by_role("cell"), schedule.status().next_due.isoformat()
-    expect(cells).to_have_text([r"report\xff0 3 29 2 * (Europe/Berlin)", due, "", "", "", "Run now Remove"])
-
-    (failed := run_now()).reject("the printer is on fire")
-    (completed := run_now()).complete()
-    expect(cells.nth(3)).to_have_text(completed.due.isoformat())
-    expect(cells.nth(4)).to_have_text(f"{failed.due.isoformat()}the printer is on fire")
-    failures = named(page, "region", "Failed and missed runs").get_by_role("cell")
-    expect(failures).to_have_text([r"report\xff", failed.due.isoformat(), "given up", "1", "the printer is on fire"])
-    check_usable(page)
-
-    named(page, "button", "Remove").click()
-    save(page, "Remove")
-    expect(page.get_by_text("No schedule was found.")).to_be_visible()
-    assert schedule.status() is None
-
-
-@one_server
-def test_schedules_that_do_not_run_are_marked(page: Page, client: Client, url: str, monkeypatch: Any) -> None:
-    for name, clocks in (("a", [0]), ("b", [time.time(), time.time() + 7200]), ("c", [0])):
-        for now in clocks:
-            monkeypatch.setattr("raftkv.client._core.jobs.time", SimpleNamespace(time=now.__float__))
-            with contextlib.suppress(TimeoutError):
-                client.schedule(name, every=3600).claim(ttl=600, timeout=0).complete()
-    client.put("c.raftkv-schedule/schedule", "damaged")
-    page.goto(url + "#queues")
-    rows = named(page, "region", "Schedules").get_by_role("row")
-    expect(rows).to_contain_text(["Name", "overdue: no worker", "ran early", "cannot be read"])
 
 
 @one_server
@@ -487,8 +427,6 @@ def test_a_draft_is_not_discarded_without_asking(page: Page, client: Client, url
 def test_every_page_names_the_cluster_and_the_user_and_read_only_refuses_writes(page: Page, tmp_path: Path) -> None:
     with sole_member(tmp_path, f"--backup-url=file://{tmp_path}/archive") as root:
         root.put("a", "1")
-        with pytest.raises(TimeoutError):
-            root.schedule("report", cron="0 3 29 2 *").claim(timeout=0)
         before = root.admin.status().revision
         credentials = f"--credentials={tmp_path}/users/root"
         with console(root.endpoints[0], credentials, "--read-only") as url:
@@ -506,11 +444,8 @@ def test_every_page_names_the_cluster_and_the_user_and_read_only_refuses_writes(
             expect(named(page, "group", "Value")).to_have_text("1")
             expect(page.get_by_role("button", name=re.compile("^(Edit|Delete|New key)$"))).to_have_count(0)
             assert page.evaluate("document.documentElement.scrollHeight <= innerHeight")
-            page.goto(url + "#queues")
-            expect(named(page, "region", "Schedules").get_by_role("cell").first).to_contain_text("report")
-            expect(page.get_by_role("button", name=re.compile("^(Run now|Remove)$"))).to_have_count(0)
-            key, schedule = {"key": "a", "revision": root.get("a").revision}, {"name": "report"}
-            writes = {"save": key | {"text": "2"}, "delete": key, "run_schedule": schedule, "remove_schedule": schedule}
+            key = {"key": "a", "revision": root.get("a").revision}
+            writes = {"save": key | {"text": "2"}, "delete": key}
             for call, arguments in writes.items():
                 response = page.request.post(f"{url}api/{call}", data=arguments)
                 assert (response.status, response.text()) == (403, "This console was started with --read-only.")

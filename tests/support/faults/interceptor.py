@@ -21,8 +21,6 @@ class Interceptor:
     def __init__(self, target: str) -> None:
         self.calls: Counter[str] = Counter()
         """Number of calls, by the name of the method."""
-        self.messages: Counter[str] = Counter()
-        """Number of requests, including each message on a stream, by the name of the method."""
         self.response_bytes = 0
         self._down = False
         self._open: set[Any] = set()
@@ -84,7 +82,7 @@ class Interceptor:
             if self._down:
                 context.abort(grpc.StatusCode.UNAVAILABLE, "an outage")
             call: Any = self._channel.stream_stream(method, None, None)(
-                self._counted(method, requests), metadata=tuple(metadata)
+                _until_cancelled(requests), metadata=tuple(metadata)
             )
             self._open.add(call)
         if not context.add_callback(call.cancel):
@@ -100,8 +98,7 @@ class Interceptor:
             with self._lock:
                 self._open.discard(call)
 
-    def _counted(self, method: str, requests: Iterator[bytes]) -> Iterator[bytes]:
-        with contextlib.suppress(grpc.RpcError):
-            for request in requests:
-                self.messages[method.rpartition("/")[2]] += 1
-                yield request
+
+def _until_cancelled(requests: Iterator[bytes]) -> Iterator[bytes]:
+    with contextlib.suppress(grpc.RpcError):
+        yield from requests

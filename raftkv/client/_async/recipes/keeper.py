@@ -1,4 +1,4 @@
-"""The background task of a mirror, a registration or a schedule's worker."""
+"""The background task of a mirror or a registration."""
 
 import weakref
 from abc import ABC, abstractmethod
@@ -54,9 +54,8 @@ class AsyncKeeper(ABC):
             raise Closed(f"{self.name} has ended: {self.ended}") from self._failure
 
     def start(self, handle: object) -> None:
-        """Start the background task, which ends at the latest after `handle`, if any, is garbage collected."""
-        if handle is not None:
-            weakref.finalize(handle, self.stop, DROPPED).atexit = False
+        """Start the background task, which ends at the latest after `handle` is garbage collected."""
+        weakref.finalize(handle, self.stop, DROPPED).atexit = False
         self._running = True
         self._task.start(self._run)
 
@@ -67,9 +66,9 @@ class AsyncKeeper(ABC):
             self._stopped = reason
         self.changed.notify()
 
-    async def join(self, seconds: float = 2 * CHECK_SECONDS) -> bool:
-        """Return whether a stopped task ends within `seconds`. By default, do not wait out an unanswered request."""
-        return await self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(seconds).at)
+    async def join(self) -> None:
+        """Wait for the end of a stopped task, but not for a request to a member that does not respond."""
+        await self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(2 * CHECK_SECONDS).at)
 
     @abstractmethod
     async def _step(self) -> None:

@@ -14,7 +14,7 @@ const NOTES = {
 };
 
 /** Show a form. It closes when `submit` succeeds, and otherwise shows the error and its `details`. */
-export function openDialog(title, content, confirm, submit) {
+function openDialog(title, content, confirm, submit) {
   const problem = html("div.problem", { role: "alert" });
   const status = html("small", { role: "status" });
   const cancel = button("Cancel", leave);

@@ -6,7 +6,6 @@ import { doctorPage } from "./doctor.js";
 import { keysPage } from "./keys.js";
 import { leasesPage } from "./leases.js";
 import { overviewPage } from "./overview.js";
-import { queuesPage } from "./queues.js";
 import { spacePage } from "./space.js";
 import { topPage } from "./top.js";
 
@@ -18,6 +17,5 @@ export const consolePages = {
   space: { title: "Space", create: spacePage },
   changes: { title: "Changes", create: changesPage },
   leases: { title: "Leases and locks", create: leasesPage },
-  queues: { title: "Jobs", create: queuesPage },
   access: { title: "Users and roles", create: accessPage },
 };

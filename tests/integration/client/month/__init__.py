@@ -1,1 +1,1 @@
-"""A nightly job and a queue during a simulated month."""
+"""A nightly task with an election and a fence, during a simulated month."""

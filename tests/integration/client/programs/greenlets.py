@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from raftkv.client import Client, Job, Unavailable
+from raftkv.client import Client, Unavailable
 from tests.integration.client.programs import WAIT_SECONDS, eventually, raises
 from tests.integration.client.programs.forks import use
 
@@ -61,22 +61,3 @@ def waiting_for_a_member(endpoint: str, prefix: str, frozen: str, member: int) -
     for greenlet in greenlets:
         greenlet.join()
     use(stuck, prefix)
-
-
-def exits(endpoint: str, prefix: str) -> None:
-    """An exit completes no job, and gevent's handler of SIGTERM lets the current one finish."""
-    queue = Client(endpoint, timeout=WAIT_SECONDS).queue(prefix, max_attempts=1)
-
-    def work(job: Job[bytes]) -> None:
-        if job.value == b"exit":
-            sys.exit(0)
-        signal.raise_signal(signal.SIGTERM)
-        time.sleep(0.2)
-
-    for value in ("exit", "signal"):
-        queue.put(value)
-    sys.modules["gevent"].signal_handler(signal.SIGTERM, sys.exit)
-    with raises(SystemExit), queue.start(work, ttl=600):
-        time.sleep(WAIT_SECONDS)
-    (dead,) = queue.jobs()
-    assert (dead.value, "catch it, and return" in dead.error) == (b"exit", True)

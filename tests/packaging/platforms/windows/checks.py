@@ -303,10 +303,6 @@ def test_both_clients_work(raftkv: HostedMember) -> None:
     assert python(str(Path(__file__).parents[2] / "installation/use_client.py"), raftkv.endpoints).strip() == b"OK"
 
 
-def test_a_schedule_has_a_time_zone(raftkv: HostedMember) -> None:
-    raftkv.client().schedule("report", cron="0 3 * * *", timezone="Europe/Berlin")
-
-
 @pytest.mark.usefixtures("raftkv")
 def test_raftctl_reads_and_writes() -> None:
     raftctl("put", "key", stdin=BINARY)
