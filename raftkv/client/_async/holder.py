@@ -69,8 +69,7 @@ class AsyncHolder(Generic[V]):
         self._connections = session.connections
         self._scope = scope
         self._name = key_bytes(name)
-        marked = scope.hides_recipes and RECIPE_MARK not in self._name
-        self._key = self._name + (RECIPE_MARK if marked else b"/") + b"%x" % lease.id
+        self._key = self._name + (RECIPE_MARK if scope.hides_recipes else b"/") + b"%x" % lease.id
         self._released = False
         self._deleted = False
         self._seen = 0
