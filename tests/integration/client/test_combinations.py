@@ -4,8 +4,9 @@ import contextlib
 
 import pytest
 
-from raftkv.client import Conflict, DecodeError, Delete, Get, GetRange, Key, LockLost, Put, Txn, codecs
+from raftkv.client import Client, Conflict, DecodeError, Delete, Get, GetRange, Key, LockLost, Put, Txn, codecs
 from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import serve
 
 LONG = 600
 """A TTL in seconds that outlasts the test."""
@@ -175,3 +176,21 @@ def test_a_refused_write_leaves_no_lease_behind(keys, numbers):
 def test_a_prefix_is_not_read_as_one_key(keys):
     with pytest.raises(ValueError, match="write prefix='fruit/'"):
         keys.range("fruit/")
+
+
+def test_a_role_for_one_prefix_is_enough_for_locks_and_elections(tmp_path):
+    with serve("raftkv", tmp_path, flags=["--bcrypt-cost=4"]) as endpoint:
+        with Client(endpoint, timeout=CALL_SECONDS) as root:
+            for name in ("root", "app"):
+                root.auth.add_role(name)
+                root.auth.add_user(name, "secret")
+                root.auth.grant_role(name, name)
+            root.auth.grant_permission("app", "readwrite", prefix="app/")
+            root.auth.enable()
+        with Client(endpoint, user="app", password="secret", timeout=CALL_SECONDS) as client:
+            for keys, name in ((client, "app/a"), (client.namespace("app/", codec=codecs.TEXT), "b")):
+                with keys.lock(name, ttl=LONG), pytest.raises(TimeoutError):
+                    keys.election(name, ttl=LONG).campaign("second", timeout=0)
+                with keys.election(name, ttl=LONG).campaign("me") as term:
+                    term.proclaim("still me")
+            assert client.count("app/") == 0
