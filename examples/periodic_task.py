@@ -12,7 +12,7 @@ import itertools
 import sys
 import time
 
-from raftkv.client import Client, LeadershipLost, OutcomeUnknown, Put, Term, Unavailable
+from raftkv.client import Client, ClientError, Put, Term
 
 
 def lead(client: Client, term: Term[bytes], name: str) -> None:
@@ -35,6 +35,6 @@ if __name__ == "__main__":
         for term in client.election("reporter", ttl=5).terms(sys.argv[1]):
             try:
                 lead(client, term, sys.argv[1])
-            except (LeadershipLost, OutcomeUnknown, Unavailable) as error:
+            except ClientError as error:
                 # End the term instead of retrying, so that the fence also rejects a write that is still under way.
                 print(f"campaigning again: {error}", file=sys.stderr)

@@ -47,6 +47,9 @@ class Example:
         lines = self._output.read_text().split("\n")[:-1]
         return [line.removeprefix(first_word).strip() for line in lines if line.startswith(first_word)]
 
+    def errors(self) -> str:
+        return self._errors.read_text()
+
     def says(self, line: str) -> bool:
         return self.lines()[-1:] == [line]
 
@@ -115,6 +118,25 @@ def test_the_periodic_task_records_no_period_twice_although_its_copies_are_pause
         for copy in running:
             copy.interrupt()
         assert recorded_once(client, running)
+
+
+def test_the_periodic_task_outlasts_the_loss_of_the_quorum(tmp_path):
+    with cluster(tmp_path, 3) as running, contextlib.ExitStack() as stack:
+        leader, (survivor, other) = running.leader(), running.followers()
+        copy = Example(tmp_path / "copy", survivor.endpoint, "periodic_task", "a")
+        stack.enter_context(copy.process)
+        stack.callback(copy.process.kill)
+        # After the first periods, each task begins on time, so the members die between two writes.
+        until(lambda: len(copy.lines("recorded")) > 2, pause=0.01)
+        other.kill()
+        leader.kill()
+        until(copy.errors, "a write has failed")
+        before = len(copy.lines("recorded"))
+        other.start()
+        until(lambda: len(copy.lines("recorded")) > before, "the task goes on")
+        copy.interrupt()
+        with Client(survivor.endpoint, timeout=CALL_SECONDS) as client:
+            assert recorded_once(client, [copy])
 
 
 def test_the_config_cache_keeps_its_last_good_settings(tmp_path):
