@@ -15,6 +15,7 @@ from fastapi import FastAPI, HTTPException, Request
 
 from raftkv.client import AsyncClient, LeadershipLost, OutcomeUnknown, Unavailable, codecs
 from raftkv.embed import EmbeddedMember
+from raftkv.errors import NoLeader
 
 NAME = os.environ.get("NAME", "a")
 logging.basicConfig(level=logging.INFO)
@@ -27,7 +28,7 @@ async def issue_invoices(client: AsyncClient) -> None:
         async for term in terms:
             while not await term.wait_lost(1):
                 # The fence rejects the write if another worker has taken over in the meantime.
-                with contextlib.suppress(LeadershipLost, OutcomeUnknown, Unavailable):
+                with contextlib.suppress(LeadershipLost, NoLeader, OutcomeUnknown, Unavailable):
                     number = await counters.update("invoices", lambda last: last + 1, default=0, fence=term)
                     logging.info("invoice %d", number)
 
@@ -55,5 +56,5 @@ async def greet(request: Request) -> dict[str, object]:
 async def change(request: Request, name: str, value: str) -> None:
     try:
         await request.state.stored.put(name, value)
-    except (OutcomeUnknown, Unavailable) as error:
+    except (NoLeader, OutcomeUnknown, Unavailable) as error:
         raise HTTPException(503, str(error)) from error
