@@ -94,9 +94,6 @@ ignore_errors = True
 """The generated code depends on the types that mypy finds. It sees no library other than the pinned stubs of protobuf,
 so that users get the code that was tested, whatever else they have installed."""
 
-_NOT_PLAIN = re.compile(r"frozen=|init=|= field\(|ClassVar|InitVar|KW_ONLY|init__")
-"""Finds what makes the constructor of a dataclass more than an assignment of each field."""
-
 UNITS = 8
 """Number of translation units for all modules. Each parses 1 MB of declarations, but larger ones need more memory."""
 PRELUDE = """
@@ -190,28 +187,6 @@ def unsafe(source: str) -> list[int]:
     return lines
 
 
-def with_constructors(source: str) -> str:
-    """Return the source with an `__init__` in each plain dataclass, in place of the blank line after the class.
-
-    mypyc leaves the constructor that `dataclasses` generates to the interpreter, and each write calls about thirty.
-    Classes that are frozen, inherit, use `field` or have an initializer of their own stay as they are. A compiled class
-    with a constructor cannot be pickled or passed to `copy`, and no dataclass can inherit from it.
-    """
-    lines = source.split("\n")
-    for node in ast.parse(source).body:
-        if not isinstance(node, ast.ClassDef) or node.bases or node.end_lineno is None:
-            continue
-        decorators = " ".join(map(ast.unparse, node.decorator_list))
-        if not decorators.startswith("dataclass") or _NOT_PLAIN.search(ast.unparse(node)):
-            continue
-        fields = [part for part in node.body if isinstance(part, ast.AnnAssign)]
-        parameters = ", ".join(["self, *" if "kw_only=True" in decorators else "self", *map(ast.unparse, fields)])
-        stores = "; ".join("self.{0} = {0}".format(ast.unparse(field.target)) for field in fields)
-        assert not lines[node.end_lineno], f"no blank line follows {node.name}"
-        lines[node.end_lineno] = f"    def __init__({parameters}) -> None: {stores or 'pass'}"
-    return "\n".join(lines)
-
-
 def compile_modules(modules: Sequence[str], target: Path) -> None:
     """Add extension modules to `target`, with intermediate files in the current directory. Exit on errors."""
     from mypyc.build import mypycify
@@ -219,15 +194,10 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
     shutil.copytree(target / "raftkv", "raftkv")
     shutil.copytree(str(importlib.metadata.distribution("types-protobuf").locate_file("google-stubs")), "stubs/google")
     Path("mypy.ini").write_text(MYPY_SETTINGS)
-    names = " ".join(modules).split()
-    files = [f"raftkv/{name}.py" for name in names]
-    for name, file in zip(names, files, strict=True):
-        source = Path(file).read_text(encoding="utf-8")
-        if lines := unsafe(source):
+    files = [f"raftkv/{name}.py" for name in " ".join(modules).split()]
+    for file in files:
+        if lines := unsafe(Path(file).read_text(encoding="utf-8")):
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
-        # Skip the simulation's modules: it pickles its results, and has a dataclass with a subclass.
-        if name in " ".join(MODULES).split():
-            Path(file).write_text(with_constructors(source), encoding="utf-8")
     # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
     gc.disable()
     library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")

@@ -1,14 +1,11 @@
 """The list of compiled modules, the version of the compiler, and the compiled simulator."""
 
 import ast
-import inspect
 import json
 import os
 import re
 import subprocess
 import sys
-from dataclasses import astuple, dataclass
-from typing import Any
 
 import pytest
 
@@ -31,34 +28,6 @@ CONSUMERS = re.compile("all|any|bytes|deque|extend|(frozen)?set|join|list|max|mi
 )
 def test_code_that_mypyc_miscompiles_is_found(body: str, lines: list[int]) -> None:
     assert script.unsafe(f"async def run():\n{body}") == lines
-
-
-@pytest.mark.parametrize("options", ["slots=True", "kw_only=True"])
-def test_an_added_constructor_is_that_of_the_dataclass(options: str) -> None:
-    source = f'@dataclass({options})\nclass A:\n    x: int\n    """Text."""\n    y: bytes = b""\n\n\nLINE = 8\n'
-    changed = script.with_constructors(source)
-    assert "def __init__" in changed
-    assert changed.splitlines().index("LINE = 8") == 7, "tracebacks keep their line numbers"
-    made = []
-    for text in (source, changed):
-        names: dict[str, Any] = {"dataclass": dataclass}
-        exec(text, names)
-        made.append((inspect.signature(names["A"]), astuple(names["A"](x=1)), astuple(names["A"](x=1, y=b"y"))))
-    assert made[0] == made[1]
-
-
-@pytest.mark.parametrize(
-    "source",
-    [
-        "@dataclass(frozen=True)\nclass A:\n    x: int\n",
-        "@dataclass\nclass A(B):\n    x: int\n",
-        "@dataclass\nclass A:\n    x: list = field(default_factory=list)\n",
-        "@dataclass\nclass A:\n    x: int\n    def __post_init__(self): ...\n",
-        "class A:\n    x: int\n",
-    ],
-)
-def test_a_constructor_that_does_more_than_assign_is_left_alone(source: str) -> None:
-    assert script.with_constructors(source) == source
 
 
 def test_all_compiled_modules_exist_and_are_safe() -> None:
