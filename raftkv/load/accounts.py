@@ -8,7 +8,6 @@ closing the connection empties them, and the `evictor` decides when.
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import partial
-from typing import Final
 
 from raftkv.load.memory import Holder, MemoryBudget
 from raftkv.load.policy import (
@@ -30,10 +29,6 @@ class Trust(Enum):
     UNAUTHENTICATED = "unauthenticated"
     CLIENT = "client"
     MEMBER = "member"
-
-
-# In Python 3.11, looking up an enum's member is slow.
-_UNAUTHENTICATED: Final = Trust.UNAUTHENTICATED
 
 
 class Account(Holder):
@@ -156,7 +151,7 @@ class Account(Holder):
 
         The connections themselves are left out of the sum and its cap, because they have room of their own.
         """
-        if self.trust is not _UNAUTHENTICATED:
+        if self.trust is not Trust.UNAUTHENTICATED:
             return False
         memory = self.memory
         if self.total_bytes > memory.limits.one_unauthenticated_bytes * eighths // 8:
@@ -169,7 +164,7 @@ class Account(Holder):
         memory = self.memory
         self.total_bytes += change
         memory.count(change)
-        if self.trust is _UNAUTHENTICATED:
+        if self.trust is Trust.UNAUTHENTICATED:
             memory.unauthenticated_bytes += change
             too_large = self.total_bytes > memory.limits.one_unauthenticated_bytes
             if change > 0 and (too_large or memory.unauthenticated_bytes > memory.unauthenticated_cap()):
@@ -186,7 +181,7 @@ class Account(Holder):
 
     def _change_fixed(self, change: int) -> None:
         self.fixed_bytes += change
-        if self.trust is _UNAUTHENTICATED:
+        if self.trust is Trust.UNAUTHENTICATED:
             self.memory.unauthenticated_fixed_bytes += change
         self.count(change)
 

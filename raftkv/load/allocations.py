@@ -20,10 +20,6 @@ from raftkv.load.waiting import Outcome, Wait, WaitQueue, queue_of
 from raftkv.protocol.status import Code, StatusError
 
 _SMALL_CALL_BYTES: Final = STREAM_BYTES + SMALL_BYTES
-# In Python 3.11, looking up an enum's member is slow.
-_CLIENT: Final = Trust.CLIENT
-_PAGE: Final = Priority.PAGE
-_BULK: Final = Priority.BULK
 
 
 class Allocation:
@@ -102,16 +98,16 @@ class Allocation:
             await self.acquire(size, uncounted_bytes)
 
     def _priority_at(self, size: int) -> Priority:
-        limit = self.account.memory.limits.page_bytes if self._priority is _PAGE else _SMALL_CALL_BYTES
-        return self._priority if size <= limit else _BULK
+        limit = self.account.memory.limits.page_bytes if self._priority is Priority.PAGE else _SMALL_CALL_BYTES
+        return self._priority if size <= limit else Priority.BULK
 
     def _admit(self, size: int) -> bool:
         account, more = self.account, size - self.bytes
-        if account.trust is _CLIENT:
+        if account.trust is Trust.CLIENT:
             return self._is_within_cap(size) and self._find_room(size, in_turn=True)
         if account.trust is Trust.MEMBER:
             return True
-        is_bulk = self._priority_at(size) is _BULK
+        is_bulk = self._priority_at(size) is Priority.BULK
         return account.is_within_caps(more) and (not is_bulk or account.memory.has_room(more))
 
     def _is_within_cap(self, size: int) -> bool:
@@ -131,7 +127,7 @@ class Allocation:
         """
         account, memory, priority = self.account, self.account.memory, self._priority_at(size)
         more = size - self.bytes + (0 if self.loan is None else self.loan.bytes)
-        is_essential = priority is not _BULK
+        is_essential = priority is not Priority.BULK
         if not (in_turn and account.crowds_out(more)) and memory.has_room(more, essential=is_essential):
             if self.loan is not None:
                 memory.loans.resize(self.loan, 0)
@@ -165,7 +161,7 @@ class ResponseAllocation(Allocation):
     """
 
     def __init__(self, account: Account) -> None:
-        super().__init__(account, _PAGE)
+        super().__init__(account, Priority.PAGE)
         self._users = 1
         self._shared: ResponseAllocation | None = None
         self._waiting: tuple[WaitQueue, Wait] | None = None
@@ -240,14 +236,14 @@ class ResponseAllocation(Allocation):
         if size > memory.max_response_bytes and not required:
             raise self._too_large(size)
         priority = self._priority_at(size)
-        patient = required or priority is _PAGE
+        patient = required or priority is Priority.PAGE
         if self._attempt(size, patient):
             return True
         wait = Wait((account, "response"), partial(self._attempt, size, patient), partial(account.evict_for, more))
         wait.then, wait.patient = partial(self._wait_ended, then), patient
         if self.bytes:
             # Two reads that hold memory could wait for each other, so the second one is overdue at once.
-            wait.lane, wait.overdue, priority = self, bool(memory.growing), _BULK
+            wait.lane, wait.overdue, priority = self, bool(memory.growing), Priority.BULK
             if wait.overdue and not patient:
                 raise self._refusal()
             memory.growing.add(self)

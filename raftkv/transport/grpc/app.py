@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import Final
 
 from raftkv.load.allocations import Allocation, ResponseAllocation
 from raftkv.load.policy import STREAM_COST, Priority
@@ -19,10 +18,6 @@ from raftkv.transport.grpc.unary_call import CallSettings, UnaryCall
 from raftkv.transport.http.exchange import Disconnected, Work
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.requests import Request
-
-# In Python 3.11, looking up an enum's member is slow.
-_UNARY: Final = Kind.UNARY
-_SMALL: Final = Priority.SMALL
 
 
 class App:
@@ -104,25 +99,25 @@ class App:
             if self.on_unknown is not None:
                 self.on_unknown(Context(request, ResponseAllocation(request.connection.account)))
             return call.end(self._unknown_method(request.path))
-        if method.kind is not _UNARY:
+        if method.kind is not Kind.UNARY:
             return self._serve_stream(call, method)
         context = Context(request, ResponseAllocation(request.connection.account))
         self._count_start(method, context)
-        UnaryCall(call, method, context, self.allocation(request, _SMALL, False), self._settings).start()
+        UnaryCall(call, method, context, self.allocation(request, Priority.SMALL, False), self._settings).start()
         return None
 
     def _count_start(self, method: Method, context: Context) -> None:
         context.phases.arrived = self.clock()
         method.calls.started += 1
         if self._client_versions is not None:
-            self._client_versions.count(context.request.fields, method.kind is _UNARY)
+            self._client_versions.count(context.request.fields, method.kind is Kind.UNARY)
 
     async def _serve_stream(self, call: Call, method: Method) -> None:
         request = call.request
         counts = method.limited and not call.is_counted
         self.load.streams += counts
         # Calls with a single request, such as RangeStream, are small even if they are served as streams.
-        priority = _SMALL if method.kind is Kind.SERVER_STREAM else Priority.BULK
+        priority = Priority.SMALL if method.kind is Kind.SERVER_STREAM else Priority.BULK
         allocation = self.allocation(request, priority, method.limited)
         response_allocation = ResponseAllocation(allocation.account)
         responses = StreamResponses(self._settings.max_send_bytes, method.calls, response_allocation, call.sink)
