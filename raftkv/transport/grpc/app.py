@@ -87,7 +87,7 @@ class App:
         for cancel, (path, _) in tuple(self._streams.items()):
             self.load.group_for(path).run(partial(end, cancel))
 
-    def allocation(self, request: Request, priority: Priority, lasts: bool) -> Allocation:
+    def allocation(self, request: Request, priority: Priority, *, lasts: bool = False) -> Allocation:
         """Return an empty allocation for a request. It has `priority`, unless its path has another one."""
         return Allocation(request.connection.account, self._priorities.get(request.path, priority), lasts)
 
@@ -103,7 +103,7 @@ class App:
             return self._serve_stream(call, method)
         context = Context(request, ResponseAllocation(request.connection.account))
         self._count_start(method, context)
-        UnaryCall(call, method, context, self.allocation(request, Priority.SMALL, False), self._settings).start()
+        UnaryCall(call, method, context, self.allocation(request, Priority.SMALL), self._settings).start()
         return None
 
     def _count_start(self, method: Method, context: Context) -> None:
@@ -118,7 +118,7 @@ class App:
         self.load.streams += counts
         # Calls with a single request, such as RangeStream, are small even if they are served as streams.
         priority = Priority.SMALL if method.kind is Kind.SERVER_STREAM else Priority.BULK
-        allocation = self.allocation(request, priority, method.limited)
+        allocation = self.allocation(request, priority, lasts=method.limited)
         response_allocation = ResponseAllocation(allocation.account)
         responses = StreamResponses(self._settings.max_send_bytes, method.calls, response_allocation, call.sink)
         cancel_scope = TaskCancelScope()
@@ -156,7 +156,7 @@ class App:
     async def _run_handler(self, call: Call, method: Method, context: Context, cancel_scope: TaskCancelScope) -> None:
         if self._stopping:
             raise _stopping()
-        allocation = self.allocation(call.request, Priority.PAGE, method.limited)
+        allocation = self.allocation(call.request, Priority.PAGE, lasts=method.limited)
         requests = Requests(cancel_scope, method.calls, allocation, self.load.scheduler)
         call.start_requests(method.max_receive_bytes or self._settings.max_receive_bytes, requests)
         self._streams[cancel_scope] = call.request.path, context

@@ -53,7 +53,7 @@ class Multiplexer:
 
     async def _pass_on(self, exchange: Exchange) -> None:
         load, is_stream = self._grpc.load, not exchange.request_ended
-        allocation = self._grpc.allocation(exchange.request, Priority.SMALL, is_stream)
+        allocation = self._grpc.allocation(exchange.request, Priority.SMALL, lasts=is_stream)
         load.streams += is_stream
         try:
             await allocation.acquire(STREAM_BYTES)
