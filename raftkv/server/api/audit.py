@@ -110,7 +110,7 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
             await refuse(request, context)
         code, more = Code.INTERNAL, Fields()
         try:
-            response = await method.call_unary(request, context)
+            response: Response = await method.handler(request, context)
             code, more = Code.OK, response_fields(path, response)
             return response
         except BaseException as error:
@@ -125,7 +125,7 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
         write(context, recorded, stage="begin", revision=state.store.revision)
         code = Code.INTERNAL
         try:
-            responses = method.call_streaming(request, context)
+            responses = method.handler(request, context)
             try:
                 async for response in responses:
                     yield response

@@ -87,8 +87,9 @@ def with_call_checks(
         if fail_closed is not None and fail_closed.must_wait(context):
             return call_after(fail_closed.confirm, partial(unary, request, context))
         if auth.enabled and restricted:
-            return call_authorized(replica, rule, method.call_unary, request, context)
-        return method.call_unary(request, context)
+            return call_authorized(replica, rule, method.handler, request, context)
+        response: Awaitable[Response] = method.handler(request, context)
+        return response
 
     def stream(request: bytes | AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
         if drain is not None and (refusal := drain.refusal(path, request, context)):
@@ -103,10 +104,10 @@ def with_call_checks(
             return respond_after(partial(leadership.wait, indefinitely=False), partial(stream, request, context))
         if fail_closed is not None and fail_closed.must_wait(context):
             return respond_after(fail_closed.confirm, partial(stream, request, context))
+        start: Callable[[], AsyncIterator[bytes]] = partial(method.handler, request, context)
         if auth.enabled and restricted:
-            call = partial(method.call_streaming, request, context)
-            return respond_after(partial(authorize, replica, rule, context), call)
-        return method.call_streaming(request, context)
+            return respond_after(partial(authorize, replica, rule, context), start)
+        return start()
 
     if restricted if method.kind is Kind.BIDI else rule is Rule.EACH_REQUEST:
         raise RuntimeError(f"cannot enforce the rule {rule.name} for {path}, a {method.kind.value} method")

@@ -69,7 +69,7 @@ class FailClosed:
         """Return a streaming method that has no other checks with this one."""
 
         def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
-            start = partial(method.call_streaming, request, context)
+            start = partial(method.handler, request, context)
             return respond_after(self.confirm, start) if self.must_wait(context) else start()
 
         return Method(method.kind, stream, method.calls, method.max_receive_bytes, method.limited)

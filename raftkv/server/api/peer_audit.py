@@ -5,8 +5,9 @@ changes that it has recorded, so only the beginning of their streams gets a line
 disk must not stop the cluster.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
+from typing import Any
 
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code
@@ -14,7 +15,7 @@ from raftkv.raft import Propose
 from raftkv.server.api.audit import AUDIT_LOG_FAILING, record_call, record_writes, status_code
 from raftkv.server.api.audit_fields import Fields, message_fields
 from raftkv.server.api.audit_log import AuditLog
-from raftkv.transport.grpc import Context, Kind, Method, Requests, Response
+from raftkv.transport.grpc import Context, Method, Requests, Response
 from raftkv.transport.peer import paths
 from raftkv.transport.peer.authentication import claimed_sender
 
@@ -48,7 +49,7 @@ def _audited_call(path: str, method: Method, log: AuditLog) -> Method:
             raise AUDIT_LOG_FAILING
         code = Code.INTERNAL
         try:
-            response = await method.call_unary(request, context)
+            response: Response = await method.handler(request, context)
             code = Code(_CODES[path](response if isinstance(response, bytes) else b"".join(response)))
             return response
         except BaseException as error:
@@ -62,22 +63,14 @@ def _audited_call(path: str, method: Method, log: AuditLog) -> Method:
 
 
 def _audited_stream(path: str, method: Method, log: AuditLog) -> Method:
-    def begin(context: Context) -> None:
+    def stream(requests: Requests, context: Context) -> Any:
         call: Fields = {"method": path, "remote": context.peer, "member": f"{claimed_sender(context):x}"}
         # A member in repair polls for votes, which must not use up the lines of the other streams.
         if log.take_ration(path):
             log.add({**call, "stage": "begin"})
         context.observe_requests(partial(_record_forwarded, log, call))
+        return method.handler(requests, context)
 
-    def client_stream(requests: Requests, context: Context) -> Awaitable[Response]:
-        begin(context)
-        return method.call_client_stream(requests, context)
-
-    def bidi(requests: Requests, context: Context) -> AsyncIterator[bytes]:
-        begin(context)
-        return method.call_streaming(requests, context)
-
-    stream = client_stream if method.kind is Kind.CLIENT_STREAM else bidi
     return Method(method.kind, stream, method.calls, method.max_receive_bytes, method.limited)
 
 

@@ -85,7 +85,7 @@ class Receiver(NamedTuple):
             certificate_user=relayed.certificate_user, identity=relayed.identity
         )
         inner = Context(Request(connection, "POST", path, b"", headers), context.allocation, deadline=context.deadline)
-        response = await self.methods[path].call_unary(relayed.call.request, inner)
+        response = await self.methods[path].handler(relayed.call.request, inner)
         if path == RANGE:
             # Only the success of the read matters, and a value could be large.
             return b""

@@ -5,8 +5,9 @@ Only its own deadline ends the wait. docs/explanations/lifecycle.md has the tabl
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import Any
 
 from raftkv import errors
 from raftkv.protocol.overload import Overloaded
@@ -23,7 +24,7 @@ from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
 from raftkv.server.member.states import CurrentState, State
 from raftkv.system.log_limit import LogLimit
-from raftkv.transport.grpc import App, Context, Kind, Method, Requests, Response, respond_after
+from raftkv.transport.grpc import App, Context, Kind, Method, Requests, respond_after
 from raftkv.transport.http import ServerLoad
 
 NEVER_WAIT = (
@@ -103,20 +104,19 @@ class ClientGate:
         self._follow_state()
 
     def _method(self, path: str, kind: Kind) -> Method:
-        def unary(request: bytes, context: Context) -> Awaitable[Response]:
-            if self._serves_all or (before := self._check(path, request, context)) is None:
-                return self._served[path].call_unary(request, context)
-            return call_after(before, lambda: self._served[path].call_unary(request, context))
+        streams = kind is not Kind.UNARY
+        after = respond_after if streams else call_after
 
-        def stream(request: bytes | Requests, context: Context) -> AsyncIterator[bytes]:
-            context.observe_requests(self._observers[path].requested)
+        def handler(request: bytes | Requests, context: Context) -> Any:
+            if streams:
+                context.observe_requests(self._observers[path].requested)
             if self._serves_all or (before := self._check(path, request, context)) is None:
-                return self._served[path].call_streaming(request, context)
-            return respond_after(before, lambda: self._served[path].call_streaming(request, context))
+                return self._served[path].handler(request, context)
+            return after(before, lambda: self._served[path].handler(request, context))
 
         # The log names the handler of a call that fails because of a bug.
-        unary.__qualname__ = stream.__qualname__ = path
-        method = Method(kind, unary if kind is Kind.UNARY else stream)
+        handler.__qualname__ = path
+        method = Method(kind, handler)
         if self._config.metrics == "extensive":
             method.calls.measure_durations(DURATION_BOUNDS)
         return method

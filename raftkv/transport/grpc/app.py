@@ -162,7 +162,7 @@ class App:
         self._streams[cancel_scope] = call.request.path, context
         try:
             if method.kind is Kind.CLIENT_STREAM:
-                response = await method.call_client_stream(requests, context)
+                response = await method.handler(requests, context)
                 call.start_responses()
                 await context.responses.send(response)
             else:
@@ -172,7 +172,7 @@ class App:
                 call.start_responses()
                 # Start no handler for a client that has left while its call waited.
                 await context.responses.drain()
-                await forward(method.call_streaming(request, context), context.responses.send)
+                await forward(method.handler(request, context), context.responses.send)
         finally:
             del self._streams[cancel_scope]
             requests.close()

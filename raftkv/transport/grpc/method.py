@@ -4,7 +4,7 @@ import base64
 import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from enum import Enum
-from typing import cast
+from typing import Any
 
 from raftkv.load.allocations import ResponseAllocation
 from raftkv.protocol.caller import Caller
@@ -143,8 +143,6 @@ Unary = Callable[[bytes, Context], Awaitable[Response]]
 ServerStream = Callable[[bytes, Context], AsyncIterator[bytes]]
 ClientStream = Callable[[Requests, Context], Awaitable[Response]]
 Bidi = Callable[[Requests, Context], AsyncIterator[bytes]]
-Streaming = Callable[[bytes | AsyncIterator[bytes], Context], AsyncIterator[bytes]]
-"""A `ServerStream` or a `Bidi`, for code that only passes the request on."""
 Handler = Unary | ServerStream | ClientStream | Bidi
 
 
@@ -167,11 +165,9 @@ class Method:
             max_receive_bytes: the maximum size of a request message of a stream; 0: the limit of the application.
             limited: whether calls ask for their memory. Streams between members do not, and refuse non-members.
         """
-        self.kind, self.handler = kind, handler
-        # The handler with each of its possible types. Call the one for `kind`.
-        self.call_unary = cast(Unary, handler)
-        self.call_client_stream = cast(ClientStream, handler)
-        self.call_streaming = cast(Streaming, handler)
+        self.kind = kind
+        self.handler: Callable[[Any, Context], Any] = handler
+        """A `Unary`, `ServerStream`, `ClientStream` or `Bidi`, depending on `kind`."""
         self.calls = calls or MethodCounters()
         self.max_receive_bytes, self.limited = max_receive_bytes, limited
         self.on_end: Callable[[Context, UnaryResult, int], None] | None = None

@@ -125,7 +125,7 @@ class UnaryCall(CancelScope):
         calls.received += 1
         calls.received_bytes += len(message)
         try:
-            result = self._method.call_unary(message, self.context)
+            result = self._method.handler(message, self.context)
             if type(result) is Deferred:
                 self._create = result.create
                 future: asyncio.Future[Any] = result.future
