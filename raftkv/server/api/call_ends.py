@@ -63,6 +63,14 @@ def client_label(context: Context) -> bytes:
     return b"".join([name[:_MAX_NAME_BYTES].encode(errors="replace")[:_MAX_NAME_BYTES] + SEPARATOR for name in names])
 
 
+def observe_unknown(samples: Samples, context: Context) -> None:
+    """Count the call of an unknown method as a call and as a failure."""
+    now = samples.clock()
+    for sampler in (samples.calls, samples.failures):
+        if sampler.is_due(now, 1):
+            sampler.add(now, 1, client_label(context) + b"(unknown method)")
+
+
 class CallObserver:
     """Observes the calls of one method."""
 

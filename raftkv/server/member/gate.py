@@ -15,7 +15,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.call_checks import AUTHENTICATE, call_after
-from raftkv.server.api.call_ends import CallObserver
+from raftkv.server.api.call_ends import CallObserver, observe_unknown
 from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
 from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.local_calls import RELAY, STATUS, TOP
@@ -98,8 +98,7 @@ class ClientGate:
         for path, method in self.methods.items():
             calls = self._observers[path] = observer(path, method, self._samples, slow_seconds, self._last_fsync)
             method.on_end, method.on_sent = calls.ended, calls.sent
-        unknown = observer("unknown method", self.methods[STATUS], self._samples, slow_seconds, self._last_fsync)
-        self.app.on_unknown = lambda context: unknown.requested(context, None, Code.UNIMPLEMENTED)
+        self.app.on_unknown = partial(observe_unknown, self._samples)
         current.subscribe(self._follow_state)
         self._follow_state()
 
