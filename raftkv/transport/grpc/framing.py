@@ -16,7 +16,7 @@ M = TypeVar("M", bound=Message)
 
 _PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = 5
-"""Length of the prefix: the compressed flag and a four-byte size. With flag 0, all five bytes read as the size."""
+"""Size of the prefix, which holds the compressed flag and the size of the message."""
 COPIED_BYTES: Final = 4 << 10
 """Size up to which a shared body is copied for each call, because that is cheaper than sharing it."""
 _GZIP: Final = 31
@@ -62,7 +62,7 @@ def check_request_bytes(size: int, max_bytes: int) -> None:
 
 def frame_response(message: Response, size: int) -> bytes | ChunkedMessage:
     """Add the prefix to a response of `size` bytes. Above `CHUNK_BYTES`, return chunks, to avoid a large copy."""
-    prefix = size.to_bytes(PREFIX_BYTES, "big")  # Compiled, `_PREFIX.pack` is slower.
+    prefix = _PREFIX.pack(0, size)
     if PREFIX_BYTES + size <= CHUNK_BYTES:
         return prefix + message if isinstance(message, bytes) else b"".join([prefix, *message])
     if not isinstance(message, ChunkedMessage):
@@ -94,7 +94,7 @@ def single_message(body: bytes, max_bytes: int) -> bytes | None:
     This is the fast path for nearly all unary requests.
     """
     size = len(body) - PREFIX_BYTES
-    if 0 <= size <= max_bytes and body.startswith(size.to_bytes(PREFIX_BYTES, "big")):
+    if 0 <= size <= max_bytes and body.startswith(_PREFIX.pack(0, size)):
         return body[PREFIX_BYTES:]
     return None
 
