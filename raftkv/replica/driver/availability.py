@@ -93,18 +93,24 @@ class Availability:
         if self.outage is Outage.DAMAGED:
             return
         node = self._node
+        # Both checks count ticks, so both must run at every tick.
         cut_off, left_behind = self._is_cut_off(), self._is_left_behind()
         self._term = node.term
-        outage = Outage.CUT_OFF if cut_off else Outage.STALLED if left_behind else None
-        # Drain clients without a grace period if the disk lacks space: the member applies nothing until some is freed.
-        if outage is None and self._disk.shortage:
-            outage = Outage.NO_ROOM
         self._leader_commits.append(node.leader_commit)
-        if outage is None and node.log.last_index < self._leader_commits[0]:
-            # Entries take so long to arrive that every read and write here times out.
+        outage: Outage | None = None
+        if cut_off:
+            outage = Outage.CUT_OFF
+        elif left_behind:
+            outage = Outage.STALLED
+        elif self._disk.shortage:
+            # There is no grace period, because the member applies no entry until space is freed.
+            outage = Outage.NO_ROOM
+        elif node.log.last_index < self._leader_commits[0]:
+            # The log lacks an entry that was committed a request timeout ago, so reads and writes here time out.
             outage = Outage.BEHIND
+        # A stalled disk makes the member unready at once, before it is left behind.
         problem = outage or (Outage.STALLED if self._disk.problem else None)
-        # Keep the clients if the other voters cannot form a quorum alone, because they could not serve them either.
+        # If the quorum needs this member, no other member can serve its clients either, so draining would not help.
         if outage is not None and not node.conf_state.has_quorum({*node.conf_state.voters} - {node.id}):
             outage = None
         self._set(outage, problem)

@@ -16,9 +16,9 @@ HELD_BYTES = 512 << 20
 class LogRetention:
     """Decides when the log is compacted and how much of it stays.
 
-    Entries that the store holds durably can be dropped. This happens in large steps, because each one is expensive, and
-    some entries always stay: sending them to a follower that was briefly unreachable is cheaper than sending the whole
-    store.
+    An entry can be dropped once the store has applied it and is durable. Compacting the log is expensive, so each
+    compaction drops many entries. The newest entries stay, so that a follower that was briefly unreachable can catch up
+    from the log, and needs no snapshot.
     """
 
     def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, memory: Holding) -> None:
@@ -28,7 +28,7 @@ class LogRetention:
             node: the Raft node, which is only read.
             snapshot_count: the number of new entries after which the log is compacted.
             catch_up_entries: the number of entries that stay.
-            memory: counts the log. Its allowance lowers the four sizes of the log.
+            memory: counts the log. A small allowance lowers this module's limits in bytes.
         """
         self._memory = memory
         self._node = node
@@ -55,9 +55,11 @@ class LogRetention:
     def point(self, durable_index: int, *, disk_full: bool, sending: bool) -> SnapshotMetadata | None:
         """Return the point to compact to, given that the store is durable up to `durable_index`; None: not yet.
 
-        The log is compacted when it holds `snapshot_count` entries more than the `catch_up_entries` that always stay.
-        On a full disk, at most these stay. Otherwise the log is kept up to `HELD_BYTES` while a follower is being sent
-        a snapshot.
+        A compaction is due when the log holds `catch_up_entries` + `snapshot_count` entries, or has grown by
+        `LOG_BYTES`. It keeps at most `catch_up_entries` of the entries up to `durable_index`.
+
+        While this member is `sending` a snapshot, the compaction waits until the log has grown by `HELD_BYTES`, because
+        the follower needs the entries after the snapshot. On a full disk, a compaction is always due and never waits.
         """
         node = self._node
         self._allowance = self._memory.allowance()

@@ -176,7 +176,10 @@ class ReadableLog:
         )
 
     def _items(self) -> Iterator[SegmentHeader | LogRecord | None]:
-        """Yield the headers, the records of complete groups, and None wherever something is missing."""
+        """Yield the header of each segment, followed by the records of the segment's complete groups.
+
+        None marks a gap in the log: a damaged group, or a segment that is missing, damaged or unreadable.
+        """
         chain: int | None = None
         for name in self._disk.list(self._directory):
             if not name.endswith(".wal"):
@@ -187,16 +190,20 @@ class ReadableLog:
                     reader = Reader(file)
                     header, offset = fmt.decode_header(path, reader)
                     last_sequence, _ = self._end
+                    # A segment continues the previous one if it has the next number and the expected chain value.
                     if chain is not None and (header.sequence, header.chain) != (last_sequence + 1, chain):
                         yield None
                     yield header
                     chain, self._end = header.chain, (header.sequence, offset)
                     for group, end, after in _groups(reader, offset, header):
                         chain, self._end = after, (header.sequence, end)
-                        yield from [None] if group is None else group
+                        if group is None:
+                            yield None
+                        else:
+                            yield from group
             except CorruptLog:
-                # Skip a segment whose header is damaged. Without the salt in the header, a real marker looks the same
-                # as a copy of one inside a value.
+                # The header is damaged, so skip the whole segment. A stored value may contain bytes that look like a
+                # marker, and only the salt in the header tells those bytes from a real marker.
                 yield None
             except OSError as error:
                 if error.errno != errno.EIO:
