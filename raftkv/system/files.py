@@ -21,6 +21,9 @@ if sys.platform == "win32":
 else:
     import fcntl
 
+INODE_BYTES = 2 << 20
+"""Free space that one free inode counts as, in the checks and metrics of a member."""
+
 _F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
 _FSTORE = struct.Struct("=Iiqqq")
 """`fstore_t` of macOS: flags, position mode, offset, length and bytes allocated (fcntl(2))."""

@@ -13,8 +13,8 @@ from functools import partial
 
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.protocols import Volume
-from raftkv.store.engine.history import DELETED_KEYS_BYTES
 from raftkv.store.mvcc import Store
+from raftkv.system.files import INODE_BYTES
 from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
@@ -29,8 +29,6 @@ CLEAR_MARGIN = 1.5
 changes by that much whenever a segment is created or deleted."""
 LEAVING_HEADROOM = HEADROOM + CLEAR_MARGIN
 """`HEADROOM` before a member leaves for a repair. The store must still fit if the log takes another segment first."""
-INODE_BYTES = DELETED_KEYS_BYTES
-"""Space that one free inode stands for: the size of the files that a large deletion writes."""
 RELIEF_SECONDS = 1.0
 """Interval at which a member that is low on space looks for quarantined files."""
 ALARM_DELAY_SECONDS = 2.0

@@ -15,13 +15,14 @@ from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.compression import LOADED_SHARE, Compressor
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, QUOTA_RECORD_BYTES, RECORD_BYTES, Segment, inverted
+from raftkv.system.files import INODE_BYTES
 
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
 """Size at which a new segment is sealed, as it is at `SEGMENT_RECORDS` records. Normally a flush seals it earlier."""
-DELETED_KEYS_BYTES: Final = 2 << 20
+DELETED_KEYS_BYTES: Final = INODE_BYTES
 """Size of deleted keys at which a segment is sealed. One entry can delete all keys, and writing or loading a segment
-copies its keys several times."""
+copies its keys several times. Smaller segments would use more inodes than the checks of free space expect."""
 BATCH_BYTES: Final = 1 << 20
 """Size of values after which a step of reading ends."""
 READ_COST: Final = 4

@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator
 
 from raftkv.client import Status
+from raftkv.system.files import INODE_BYTES
 from raftkv.tools.doctor.availability import has_quorum
 from raftkv.tools.doctor.facts import NEEDS_ROOT, Facts, MemberFacts, Observation
 from raftkv.tools.doctor.remedies import Remedy, advise
@@ -26,8 +27,6 @@ _RESOURCES = {
     "quota": ("has reached the quota of its file system", Remedy.RAISE_DISK_QUOTA, "df -h DATA_DIR"),
 }
 """For each resource that a disk can lack: the problem, the remedy, and a command that shows the file system."""
-INODE_BYTES = 2 << 20
-"""Space that a member's metrics count for an inode."""
 
 
 def quota_bytes(seen: Observation) -> int | None:
