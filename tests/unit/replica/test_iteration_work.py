@@ -29,7 +29,7 @@ from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.store.auth import Caller
 from raftkv.store.engine import Backend
-from raftkv.store.mvcc import Store
+from raftkv.store.mvcc import Store, index
 from raftkv.transport.grpc import Context
 from tests.support.builders.store_steps import apply_delete, apply_put
 from tests.support.line_counts import counting_lines
@@ -47,11 +47,16 @@ PREFIX = {"key": b"k/", "range_end": b"k0"}
 
 @pytest.fixture(autouse=True)
 def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shrink the batches with the budgets. Counting lines is slow, and a lower limit needs fewer keys to exceed it."""
+    """Shrink the batches with the budgets. Counting lines is slow, and a lower limit needs fewer keys to exceed it.
+
+    Encoding a key without its value takes about 65 lines, and a batch of them must stay well below the limit. The pages
+    of the index shrink too, because each count scans up to two of them.
+    """
+    monkeypatch.setattr(index, "PAGE_KEYS", index.PAGE_KEYS // 8)
     for name, module in list(sys.modules.items()):
         if name.startswith("raftkv.") and "BATCH_ITEMS" in vars(module):
-            monkeypatch.setattr(module, "BATCH_ITEMS", BATCH_ITEMS // 4)
-    monkeypatch.setattr(Ranking.take, "__defaults__", (BATCH_ITEMS // 4,))
+            monkeypatch.setattr(module, "BATCH_ITEMS", BATCH_ITEMS // 8)
+    monkeypatch.setattr(Ranking.take, "__defaults__", (BATCH_ITEMS // 8,))
 
 
 class FilledServices:
