@@ -138,6 +138,10 @@ class Command(click.Command):
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         return [*super().get_params(ctx), *GLOBAL_OPTIONS]
 
+    def get_short_help_str(self, limit: int = 0) -> str:
+        """Return the whole first sentence of the help. click would cut it to `limit`, although its lists wrap lines."""
+        return super().get_short_help_str(sys.maxsize)
+
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
             # During completion, the last flag may still lack its value.

@@ -64,6 +64,18 @@ PLACES = {
 }
 """The commands that are imported on first use, by name."""
 
+TASKS = {
+    "Read and write keys": ("get", "put", "del", "ls", "watch", "history", "txn"),
+    "Coordinate clients": ("lease", "lock", "elect"),
+    "Inspect the cluster": ("doctor", "endpoint", "top", "du", "check", "console"),
+    "Manage the cluster": ("member", "move-leader", "cluster", "downgrade"),
+    "Maintain the store": ("compaction", "defrag", "alarm", "hashkv"),
+    "Back up, restore and copy": ("snapshot", "backup", "revert", "export", "import", "make-mirror"),
+    "Control access": ("auth", "user", "role"),
+    "Set up raftctl and get help": ("help", "options", "completion", "version"),
+}
+"""The sections of `raftctl --help`, with the names of their commands."""
+
 
 class Commands(CommandGroup):
     """All commands. Each is imported on first use, because importing all of them would slow down each one."""
@@ -89,10 +101,13 @@ class Commands(CommandGroup):
         return found
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands without importing them."""
-        listed = click.Group(commands={name: click.Command(name, help=place.summary) for name, place in PLACES.items()})
-        listed.commands.update(self.commands)
-        listed.format_commands(ctx, formatter)
+        """List the commands by task, without importing them."""
+        summaries = {name: place.summary for name, place in PLACES.items()}
+        summaries |= {name: command.get_short_help_str() for name, command in self.commands.items()}
+        width = max(map(len, summaries))
+        for task, names in TASKS.items():
+            with formatter.section(task):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
 
 raftctl = Commands(

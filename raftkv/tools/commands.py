@@ -50,7 +50,8 @@ def wal() -> None:
     """Print the log of a stopped member, or end its recovery."""
 
 
-@wal.command("dump")
+# Without `short_help`, click cuts a description short in a narrow terminal.
+@wal.command("dump", short_help="Print the log, a line per record.")
 @click.argument("directory", metavar="DIR")
 def dump_log(directory: str) -> None:
     """Print the log, a line per record.
@@ -66,7 +67,7 @@ def dump_log(directory: str) -> None:
         raise click.ClickException(problem)
 
 
-@wal.command("accept-loss")
+@wal.command("accept-loss", short_help="Let a recovering member vote normally.")
 @click.argument("directory", metavar="DIR")
 def accept_loss(directory: str) -> None:
     """Let a recovering member vote normally.

@@ -17,10 +17,11 @@ import grpc
 import pytest
 
 from raftctl.flags import GLOBAL_OPTIONS
-from raftctl.main import PLACES
+from raftctl.main import PLACES, TASKS
 from raftctl.main import raftctl as command_line
 from raftkv import ETCD_API_VERSION, __version__
 from raftkv.client import Client
+from raftkv.tools.commands import wal
 from tests.support.certificates import Authority
 from tests.support.faults.faulty import answer, blackhole, close, faulty, refusing, silence
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
@@ -102,10 +103,25 @@ def test_the_list_of_commands_matches_their_help() -> None:
         command = getattr(importlib.import_module(f"raftctl.{place.module}"), place.name)
         assert command.name == name
         assert not command.hidden
-        for limit in (40, 60, 80, 200):
-            assert click.Command(name, help=place.summary).get_short_help_str(limit) == command.get_short_help_str(
-                limit
-            )
+        assert place.summary == command.get_short_help_str()
+
+
+def test_the_help_lists_each_command_under_one_task() -> None:
+    text = run("--help", **TERMINAL).stdout.decode()
+    sections = {task: text.split(f"\n{task}:\n")[1].partition("\n\n")[0] for task in TASKS}
+    listed = [name for section in sections.values() for name in re.findall(r"^  (\S+)", section, re.MULTILINE)]
+    assert sorted(listed) == command_line.list_commands(click.Context(command_line))
+
+
+@pytest.mark.parametrize("columns", [30, 50, 80, 200])
+def test_no_list_of_commands_cuts_a_description_short(columns: int) -> None:
+    for group in (wal, *(one for one in COMMANDS.values() if isinstance(one, click.Group))):
+        context = click.Context(group, terminal_width=columns)
+        # Lines may also break at a hyphen, so all white space is ignored.
+        shown = "".join(group.get_help(context).split())
+        for name in group.list_commands(context):
+            sentence = re.split(r"(?<=\.)\s", group.get_command(context, name).help)[0]
+            assert name + "".join(sentence.split()) in shown
 
 
 def test_version() -> None:
@@ -117,7 +133,7 @@ def test_a_command_without_arguments_shows_its_help() -> None:
     for arguments in ((), ("member",), ("endpoint",)):
         result = run_from_scratch(*arguments)
         assert (result.status, result.stderr) == (0, "")
-        assert b"Commands:" in result.stdout
+        assert result.stdout == run(*arguments, "--help").stdout
 
 
 def test_a_command_can_be_abbreviated_if_it_is_unique() -> None:
