@@ -1,6 +1,7 @@
 """put, get, del, compaction."""
 
 import contextlib
+import math
 import sys
 import time
 from collections.abc import Callable
@@ -10,15 +11,18 @@ from typing import Any, BinaryIO
 import click
 
 from raftctl import golang
-from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, Failure
-from raftctl.flags import INT, Command, force, from_file, match, switch
+from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, Failure, warn
+from raftctl.flags import INT, Command, GoType, force, from_file, match, switch
 from raftctl.golang import raw
-from raftctl.printers import Printer
+from raftctl.printers import Printer, write_line
 from raftctl.progress import waiting
 from raftctl.ranges import Range, Spool, read
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
-from raftkv.client.rpcs import COMPACT, DELETE_RANGE, PUT
+from raftkv.client._sync.connections import Connections
+from raftkv.client.errors import ClientError, OutcomeUnknown
+from raftkv.client.rpcs import COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.prefix import prefix_end
 
 ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
@@ -86,8 +90,41 @@ def put_request(
     )
 
 
+def _parse_ttl(text: str) -> int:
+    """Return a duration in whole seconds, rounded up. A number without a unit is in seconds, as for `lock --ttl`."""
+    if not (seconds := math.ceil(parse_duration(f"{text}s" if text.isdecimal() else text))):
+        raise ValueError(f"{text} leaves the key no time: give a positive duration, such as 30s")
+    return seconds
+
+
+def _put_with_lease(connections: Connections, request: rpc_pb2.PutRequest, ttl: int) -> rpc_pb2.PutResponse:
+    """Put a key with a new lease of `ttl` seconds, and print the lease. Revoke it only if the key was not written."""
+    try:
+        lease = connections.call(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=ttl))
+    except OutcomeUnknown as error:
+        raise Failure(f"could not grant a lease, so the key was not written: {error}") from error
+    request.lease, revoked = lease.ID, None
+    try:
+        response = connections.call(PUT, request)
+    except BaseException as error:
+        # After a lost response or Ctrl-C, the put may still take effect, and a revocation would delete the key.
+        if isinstance(error, ClientError) and not isinstance(error, OutcomeUnknown):
+            with contextlib.suppress(ClientError):
+                # etcd may write the key and still report that its quota is exceeded.
+                found = connections.call(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease.ID, keys=True))
+                if not found.keys:
+                    revoked = connections.call(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease.ID))
+        if revoked is None:
+            warn(f"lease {lease.ID:016x} was not revoked: it ends {lease.TTL} s after its grant, with any key it holds")
+        raise
+    if session().form == "simple":
+        write_line(f"lease {lease.ID:016x} granted with TTL({lease.TTL}s)")
+    return response
+
+
 @click.command("put", cls=Command, arguments="[KEY] [VALUE]")
 @click.option("--lease", default="0", show_default=True, metavar="ID", help="Attach this lease (hexadecimal ID).")
+@click.option("--ttl", type=GoType("duration", _parse_ttl), default=0, help="Attach a new lease with this lifetime.")
 @switch("--prev-kv", help="Print the previous key-value pair.")
 @switch("--ignore-value", help="Keep the current value.")
 @switch("--ignore-lease", help="Keep the current lease.")
@@ -97,7 +134,7 @@ def put_request(
 )  # fmt: skip
 @switch("--dry-run", help="With --filename, print the diff, and change nothing.")
 @force
-def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: str, **switches: Any) -> None:
+def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: str, ttl: int, **switches: Any) -> None:
     """Write a key.
 
     Without VALUE, the value is read from standard input. Put -- before a VALUE that begins with a dash.
@@ -107,10 +144,11 @@ def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: s
       raftctl put /registry/hello world
       raftctl put /registry/config < config.json
       raftctl put level -- -3
+      raftctl put /workers/a 10.0.0.1 --ttl 30s
       raftctl put -f pod.yaml --dry-run
     """
     if file is not None:
-        if len(words) > 1 or lease != "0" or any(switches.values()):
+        if len(words) > 1 or lease != "0" or ttl or any(switches.values()):
             raise Failure("--filename cannot be used with VALUE or other flags of put", BAD_ARGUMENTS)
         # Imported here because YAML and the types of Kubernetes would slow down every put and get.
         from raftctl.edit import write_back
@@ -119,10 +157,12 @@ def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: s
         return
     if dry_run or force:
         raise Failure(f"{'--dry-run' if dry_run else '--force'} needs --filename", BAD_ARGUMENTS)
+    if ttl and (lease != "0" or switches["ignore_lease"]):
+        raise Failure("--ttl grants a new lease, so it cannot be used with --lease or --ignore-lease", BAD_ARGUMENTS)
     request = put_request(sys.stdin.buffer.read, *words, lease=lease, **switches)
     printer = session().printer()
     with session().connections() as connections:
-        printer.keys(connections.call(PUT, request))
+        printer.keys(_put_with_lease(connections, request, ttl) if ttl else connections.call(PUT, request))
 
 
 def range_request(

@@ -20,7 +20,7 @@ lease = CommandGroup(
     "lease",
     help="""Grant, renew, revoke and list leases.
 
-    A key put with --lease is deleted when its lease expires or is revoked.
+    A key put with --lease is deleted when its lease expires or is revoked. `put --ttl` grants the lease itself.
 
     \b
     Examples:

@@ -141,7 +141,7 @@ def split_words(line: str) -> list[str]:
 
 _REQUESTS: dict[str, tuple[Line, Callable[..., rpc_pb2.RequestOp]]] = {
     "put": (
-        Line(kv.put, without=("file", "dry_run", "force")),
+        Line(kv.put, without=("file", "dry_run", "force", "ttl")),
         lambda *words, **flags: rpc_pb2.RequestOp(request_put=kv.put_request(bytes, *words, **flags)),
     ),
     "get": (

@@ -160,6 +160,7 @@ def test_commands_and_flags_are_completed() -> None:
     assert complete("raftctl end", 1) == ["plain,endpoint"]
     assert complete("raftctl endpoint st", 2) == ["plain,status"]
     assert complete("raftctl get --pre", 2) == ["plain,--prefix"]
+    assert complete("raftctl put --tt", 2) == ["plain,--ttl"]
 
 
 def test_a_flag_takes_precedence_over_its_variables(live: str) -> None:

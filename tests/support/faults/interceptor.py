@@ -18,7 +18,11 @@ Send = Callable[[], object]
 class Interceptor:
     """Forwards all calls to one server. On the wire, every call is a stream in both directions."""
 
-    def __init__(self, target: str) -> None:
+    def __init__(self, target: str, trapped: str = rpcs.TXN.path) -> None:
+        """`trapped` is the path of the method whose calls `intercept` and `before` take for transactions."""
+        self._trapped = trapped
+        self.error = (grpc.StatusCode.UNAVAILABLE, "the connection broke")
+        """The status that ends an intercepted call."""
         self.calls: Counter[str] = Counter()
         """Number of calls, by the name of the method."""
         self.response_bytes = 0
@@ -69,14 +73,14 @@ class Interceptor:
 
     def _forward(self, method: str, requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
         self.calls[method.rpartition("/")[2]] += 1
-        if method == rpcs.TXN.path and self._traps and not self._down:
+        if method == self._trapped and self._traps and not self._down:
             request = next(requests)
             requests = iter([request])
             if self._traps[0][0] in request:
                 _, action, breaks = self._traps.pop(0)
                 action(lambda: self._channel.unary_unary(method, None, None)(request))
                 if breaks:
-                    context.abort(grpc.StatusCode.UNAVAILABLE, "the connection broke")
+                    context.abort(*self.error)
         metadata = [pair for pair in context.invocation_metadata() if pair[0] in ("token", "hasleader")]
         with self._lock:
             if self._down:
