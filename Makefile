@@ -93,6 +93,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python -m scripts.overload_table --check
 	@$(BIN)/python -m scripts.api_reference --check
 	@$(BIN)/python -m scripts.simulation --check
+	@$(BIN)/python -m scripts.indexes --check
 	@$(BIN)/python -m tests.simulation.mutants > /dev/null
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
@@ -108,6 +109,7 @@ generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous clie
 	@$(BIN)/python -m scripts.overload_table
 	@$(BIN)/python -m scripts.api_reference
 	@$(BIN)/python -m scripts.simulation
+	@$(BIN)/python -m scripts.indexes
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \
 	else echo "Kubernetes' types are not regenerated: Go is not installed"; fi
 

@@ -34,6 +34,7 @@ def main() -> int:
     nodes = [node for module in shipped for node in _statements(module)]
     problems = [*missing_paths(texts), *missing_tests(texts), *missing_code(texts, nodes), *wrong_dependencies(nodes)]
     problems += untested_promises(texts["SECURITY.md"])
+    problems += empty_parts(texts)
     for problem in dict.fromkeys(problems):
         print(problem, file=sys.stderr)
     return 1 if problems else 0
@@ -66,6 +67,18 @@ def missing_tests(texts: dict[str, str]) -> Iterator[str]:
                 for test in re.findall(r"\w+", tests):
                     if f"def {test}(" not in texts.get(file, ""):
                         yield f"{name}: {file} has no {test}"
+
+
+def empty_parts(texts: dict[str, str]) -> Iterator[str]:
+    """Report what a reader of a clone finds empty in docs/: pages, sections, placeholders and directives of Sphinx."""
+    for name, text in texts.items():
+        if re.fullmatch(r"docs/.*\.md", name):
+            prose = re.sub(r"(?ms)^```(?!\{).*?^```$", "code", text)
+            # A section may begin with a subsection, but not with a heading of its own level or above.
+            heading = r"^(#+) .*\n(?=(?:\s|<!--.*-->)*(?:\Z|(?!\1#)#+ ))"
+            placeholder = r"^<!--(?! end ).*-->(?=\s*(?:\Z|<!--))"
+            for found in re.finditer(rf"{heading}|{placeholder}|^```\{{.*|\A\s*\Z", prose + "\n", re.MULTILINE):
+                yield f"{name}: nothing to read at {found[0].strip()!r}: write the text, or generate it into the page"
 
 
 def untested_promises(page: str) -> Iterator[str]:

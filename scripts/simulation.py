@@ -26,7 +26,7 @@ draw no backup, memory limit, watch backlog, short watch queue, eager progress n
 Their clients use neither JSON, nor RangeStream, nor the rules of etcd's Go client, so a search should also cover later
 seeds (`--first {first}`).
 `raftkv sim --faults crash,partition` selects types instead.
-[`raftkv sim --help`](commands.md) says what each type does.
+`raftkv sim --help` says what each type does.
 
 | chance | fault types |
 |---|---|

@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv import __version__
-from scripts.site import markup, reference
+from scripts.site import markup
 
 ROOT = Path(__file__).parents[2]
 
@@ -29,17 +29,16 @@ html_show_copyright = False
 
 def setup(app: Any) -> None:
     """Register the hooks."""
-    app.connect("source-read", _complete_page)
+    app.connect("source-read", _add_navigation)
     app.connect("doctree-read", _link_directories)
     app.connect("build-finished", _write_entry_page)
 
 
-def _complete_page(app: Any, name: str, source: list[str]) -> None:
-    source[0] = reference.filled(source[0])
+def _add_navigation(app: Any, name: str, source: list[str]) -> None:
     if name == root_doc:
         source[0] += markup.navigation(source[0], app.env.found_docs)
     elif name == "docs/decisions/README":
-        source[0] += "\n```{toctree}\n:glob:\n:maxdepth: 1\n\n0*\n```\n"
+        source[0] += "\n```{toctree}\n:glob:\n:hidden:\n\n0*\n```\n"
 
 
 def _link_directories(app: Any, document: Any) -> None:
