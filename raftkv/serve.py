@@ -267,7 +267,7 @@ def _stop_event(member: MemberServer) -> Iterator["asyncio.Future[None]"]:
         if asked.done():
             logs.flush(0.2)
             os._exit(1)
-        logger.info("%s: transferring leadership and finishing calls; send it again to stop immediately", name)
+        logger.info("%s: stopping gracefully; another signal stops the member immediately", name)
         asked.set_result(None)
 
     async def stop_when_dispensable() -> None:

@@ -92,7 +92,10 @@ class Leadership:
         if leader:
             self.changes += 1
             self._leaderless_ticks = 0
-            logger.info("member %x follows leader %x in term %d", self._node.id, leader, self._node.term)
+            if leader == self._node.id:
+                logger.info("member %x became the leader in term %d", leader, self._node.term)
+            else:
+                logger.info("member %x follows leader %x in term %d", self._node.id, leader, self._node.term)
             self._wake_waiters()
         else:
             self._lost_at = self._loop.time()

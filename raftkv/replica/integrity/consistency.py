@@ -178,7 +178,7 @@ class ConsistencyChecker:
                 found = await self.compare(await self._hashes.check())
                 heard = len(found.digests.keys() & found.voters)
                 if found.majority() is not None:
-                    text = "compared with %d of %d voters at index %d"
+                    text = "the store's hash was compared with %d of %d voters at index %d, and a majority agrees"
                     logger.log(log_level, text, heard, len(found.voters), found.applied_index)
                     return
                 if found.undecided and (heard == len(found.voters) or attempt >= ATTEMPTS_BEFORE_ALARM):

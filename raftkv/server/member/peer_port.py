@@ -173,7 +173,7 @@ class PeerPort:
             self._note_urls(context)
             if claimed_sender(context):
                 check_cluster_version(context, self._refusals)
-            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no usable data")
+            raise StatusError(Code.UNAVAILABLE, "raftkv: the member is starting, or has no usable data")
 
         own = {DESCRIBE: Method.unary(answer), MESSAGES: Method.client_stream(refuse, limited=False)}
         await self._serve({**absent_methods(), **own, **(methods or {})}, describe().identity.cluster_id, tuple)

@@ -186,6 +186,7 @@ def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, 
         status = copy.status()
         assert (status.raft_term, status.leader_id) == (term, 0)
         assert "follows leader" not in copy.log()
+        assert "became the leader" not in copy.log()
         with other.client() as client:
             listed = {url for member in client.admin.members() for url in member.peer_urls}
         assert listed == {member.peer_url for member in three.members}

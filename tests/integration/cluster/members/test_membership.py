@@ -91,9 +91,10 @@ def remove_leader_after_transfer(running: Cluster) -> Process:
     running.members.remove(leader)
     [successor] = re.findall(r"transferring leadership to member (\w+)", leader.log())
     # There was only one election: the successor leads in the next term.
-    led = re.findall(rf"follows leader {leader.member_id:x} in term (\d+)", leader.log())
+    led = re.findall(r"became the leader in term (\d+)", leader.log())
     (next_leader,) = (member for member in running.members if f"{member.member_id:x}" == successor)
-    wait_log(next_leader, f"member {successor} follows leader {successor} in term {int(led[-1]) + 1}")
+    wait_log(next_leader, f"member {successor} became the leader in term {int(led[-1]) + 1}")
+    assert f"follows leader {successor}" not in next_leader.log()
     return leader
 
 

@@ -39,7 +39,7 @@ def test_an_intermediate_ca_is_trusted_without_its_root_and_its_siblings_are_not
     pair, foreign = ours.issue("member", ["127.0.0.1", "*.etcd"]), sibling.issue("foreign")
     foreign[0].write_bytes(foreign[0].read_bytes() + sibling.file.read_bytes() + root.file.read_bytes())
     with secured(tmp_path, 2, ours.file, pair) as members:
-        wait_log(members.members[0], "follows leader")
+        wait_log(members.members[0], "ready to serve client requests")
         flags = [*client_flags(members, ours.file, pair), f"--command-timeout={CALL_SECONDS}s", "--dial-timeout=0"]
         assert raftctl(*flags, "put", "key", "value").stdout == b"OK\n"
         assert raftctl(*flags, "--tls-server-name=m0.etcd", "get", "key").stdout == b"key\nvalue\n"
@@ -56,7 +56,7 @@ def test_names_that_openssl_confuses_are_explained(tmp_path: Path, subject: str,
     with secured(tmp_path / "two", 2, bundle, pair) as members:
         wait_log(members.members[0], remedy)
     with secured(tmp_path / "one", 1, bundle, pair) as members:
-        wait_log(members.members[0], "follows leader")
+        wait_log(members.members[0], "ready to serve client requests")
         assert remedy.encode() in raftctl(*client_flags(members, bundle, pair), "get", "key").stderr
 
 
