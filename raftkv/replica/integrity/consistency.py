@@ -177,9 +177,10 @@ class ConsistencyChecker:
             try:
                 found = await self.compare(await self._hashes.check())
                 heard = len(found.digests.keys() & found.voters)
-                if found.majority() is not None:
+                if found.majority() == found.digests[self._node.id]:
                     text = "the store's hash was compared with %d of %d voters at index %d, and a majority agrees"
                     logger.log(log_level, text, heard, len(found.voters), found.applied_index)
+                if found.majority() is not None:
                     return
                 if found.undecided and (heard == len(found.voters) or attempt >= ATTEMPTS_BEFORE_ALARM):
                     await self._raise_alarms(found)

@@ -73,7 +73,9 @@ def test_damaged_members_leave_a_majority_and_a_source(digests: str, voters: int
 
 @pytest.mark.parametrize(("own", "differs"), [(b"a", False), (b"b", True)])
 @pytest.mark.loop("virtual")
-async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: bytes, differs: bool) -> None:
+async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(
+    own: bytes, differs: bool, caplog: pytest.LogCaptureFixture
+) -> None:
     async def hash_state(member: int, request: peer_pb2.StateHashRequest, *, timeout: float) -> peer_pb2.StateHash:
         await asyncio.sleep(timeout if member == 2 else 0.1)
         return peer_pb2.StateHash(version=1, digest=b"a")
@@ -82,16 +84,18 @@ async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: byt
     checker = ConsistencyChecker(
         Mock(id=1, conf_state=ConfState(voters=(1, 2, 3, 4, 5))),
         Mock(),
-        Mock(at=lambda index: asyncio.sleep(0, StateHash(index, 1, own))),
+        Mock(at=lambda index: asyncio.sleep(0, StateHash(index, 1, own)), check=lambda: asyncio.sleep(0, 7)),
         is_damaged=bool,
-        wait_for_leader=Mock(),
+        wait_for_leader=lambda: asyncio.sleep(0),
         peers=Mock(hash_state=hash_state),
         propose=Mock(),
         fail=failures.append,
     )
+    caplog.set_level("INFO")
     async with asyncio.timeout(1):
-        assert (await checker.compare(7)).majority() == b"a"
+        await checker.run(at_start=True, interval_seconds=0)
     assert bool(failures) == differs
+    assert ("a majority agrees" in caplog.text) != differs
 
 
 def founded(*members: tuple[int, list[str]], introduced: bool = False) -> Store:
