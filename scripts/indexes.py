@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from raftkv.testing import MemberGroup
+from raftkv.transport.http.self_signed import ensure_certificate
 from scripts.generated import write_or_check
 
 DOCS = Path(__file__).parent.parent / "docs"
@@ -20,19 +21,23 @@ def main() -> int:
     """Replace the generated part of each page, and return the exit status."""
     status = 0
     for file, lines in ((DOCS / "reference/metrics.md", metrics()), (DOCS / "decisions/README.md", decisions())):
-        start, marker, _ = file.read_text().partition("<!-- generated -->\n")
-        status |= write_or_check(file, "\n".join([start + marker, *lines, "\n<!-- end -->\n"]))
+        before, start, _, end, after = re.split(r"(<!-- (?:generated|end) -->\n)", file.read_text())
+        status |= write_or_check(file, "\n".join([before + start, *lines, "", end + after]))
     return status
 
 
 def metrics() -> Iterator[str]:
     """Yield the lines of a table of the metrics of a real member that has every optional one."""
-    with (
-        tempfile.TemporaryDirectory() as archive,
-        MemberGroup(1, flags=["--metrics", "extensive", "--backup-url", f"file://{archive}"]) as group,
-    ):
+    with tempfile.TemporaryDirectory() as directory:
+        certificate, key = Path(directory, "cert.pem"), Path(directory, "key.pem")
+        ensure_certificate(certificate, key, ["127.0.0.1"], years=1)
+        flags = ["--metrics=extensive", f"--backup-url=file://{directory}/archive"]
+        flags += [f"--peer-cert-file={certificate}", f"--peer-key-file={key}"]
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://{group.endpoints}/metrics", timeout=SCRAPE_SECONDS) as response:
+        with (
+            MemberGroup(1, flags=flags, peer_tls=True) as group,
+            direct.open(f"http://{group.endpoints}/metrics", timeout=SCRAPE_SECONDS) as response,
+        ):
             text = response.read().decode()
     yield "| name | type | description |\n|---|---|---|"
     for name, description, kind in sorted(METRIC.findall(text)):
