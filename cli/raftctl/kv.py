@@ -93,7 +93,7 @@ def put_request(
 def _parse_ttl(text: str) -> int:
     """Return a duration in whole seconds, rounded up. A number without a unit is in seconds, as for `lock --ttl`."""
     if not (seconds := math.ceil(parse_duration(f"{text}s" if text.isdecimal() else text))):
-        raise ValueError(f"{text} leaves the key no time: give a positive duration, such as 30s")
+        raise ValueError(f"{text} is too short: give a positive duration, such as 30s")
     return seconds
 
 
@@ -115,7 +115,7 @@ def _put_with_lease(connections: Connections, request: rpc_pb2.PutRequest, ttl: 
                 if not found.keys:
                     revoked = connections.call(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease.ID))
         if revoked is None:
-            warn(f"lease {lease.ID:016x} was not revoked: it ends {lease.TTL} s after its grant, with any key it holds")
+            warn(f"lease {lease.ID:016x} was not revoked: it expires within {lease.TTL} s, with any attached key")
         raise
     if session().form == "simple":
         write_line(f"lease {lease.ID:016x} granted with TTL({lease.TTL}s)")
@@ -124,7 +124,7 @@ def _put_with_lease(connections: Connections, request: rpc_pb2.PutRequest, ttl: 
 
 @click.command("put", cls=Command, arguments="[KEY] [VALUE]")
 @click.option("--lease", default="0", show_default=True, metavar="ID", help="Attach this lease (hexadecimal ID).")
-@click.option("--ttl", type=GoType("duration", _parse_ttl), default=0, help="Attach a new lease with this lifetime.")
+@click.option("--ttl", type=GoType("duration", _parse_ttl), default=0, help="Attach a new lease with this TTL.")
 @switch("--prev-kv", help="Print the previous key-value pair.")
 @switch("--ignore-value", help="Keep the current value.")
 @switch("--ignore-lease", help="Keep the current lease.")
