@@ -14,8 +14,7 @@ from raftkv.system.timeouts import SILENCE_SECONDS
 from raftkv.tools.simulation import transport
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.network import LinkConditions
-from raftkv.tools.simulation.options import REPAIRS, Options
+from raftkv.tools.simulation.options import REPAIRS, LinkConditions, Options
 from tests.simulation.calls import get, put, wait_serving
 
 pytestmark = pytest.mark.slow

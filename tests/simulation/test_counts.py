@@ -14,8 +14,7 @@ import pytest
 from raftkv.raft import AppendEntries, Message
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.network import LinkConditions
-from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.options import LinkConditions, Options
 from raftkv.tools.simulation.scheduler import SECOND
 from tests.simulation.calls import get, put, wait_serving
 

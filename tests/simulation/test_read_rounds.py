@@ -9,8 +9,7 @@ import pytest
 
 from raftkv.replica.driver import reads
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.network import LinkConditions
-from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.options import LinkConditions, Options
 from tests.simulation.calls import put
 
 CLIENTS = 20

@@ -11,8 +11,7 @@ from raftkv.raft import NOBODY, Message, Ready, Role, TimeoutNow
 from raftkv.replica.driver.log_writer import LONG_QUEUE
 from raftkv.replica.replica import Replica
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.network import LinkConditions
-from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.options import LinkConditions, Options
 from raftkv.tools.simulation.stalls import GRANT, KEEP_ALIVE, LEASE_ID, PUT, Probe, StallTrial
 from tests.simulation.calls import call
 

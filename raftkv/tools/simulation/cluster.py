@@ -23,6 +23,7 @@ from raftkv.tools.simulation.invariants import VOTES, Invariants
 from raftkv.tools.simulation.machine import LOSSES, Machine, Process
 from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.options import BACKUP, REJOINS, Options
+from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
 from raftkv.tools.simulation.repair_checks import RepairChecks
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from raftkv.tools.simulation.sockets import Server
@@ -48,6 +49,7 @@ class SimulatedCluster:
         self.network = SimulatedNetwork(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
         self.invariants = Invariants(self.scheduler)
         self.repair_checks = RepairChecks()
+        self._replacements: dict[Process, ReplacementCheck] = {}
         self.archivers: Archivers | None = None
         if BACKUP in options.faults:
             self.archivers = Archivers(options.seed, self.scheduler, self.invariants.committed_at, self.fail)
@@ -295,6 +297,8 @@ class SimulatedCluster:
             self.invariants.started(process)
         except Violation as violation:
             self.fail(str(violation))
+        if process.machine.config.auto_rejoin:
+            self._replacements[process] = ReplacementCheck(process.replica)
         if self.options.compares_changes:
             process.replica.state.subscribe(partial(self._entry_applied, process))
         if self.archivers is not None:
@@ -432,8 +436,8 @@ class SimulatedCluster:
         try:
             if process in self.audits:
                 self.audits[process]()
-            if process.replacements is not None:
-                process.replacements.check()
+            if process in self._replacements:
+                self._replacements[process].check()
             for heir in membership.lineages.values():
                 self.members.setdefault(heir.member, self.members[heir.predecessors[0]])
                 self.replaced.update(heir.predecessors)
@@ -467,9 +471,11 @@ class SimulatedCluster:
             self.leader_without_change = node.id if self.lost_change else None
         return bool(self.lost_change)
 
-    def message_accepted(self, message: Message) -> None:
-        """Record that a Raft message is about to reach the replica of its receiver."""
+    def message_accepted(self, process: Process, message: Message) -> None:
+        """Record that a Raft message is about to reach the replica of a process."""
         self.invariants.accepted(message)
+        if process in self._replacements:
+            self._replacements[process].received(message)
 
     def message_sent(self, message: Message) -> None:
         """Check a Raft message, and pass it to faults and to the trace."""

@@ -42,7 +42,7 @@ from raftkv.server.recovery import markers
 from raftkv.server.recovery.rejoin import RejoinRefused
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.server.start.cases import Case
-from raftkv.store.engine import StoreDamaged
+from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.wal import Wal, WalContents, WalError
 from raftkv.store.wal.log import segment_name
 from raftkv.testing.checkers.violation import Violation
@@ -53,8 +53,6 @@ from raftkv.tools.simulation.host import SimulatedHost
 from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.observed_wal import ObservedWal
 from raftkv.tools.simulation.options import MEMBER_CHANGES, Options
-from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
-from raftkv.tools.simulation.repair_checks import RepairChecks, is_intact
 from raftkv.tools.simulation.scheduler import ITERATION_NS, ProcessLoop, Scheduler
 from raftkv.tools.simulation.transport import Peers, SimulatedTransport
 from raftkv.tools.simulation.trigger import Trigger
@@ -68,6 +66,34 @@ LOSSES = (Case.LOST, Case.RAN_BEFORE, Case.TOOK_PART)
 """The refusals of a member that has lost its data."""
 
 
+def _is_intact(disk: FaultyDisk, data_dir: DataDir, backend: Backend) -> bool:
+    """Return whether the files of an open store are as it has written them. The check reads a copy of them."""
+    copy = disk.copy(data_dir.store)
+    try:
+        found = Backend(data_dir.store, copy)
+        list(found.view().records())
+    except StoreDamaged:
+        return False
+    return found.durable.manifest == backend.durable.manifest and backend.damage is None
+
+
+class RepairObserver(Protocol):
+    """Judges the repairs that the machines report."""
+
+    def repaired(self, member: NodeId, disk: FaultyDisk, data_dir: DataDir, before: WalContents) -> None:
+        """Check a completed repair, and raise `Violation` if it has lost something.
+
+        Args:
+            member: the ID of the repaired member.
+            disk: the disk of its machine.
+            data_dir: the paths of its files.
+            before: the contents of its log when the repair began.
+        """
+
+    def quarantined(self, disk: FaultyDisk, directory: str, files: dict[str, bytes]) -> None:
+        """Record that these files, by their former paths, have been moved to a directory because they differed."""
+
+
 class MachineOwner(Peers, Protocol):
     """What a machine needs of its cluster: it finds other members there, and reports what its process does."""
 
@@ -76,7 +102,7 @@ class MachineOwner(Peers, Protocol):
         """Members that have been replaced."""
 
     @property
-    def repair_checks(self) -> RepairChecks:
+    def repair_checks(self) -> RepairObserver:
         """The checks of all repairs."""
 
     def at(self, url: str) -> int | None:
@@ -109,8 +135,8 @@ class MachineOwner(Peers, Protocol):
     def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, or has refused to start."""
 
-    def message_accepted(self, message: Message) -> None:
-        """Record that a message is about to reach the replica of its receiver."""
+    def message_accepted(self, process: "Process", message: Message) -> None:
+        """Record that a message is about to reach the replica of a process."""
 
     def after_iteration(self, process: "Process") -> None:
         """Check a process after an iteration of its event loop."""
@@ -232,7 +258,7 @@ class Machine(Hardware):
     def is_sound(self) -> bool:
         """Return whether the store is free of lasting damage, and clear `needs_repair` if it is."""
         if self.needs_repair and self.process is not None and not self.repairs:
-            self.needs_repair = not is_intact(self.disk, self.data_dir, self.process.replica.state.store.backend)
+            self.needs_repair = not _is_intact(self.disk, self.data_dir, self.process.replica.state.store.backend)
         return not self.needs_repair
 
     def call_url(self, caller: SimulatedCaller) -> CallUrl:
@@ -338,7 +364,6 @@ class Process(SimulatedHost):
         )
         super().__init__(machine, loop, owner.flags(machine), self._job_began)
         self._caller = owner.caller(self.number, self.loop)
-        self.replacements: ReplacementCheck | None = None
         self.booting = True
         """Whether `start` has not returned yet."""
         self.has_chosen_to_leave = False
@@ -421,9 +446,7 @@ class Process(SimulatedHost):
     def _accepted(self, message: Message) -> None:
         if not self.machine.rolled_back:
             self.machine.known_peers.setdefault(message.to, set()).add(message.sender)
-            self._owner.message_accepted(message)
-        if self.replacements is not None:
-            self.replacements.received(message)
+            self._owner.message_accepted(self, message)
 
     def _check_known_peers(self, membership: Membership, contents: WalContents) -> None:
         """Check that the file `known-peers` has every current member whose messages were ever accepted (I37)."""
@@ -517,7 +540,6 @@ class Process(SimulatedHost):
         environment = self._environment()
         replica = assemble(identity, self.wal, contents, data.store, membership, environment, options, raft_config)
         self.replica, self.has_chosen_to_leave = replica, False
-        self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
         replica.components.availability.subscribe(self._outage_changed)
         self._check_known_peers(membership, contents)
         self.machine.replica_started(self)

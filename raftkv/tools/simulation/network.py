@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from raftkv.tools.simulation.options import LinkConditions
 from raftkv.tools.simulation.scheduler import SECOND, Scheduler
 
 MIN_RETRY_NS, MAX_RETRY_NS = 20_000_000, 160_000_000
@@ -18,21 +19,6 @@ MIN_RETRY_NS, MAX_RETRY_NS = 20_000_000, 160_000_000
 
 Link = tuple[int, int]
 """Source and target of messages."""
-
-
-@dataclass(slots=True)
-class LinkConditions:
-    """Behaviour of links that are not cut: probabilities per message, and times in seconds."""
-
-    latency: float = 0.0005
-    jitter: float = 0.0005
-    loss: float = 0.0
-    duplicate: float = 0.0
-    late: float = 0.0
-    late_seconds: float = 1.0
-    """Maximum additional delay of a late message."""
-    ordered: bool = True
-    """Whether the messages of a lane arrive in the order in which they were sent."""
 
 
 @dataclass(slots=True)

@@ -12,7 +12,6 @@ from typing import Any, TypeVar
 from raftkv.load.policy import LONG_READS
 from raftkv.replica.environment import APPLY_BUDGET
 from raftkv.tools.simulation.limits import LIMITS
-from raftkv.tools.simulation.network import LinkConditions
 
 T = TypeVar("T")
 
@@ -57,6 +56,21 @@ They add events to a run, which would change the runs that are known to find the
 """
 SECONDS = 20.0
 """Default duration of the phase with faults."""
+
+
+@dataclass(slots=True)
+class LinkConditions:
+    """Behaviour of links that are not cut: probabilities per message, and times in seconds."""
+
+    latency: float = 0.0005
+    jitter: float = 0.0005
+    loss: float = 0.0
+    duplicate: float = 0.0
+    late: float = 0.0
+    late_seconds: float = 1.0
+    """Maximum additional delay of a late message."""
+    ordered: bool = True
+    """Whether the messages of a lane arrive in the order in which they were sent."""
 
 
 @dataclass(slots=True, kw_only=True)

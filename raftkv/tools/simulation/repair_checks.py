@@ -14,7 +14,7 @@ from raftkv.replica.state.alarms import CORRUPT
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
-from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, read_meta
+from raftkv.store.engine import MANIFEST, META, Tables, read_meta
 from raftkv.store.wal import Wal, WalContents
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.disk import FaultyDisk
@@ -25,17 +25,6 @@ MARK = b"simulated_difference"
 def mark_of(tables: Tables) -> bytes:
     """Return the mark of a store; empty if it has none."""
     return tables.get(META, MARK) or b""
-
-
-def is_intact(disk: FaultyDisk, data_dir: DataDir, backend: Backend) -> bool:
-    """Return whether the files of an open store are as it has written them. The check reads a copy of them."""
-    copy = disk.copy(data_dir.store)
-    try:
-        found = Backend(data_dir.store, copy)
-        list(found.view().records())
-    except StoreDamaged:
-        return False
-    return found.durable.manifest == backend.durable.manifest and backend.damage is None
 
 
 class RepairChecks:

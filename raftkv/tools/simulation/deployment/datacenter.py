@@ -275,7 +275,7 @@ class Datacenter:
     def message_sent(self, message: Message) -> None:
         pass
 
-    def message_accepted(self, message: Message) -> None:
+    def message_accepted(self, process: Process, message: Message) -> None:
         pass
 
     def after_iteration(self, process: Process) -> None:
