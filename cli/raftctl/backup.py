@@ -6,24 +6,25 @@ import secrets
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 import click
 
 from raftctl import golang
+from raftctl.archives import byte_progress, make_decoder, opened_archive, print_notes
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import UINT, CommandGroup, GoType, switch
 from raftctl.progress import waiting
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftkv.protocol.times import parse_time
-from raftkv.system.progress_bars import ProgressBars, progress_bars
+from raftkv.system.progress_bars import progress_bars
 from raftkv.tools.doctor.wording import plural
 
 # `raftkv.backup.archive` is imported inside the functions, to keep --help and shell completion fast.
 if TYPE_CHECKING:
-    from raftkv.backup.archive import BlockDecoder, Bucket, Exported
+    from raftkv.backup.archive import Exported
     from raftkv.backup.archive.pruning import PrunePlan
 
 _RESTORE_ADVICE = """\
@@ -91,7 +92,7 @@ def init_archive(url: str, *, recipients: tuple[str, ...], force: bool) -> None:
         encoder = BlockEncoder([key.strip() for keys in recipients for key in keys.split(",")])
         changed = label_archive(bucket, encoder, force=force)
     if changed and force:
-        _print_notes(["a running leader may use the previous recipients, or none, for another 15 s"])
+        print_notes(["a running leader may use the previous recipients, or none, for another 15 s"])
     encryption = describe_encryption(encoder.recipients)
     if session().form == "json":
         printer.table((), (), {"url": bucket.url, "recipients": encoder.recipients, "changed": changed})
@@ -121,7 +122,7 @@ def list_timelines(url: str) -> None:
     printer = session().printer("json", "simple", "table")
     with opened_archive(url) as bucket, waiting("listing"):
         listing = Listing(bucket)
-    _print_notes(listing.notes())
+    print_notes(listing.notes())
     if session().form == "simple":
         for timeline in listing.timelines:
             print(*timeline.lines(), sep="\n")
@@ -153,7 +154,7 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None, newe
     printer = session().printer("json", "simple")
     with opened_archive(url) as bucket, _working() as progress:
         done = verify(bucket, make_decoder(identity), timeline=timeline, newest=newest, progress=progress)
-    _print_notes(done.notes)
+    print_notes(done.notes)
     point, last = done.point, done.spans[-1]
     if session().form == "json":
         result = {"timeline": last.timeline, "verified": None if point is None else point_record(point)}
@@ -216,7 +217,7 @@ def export_snapshot(
     target = Target(revision=rev, time_us=time, timeline=timeline)
     with opened_archive(url) as bucket, _working() as progress:
         done = export(bucket, make_decoder(identity), target, path, progress=progress)
-    _print_notes(done.notes)
+    print_notes(done.notes)
     if not done.keys:
         print(
             "Warning: the snapshot has no keys. `raftctl backup list` shows the other restore points", file=sys.stderr
@@ -286,7 +287,7 @@ def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: boo
         plan = pruning.confirm(plan, sleep)
         if not dry_run:
             pruning.delete(plan)
-    _print_notes(f"there is no timeline {one}" for one in sorted({*named} - {one.id for one in plan.deleted}))
+    print_notes(f"there is no timeline {one}" for one in sorted({*named} - {one.id for one in plan.deleted}))
     _print_pruned(plan, dry_run=dry_run)
 
 
@@ -313,40 +314,7 @@ def _print_pruned(plan: "PrunePlan", *, dry_run: bool) -> None:
 
 
 @contextlib.contextmanager
-def opened_archive(url: str) -> Iterator["Bucket"]:
-    """Open an archive, and turn its errors into a Failure until the block ends."""
-    from raftkv.backup.archive import ArchiveError, open_bucket
-
-    try:
-        yield open_bucket(url)
-    except ArchiveError as error:
-        _print_notes(getattr(error, "__notes__", ()))
-        raise Failure(str(error)) from error
-
-
-def make_decoder(identity: str | None) -> "BlockDecoder":
-    """Return a decoder with the keys in the file of --identity.
-
-    Raises:
-        ArchiveError: the file cannot be read, or holds no valid key.
-    """
-    from raftkv.backup.archive import BlockDecoder, read_identities
-
-    return BlockDecoder(() if identity is None else read_identities(identity))
-
-
-@contextlib.contextmanager
 def _working() -> Iterator[Callable[[str, int, int], None]]:
     """Yield a progress callback. During the block, signals raise an exception, so temporary files are removed."""
     with unwinding_on_signals(), progress_bars() as bars:
         yield byte_progress(bars)
-
-
-def byte_progress(bars: ProgressBars) -> Callable[[str, int, int], None]:
-    """Return a callback that shows a stage, its processed bytes and its total bytes."""
-    return lambda stage, done, total: bars.counter(stage, golang.humanize)(done, total)
-
-
-def _print_notes(notes: Iterable[str]) -> None:
-    for note in notes:
-        print(f"Note: {note}", file=sys.stderr)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from raftctl.backup import byte_progress, make_decoder, opened_archive
+from raftctl.archives import byte_progress, make_decoder, opened_archive, print_notes
 from raftctl.failure import Failure
 from raftctl.files import Snapshot, opened
 from raftctl.signals import unwinding_on_signals
@@ -67,8 +67,7 @@ def from_archive(client: Client, url: str, target: Target, *, identity: str | No
             raise Failure(f"{warning}: to read it anyway, use --timeline {done.timeline}")
         if warning is None and done.timeline == cluster.timeline and cluster.url != bucket.url:
             warning = f"the cluster archives to {cluster.url}: check that {bucket.url} is that archive, or a copy of it"
-        for note in done.notes:
-            print(f"Note: {note}", file=sys.stderr)
+        print_notes(done.notes)
         print(f"Read {done.point} of timeline {done.timeline}", file=sys.stderr)
         with opened(path) as file:
             yield Archived(file, done.point.revision, done.timeline, warning)
