@@ -7,20 +7,3 @@
   `json_shared` converts a list once for all clients that request it. `rope` slices a response without joining it.
 - `pages`, `health`, `metrics`: the pages for operators.
 """
-
-from raftkv.server.gateway.health import HealthChecks
-from raftkv.server.gateway.json_gateway import Gateway
-from raftkv.server.gateway.json_paths import gateway_paths
-from raftkv.server.gateway.pages import client_pages, metrics_pages, peer_pages, variables_page
-from raftkv.server.gateway.router import Router
-
-__all__ = [
-    "Gateway",
-    "HealthChecks",
-    "Router",
-    "client_pages",
-    "gateway_paths",
-    "metrics_pages",
-    "peer_pages",
-    "variables_page",
-]

@@ -20,19 +20,14 @@ from raftkv.server.api.relay import Receiver
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
 from raftkv.server.config.shared_ca import SHARED_CA_WARNING, clients_pass_as_members
-from raftkv.server.gateway import (
-    Gateway,
-    HealthChecks,
-    Router,
-    client_pages,
-    gateway_paths,
-    metrics_pages,
-    variables_page,
-)
 from raftkv.server.gateway.backup_metrics import without_archive_url
 from raftkv.server.gateway.certificate_metrics import CertificateMetrics
+from raftkv.server.gateway.health import HealthChecks
+from raftkv.server.gateway.json_gateway import Gateway
+from raftkv.server.gateway.json_paths import gateway_paths
 from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
-from raftkv.server.gateway.pages import certificates_page
+from raftkv.server.gateway.pages import certificates_page, client_pages, metrics_pages, variables_page
+from raftkv.server.gateway.router import Router
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.gate import ClientGate, ClientInterceptor, unavailable
 from raftkv.server.member.listeners import Listeners

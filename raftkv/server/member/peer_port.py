@@ -19,7 +19,8 @@ from raftkv.server.api.messages import decode
 from raftkv.server.assembly import known_members
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
-from raftkv.server.gateway import Router, peer_pages
+from raftkv.server.gateway.pages import peer_pages
+from raftkv.server.gateway.router import Router
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession

@@ -11,7 +11,8 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.server.config import Config
-from raftkv.server.gateway import Gateway, Router
+from raftkv.server.gateway.json_gateway import Gateway
+from raftkv.server.gateway.router import Router
 from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope

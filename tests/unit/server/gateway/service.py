@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from raftkv import errors
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.server.gateway import Gateway
+from raftkv.server.gateway.json_gateway import Gateway
 from raftkv.transport.grpc import App, Context, Method, Multiplexer
 from raftkv.transport.http import ServerLoad
 from tests.support.serving import grpc_app
