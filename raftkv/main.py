@@ -79,7 +79,7 @@ def _check(arguments: Sequence[str]) -> NoReturn:
 
 
 def _simulate(arguments: Sequence[str]) -> NoReturn:
-    from raftkv.tools.simulation.command import sim
+    from raftkv.simulation.command import sim
 
     sim.main(arguments, "raftkv sim")
 

@@ -73,13 +73,13 @@ SIMULATOR = (
     "replica/state/membership",
     "store/auth/store store/lease/store store/mvcc/attachments store/mvcc/hashing",
     "testing/checkers/history testing/checkers/linearizability testing/checkers/model testing/checkers/responses",
-    "tools/simulation/calls tools/simulation/clients tools/simulation/cluster tools/simulation/disk",
-    "tools/simulation/hardware tools/simulation/host",
-    "tools/simulation/invariants tools/simulation/machine tools/simulation/network tools/simulation/observed_wal",
-    "tools/simulation/rejoin_checks tools/simulation/repair_checks tools/simulation/run tools/simulation/scheduler",
-    "tools/simulation/threads tools/simulation/transport tools/simulation/trigger",
+    "simulation/world/calls simulation/clients/workload simulation/cluster simulation/world/disk",
+    "simulation/world/hardware simulation/world/host",
+    "simulation/invariants/safety simulation/world/machine simulation/world/network simulation/world/observed_wal",
+    "simulation/invariants/replacements simulation/invariants/repairs simulation/run simulation/world/scheduler",
+    "simulation/world/threads simulation/world/transport simulation/world/trigger",
 )
-"""Additional modules that a simulation uses. replica/persistence/snapshot_files and tools/simulation/members are
+"""Additional modules that a simulation uses. replica/persistence/snapshot_files and simulation/clients/members are
 missing because mypyc 2.4 compiles them incorrectly."""
 
 MYPY_SETTINGS = f"""

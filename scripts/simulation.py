@@ -5,10 +5,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from raftkv.tools.simulation import options
-from raftkv.tools.simulation.deployment.scenarios import SCENARIOS
-from raftkv.tools.simulation.faults import STATIC
-from raftkv.tools.simulation.staged import FAULTS
+from raftkv.simulation import options
+from raftkv.simulation.deployment.scenarios import SCENARIOS
+from raftkv.simulation.faults.plan import STATIC
+from raftkv.simulation.faults.staged import FAULTS
 from scripts.generated import write_or_check
 
 FILE = Path(__file__).parent.parent / "docs/reference/simulation.md"

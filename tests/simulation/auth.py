@@ -5,8 +5,8 @@ import asyncio
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.tools.simulation.calls import Metadata
-from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.world.calls import Metadata
 from tests.simulation.calls import call
 
 

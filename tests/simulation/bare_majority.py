@@ -10,12 +10,13 @@ import math
 import sys
 from unittest.mock import patch
 
+from raftkv.simulation import command
+from raftkv.simulation.checks.liveness import describe_members, excuse
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.faults import rejoin
+from raftkv.simulation.options import generator
+from raftkv.simulation.run import ELECTIONS_TO_COMMIT, STRAGGLING_SECONDS, Simulation
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation import command, rejoin_faults
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.liveness import describe_members, excuse
-from raftkv.tools.simulation.options import generator
-from raftkv.tools.simulation.run import ELECTIONS_TO_COMMIT, STRAGGLING_SECONDS, Simulation
 
 
 def has_data(cluster: SimulatedCluster, number: int) -> bool:
@@ -59,6 +60,6 @@ def finish(simulation: Simulation) -> None:
 
 if __name__ == "__main__":
     patch.object(Simulation, "finish", finish).start()
-    patch.object(rejoin_faults, "REMOUNT_AFTER_ELECTIONS", math.inf).start()
+    patch.object(rejoin, "REMOUNT_AFTER_ELECTIONS", math.inf).start()
     # With no voter to spare, a single recovering member is an excuse. Most runs must still have to resume.
     command.sim(["--max-beyond-repair", "0.25", *sys.argv[1:]])

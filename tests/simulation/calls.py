@@ -4,7 +4,7 @@ import asyncio
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.member.states import State
-from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.simulation.cluster import SimulatedCluster
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

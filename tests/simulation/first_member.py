@@ -6,10 +6,10 @@ from google.protobuf.message import Message
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.drain import KEEP_ALIVE, WATCH
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.world.calls import ClientCall, Metadata
+from raftkv.simulation.world.machine import Machine
 from raftkv.store.engine import MANIFEST
-from raftkv.tools.simulation.calls import ClientCall, Metadata
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.machine import Machine
 
 
 class Call:

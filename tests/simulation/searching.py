@@ -43,5 +43,5 @@ def python(source: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def _forked(*command: str) -> subprocess.CompletedProcess[str]:
-    done = zygote.run(command, os.environ, preload=["raftkv.tools.simulation.command"], seconds=BOUND_SECONDS)
+    done = zygote.run(command, os.environ, preload=["raftkv.simulation.command"], seconds=BOUND_SECONDS)
     return subprocess.CompletedProcess(command, done.status, done.stdout.decode(), done.stderr)

@@ -14,12 +14,12 @@ from raftkv.protocol.compression import zstd
 from raftkv.raft import AppendEntries, Message
 from raftkv.replica.runtime.background import Done, Work
 from raftkv.replica.state.alarms import NOSPACE
+from raftkv.simulation.checks.failover import GAP_SECONDS
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.machine import Machine
+from raftkv.simulation.world.threads import SimulatedThread
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.failover import GAP_SECONDS
-from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.threads import SimulatedThread
 from tests.simulation.calls import PUT, begin, call, put, wait_serving
 from tests.simulation.mutants import MUTANTS
 

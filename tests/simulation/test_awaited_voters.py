@@ -7,12 +7,12 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import NodeId
+from raftkv.simulation.clients.workload import Clients
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.faults.log import LogFaults
+from raftkv.simulation.options import MEMBER_CHANGES, Options
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.testing.checkers.history import History
-from raftkv.tools.simulation.clients import Clients
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.log_faults import LogFaults
-from raftkv.tools.simulation.options import MEMBER_CHANGES, Options
 from tests.simulation.calls import call, get, put, wait_serving
 
 

@@ -12,11 +12,11 @@ from raftkv.backup.archive.replay import restore
 from raftkv.backup.archive.verifying import Verification
 from raftkv.backup.archiver import Problem
 from raftkv.pb import rpc_pb2
-from raftkv.tools.simulation.archivers import DIRECTORY, Archivers
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.faults import KINDS
-from raftkv.tools.simulation.options import BACKUP, BACKUP_FAULTS, RECORDED_SEEDS, Options, draw
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.faults.plan import KINDS
+from raftkv.simulation.options import BACKUP, BACKUP_FAULTS, RECORDED_SEEDS, Options, draw
+from raftkv.simulation.world.archivers import DIRECTORY, Archivers
+from raftkv.simulation.world.disk import FaultyDisk
 from tests.simulation.calls import call, put
 from tests.simulation.searching import sim
 

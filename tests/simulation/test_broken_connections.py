@@ -8,13 +8,13 @@ from unittest.mock import patch
 import pytest
 
 from raftkv.server.recovery.repair import StoreRepair
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import REPAIRS, LinkConditions, Options
+from raftkv.simulation.world import transport
+from raftkv.simulation.world.machine import Machine
 from raftkv.store.engine import MANIFEST
 from raftkv.store.engine.files import generations
 from raftkv.system.timeouts import SILENCE_SECONDS
-from raftkv.tools.simulation import transport
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.options import REPAIRS, LinkConditions, Options
 from tests.simulation.calls import get, put, wait_serving
 
 pytestmark = pytest.mark.slow

@@ -19,9 +19,9 @@ from raftkv.server.api.drain import HOLD_AFTER_SECONDS, KEEP_ALIVE, WATCH
 from raftkv.server.assembly import publish
 from raftkv.server.member import lifecycle
 from raftkv.server.member.states import State
-from raftkv.tools.simulation.calls import ClientConnection, Metadata
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import REPAIRS, Options
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import REPAIRS, Options
+from raftkv.simulation.world.calls import ClientConnection, Metadata
 from tests.simulation.auth import change, enable_auth, log_in
 from tests.simulation.calls import PUT, RANGE, call, put, wait_serving
 from tests.simulation.first_member import Call, cut_off, damage_manifest, fail_with_damage

@@ -14,20 +14,20 @@ from raftkv.backup.archiver.status import Checked, Problem
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
+from raftkv.simulation.checks.archive import ArchiveChecks
+from raftkv.simulation.checks.stalls import StallTrial
+from raftkv.simulation.clients.members import Operator
+from raftkv.simulation.clients.workload import RandomWatcher
+from raftkv.simulation.invariants.replacements import ReplacementCheck
+from raftkv.simulation.invariants.safety import HASH_INTERVAL, LOOK_BACK
+from raftkv.simulation.options import BACKUP, REPAIRS, Options
+from raftkv.simulation.run import Simulation
+from raftkv.simulation.world.archivers import AMPLE_BYTES, CHOICES, Archivers
+from raftkv.simulation.world.machine import Process
 from raftkv.store.engine import AUTH, StoreDamaged
 from raftkv.testing.checkers.history import ClientOperation
 from raftkv.testing.checkers.linearizability import Access
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.archive_checks import ArchiveChecks
-from raftkv.tools.simulation.archivers import AMPLE_BYTES, CHOICES, Archivers
-from raftkv.tools.simulation.clients import RandomWatcher
-from raftkv.tools.simulation.invariants import HASH_INTERVAL, LOOK_BACK
-from raftkv.tools.simulation.machine import Process
-from raftkv.tools.simulation.members import Operator
-from raftkv.tools.simulation.options import BACKUP, REPAIRS, Options
-from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
-from raftkv.tools.simulation.run import Simulation
-from raftkv.tools.simulation.stalls import StallTrial
 from tests.simulation.calls import PUT, begin, call, put
 from tests.support.builders.raft_messages import accepted
 from tests.support.builders.store_steps import apply_put
@@ -449,8 +449,8 @@ def archiving(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     }
     for name, value in fixed.items():
         monkeypatch.setitem(CHOICES, name, (value,))
-    monkeypatch.setattr("raftkv.tools.simulation.archivers.VERIFYING", 0.0)
-    monkeypatch.setattr("raftkv.tools.simulation.archive_checks.CATCH_UP_SECONDS", 15.0)
+    monkeypatch.setattr("raftkv.simulation.world.archivers.VERIFYING", 0.0)
+    monkeypatch.setattr("raftkv.simulation.checks.archive.CATCH_UP_SECONDS", 15.0)
     for simulation in started(frozenset({BACKUP}), seed=8):
         # The first entries can then be changed for the model, because members no longer compare them.
         for _ in range(LOOK_BACK):

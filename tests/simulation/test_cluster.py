@@ -9,9 +9,9 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import PUT, RANGE, begin, get, put, wait_serving
 from tests.support.paths import PYTHONPATH
 
@@ -154,8 +154,8 @@ def test_taking_a_missing_entry_for_durable_is_a_violation(cluster: SimulatedClu
 
 SCRIPT = """
 from tests.simulation.calls import put
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import Options
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
 cluster = SimulatedCluster(Options(seed=3))
 for number in range(3):
     cluster.start(number)

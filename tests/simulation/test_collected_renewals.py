@@ -3,9 +3,9 @@
 import pytest
 
 from raftkv.replica.leases.renewals import RenewalBatcher
-from raftkv.tools.simulation.faults import KINDS
-from raftkv.tools.simulation.options import draw
-from raftkv.tools.simulation.run import run
+from raftkv.simulation.faults.plan import KINDS
+from raftkv.simulation.options import draw
+from raftkv.simulation.run import run
 
 
 def violation(seed: int) -> str:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.tools.simulation import command
-from raftkv.tools.simulation.faults import Fault
-from raftkv.tools.simulation.shrink import fewest
+from raftkv.simulation import command
+from raftkv.simulation.faults.plan import Fault
+from raftkv.simulation.shrink import fewest
 from tests.simulation.searching import python, sim
 
 
@@ -37,7 +37,7 @@ def test_neither_the_hash_seed_nor_the_number_of_processes_changes_the_events() 
 
 FAILURES_WHILE_FREEING = """
 import asyncio
-from raftkv.tools.simulation import command
+from raftkv.simulation import command
 async def task():
     try:
         await asyncio.sleep(0)
@@ -61,7 +61,7 @@ def test_only_the_failures_of_killed_tasks_are_hidden() -> None:
 
 FORK_AFTER_A_SEARCH = """
 import multiprocessing, signal
-from raftkv.tools.simulation import command
+from raftkv.simulation import command
 try:
     command.sim(["--seeds", "2", "--seconds", "1", "--jobs", "2"])
 except SystemExit as ended:
@@ -82,8 +82,8 @@ def test_a_worker_can_be_terminated_while_it_starts() -> None:
 FAULTY = """
 import sys
 from asyncio import CancelledError
-from raftkv.tools.simulation import command
-from raftkv.tools.simulation.run import Simulation
+from raftkv.simulation import command
+from raftkv.simulation.run import Simulation
 original = Simulation.{method}
 def faulty(self, *args):
     if (args[0] if args else self.options).seed == 2:
@@ -117,8 +117,8 @@ def test_an_exception_fails_only_its_seed(method: str, error: str) -> None:
 
 INTERRUPTED = """
 import os, signal, sys, time
-from raftkv.tools.simulation import command
-from raftkv.tools.simulation.run import Simulation
+from raftkv.simulation import command
+from raftkv.simulation.run import Simulation
 def press_ctrl_c(self):
     os.killpg(0, signal.SIGINT)
     time.sleep(60)
@@ -139,9 +139,9 @@ def test_ctrl_c_prints_no_traceback(flag: str) -> None:
 
 LONG_SEARCH = """
 import os, signal, sys
-from raftkv.tools.simulation import command
-from raftkv.tools.simulation.liveness import BeyondRepair
-from raftkv.tools.simulation.run import Simulation
+from raftkv.simulation import command
+from raftkv.simulation.checks.liveness import BeyondRepair
+from raftkv.simulation.run import Simulation
 recover, progress = Simulation.recover, command._Search.progress
 def excused(self):
     if self.options.seed == 2:

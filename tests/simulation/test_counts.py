@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from raftkv.raft import AppendEntries, Message
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.options import LinkConditions, Options
-from raftkv.tools.simulation.scheduler import SECOND
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import LinkConditions, Options
+from raftkv.simulation.world.disk import FaultyDisk
+from raftkv.simulation.world.scheduler import SECOND
 from tests.simulation.calls import get, put, wait_serving
 
 pytestmark = pytest.mark.plain_python("replaces a method")

@@ -11,10 +11,10 @@ from raftkv.pb import rpc_pb2
 from raftkv.replica.persistence import flush
 from raftkv.replica.persistence.flush import DEFER_SECONDS, FLUSH_SECONDS
 from raftkv.replica.replica import Replica
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import MANIFEST, Backend
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import call, put, wait_serving
 
 pytestmark = pytest.mark.slow

@@ -19,16 +19,16 @@ from raftkv.pb import rpc_pb2
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.server.member.states import State
+from raftkv.simulation.checks import stored
+from raftkv.simulation.checks.liveness import BeyondRepair
+from raftkv.simulation.deployment.datacenter import Datacenter
+from raftkv.simulation.deployment.profiles import PROFILES
+from raftkv.simulation.deployment.runbooks import Deployment, configure
+from raftkv.simulation.deployment.scenarios import MAX_SCENARIOS, SCENARIOS
+from raftkv.simulation.deployment.service import PUT, Service
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.scheduler import Scheduler
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation import stored
-from raftkv.tools.simulation.deployment.datacenter import Datacenter
-from raftkv.tools.simulation.deployment.profiles import PROFILES
-from raftkv.tools.simulation.deployment.runbooks import Deployment, configure
-from raftkv.tools.simulation.deployment.scenarios import MAX_SCENARIOS, SCENARIOS
-from raftkv.tools.simulation.deployment.service import PUT, Service
-from raftkv.tools.simulation.liveness import BeyondRepair
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.scheduler import Scheduler
 from tests.simulation.searching import python, sim
 from tests.support.paths import ROOT
 
@@ -100,8 +100,8 @@ def test_the_chart_shares_its_list_and_records_its_founding() -> None:
 PRINT_STATES = """
 import os
 from raftkv.server.member.states import State
-from raftkv.tools.simulation.options import draw
-from raftkv.tools.simulation.run import Simulation
+from raftkv.simulation.options import draw
+from raftkv.simulation.run import Simulation
 faults = frozenset(f"deployment/{one}" for one in ("outage", "resize", "restore-from", "wiped-member", "wiped-founder"))
 runs, states = [], set()
 while states != set(State) and len(runs) < 15:

@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.failover import FailoverTrial
-from raftkv.tools.simulation.options import Options
+from raftkv.simulation.checks.failover import FailoverTrial
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
 from tests.simulation.calls import put
 
 

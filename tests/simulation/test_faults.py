@@ -2,10 +2,10 @@
 
 import pytest
 
-from raftkv.tools.simulation.faults import KINDS
-from raftkv.tools.simulation.options import draw
-from raftkv.tools.simulation.run import run
-from raftkv.tools.simulation.staged import FAULTS, StagedFaults
+from raftkv.simulation.faults.plan import KINDS
+from raftkv.simulation.faults.staged import FAULTS, StagedFaults
+from raftkv.simulation.options import draw
+from raftkv.simulation.run import run
 from tests.simulation.searching import sim
 
 STAGED = [kind for kind, method in FAULTS.items() if method in vars(StagedFaults).values()]

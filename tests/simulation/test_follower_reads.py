@@ -10,9 +10,9 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.scheduler import SECOND
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.scheduler import SECOND
 from tests.simulation.calls import RANGE, begin, put, wait_serving
 from tests.simulation.mutants import MUTANTS
 

@@ -9,12 +9,12 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import GO_RETRY_MESSAGE
 from raftkv.protocol.status import Code, StatusError
+from raftkv.simulation.clients.go_client import repeats
+from raftkv.simulation.clients.workload import RPCS, RandomClient
+from raftkv.simulation.options import Options
+from raftkv.simulation.run import Simulation
+from raftkv.simulation.world.calls import CANCELED, NOT_PROCESSED
 from raftkv.testing.checkers.history import ClientOperation
-from raftkv.tools.simulation.calls import CANCELED, NOT_PROCESSED
-from raftkv.tools.simulation.clients import RPCS, RandomClient
-from raftkv.tools.simulation.go_client import repeats
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.run import Simulation
 from tests.simulation.calls import put
 from tests.simulation.mutants import MUTANTS
 

@@ -9,9 +9,9 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
 from raftkv.server.api.drain import KEEP_ALIVE, WATCH
 from raftkv.server.member.states import State
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.options import REJOINS, REPAIRS, Options
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import REJOINS, REPAIRS, Options
+from raftkv.simulation.world.disk import FaultyDisk
 from tests.simulation.calls import RANGE, call, put, wait_serving
 from tests.simulation.first_member import Call, cut_off, fail_with_damage
 

@@ -9,19 +9,19 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
+from raftkv.simulation import run
+from raftkv.simulation.checks.liveness import BeyondRepair, excuse
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.invariants.repairs import MARK
+from raftkv.simulation.options import REPAIRS, Options
+from raftkv.simulation.run import Simulation
+from raftkv.simulation.world.disk import FaultyDisk
+from raftkv.simulation.world.machine import Machine
 from raftkv.store.engine import MANIFEST, META
 from raftkv.store.mvcc import Store
 from raftkv.testing.checkers.history import ClientOperation, WatchRecord, WatchSegment
 from raftkv.testing.checkers.linearizability import Access
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation import run
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.liveness import BeyondRepair, excuse
-from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.options import REPAIRS, Options
-from raftkv.tools.simulation.repair_checks import MARK
-from raftkv.tools.simulation.run import Simulation
 from tests.simulation.calls import call, put
 from tests.support.builders.store_steps import apply_put, open_backend
 

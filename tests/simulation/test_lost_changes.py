@@ -6,16 +6,16 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.pb import rpc_pb2
+from raftkv.simulation.checks.liveness import excuse
+from raftkv.simulation.checks.stored import _check_member, read_data
+from raftkv.simulation.clients.workload import Clients
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.faults.log import LogFaults
+from raftkv.simulation.invariants.copies import holds
+from raftkv.simulation.options import MEMBER_CHANGES, Options
+from raftkv.simulation.run import Simulation
 from raftkv.testing.checkers.history import History
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.clients import Clients
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.copies import holds
-from raftkv.tools.simulation.liveness import excuse
-from raftkv.tools.simulation.log_faults import LogFaults
-from raftkv.tools.simulation.options import MEMBER_CHANGES, Options
-from raftkv.tools.simulation.run import Simulation
-from raftkv.tools.simulation.stored import _check_member, read_data
 from tests.simulation.calls import call, get, put
 
 

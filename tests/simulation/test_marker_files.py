@@ -6,9 +6,9 @@ import pytest
 
 from raftkv.raft import ConflictingHistories
 from raftkv.server.recovery import markers
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import REJOINS, Options
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import REJOINS, Options
 from tests.simulation.calls import put
 
 

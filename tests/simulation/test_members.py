@@ -9,9 +9,9 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import AppendEntriesResponse, Message, NodeId, TimeoutNow
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.scheduler import SECOND
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.scheduler import SECOND
 from tests.simulation.calls import RANGE, call, get, put
 from tests.simulation.searching import sim
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.tools.simulation.faults import KINDS, plan_faults
-from raftkv.tools.simulation.limits import LIMITS
-from raftkv.tools.simulation.options import RECORDED_SEEDS, REJOINS, Options, draw
+from raftkv.simulation.faults.plan import KINDS, plan_faults
+from raftkv.simulation.limits import LIMITS
+from raftkv.simulation.options import RECORDED_SEEDS, REJOINS, Options, draw
 from tests.support.paths import ROOT
 
 SEEDS = range(1, 60)

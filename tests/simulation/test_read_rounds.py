@@ -8,8 +8,8 @@ import statistics
 import pytest
 
 from raftkv.replica.driver import reads
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import LinkConditions, Options
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import LinkConditions, Options
 from tests.simulation.calls import put
 
 CLIENTS = 20

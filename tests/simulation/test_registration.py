@@ -6,9 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
-from raftkv.tools.simulation.options import Options
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from tests.simulation.calls import put
 
 

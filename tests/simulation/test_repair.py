@@ -24,17 +24,17 @@ from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.repair import StoreRepair
+from raftkv.simulation.checks.liveness import BeyondRepair, excuse
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.invariants.repairs import MARK
+from raftkv.simulation.options import REJOINS, REPAIRS, Options
+from raftkv.simulation.run import Simulation
+from raftkv.simulation.world.disk import DiskOutage, FaultyDisk
+from raftkv.simulation.world.machine import Machine, Process
+from raftkv.simulation.world.threads import THREADS
 from raftkv.store.engine import MANIFEST, META, unused_generation
 from raftkv.store.wal import Wal
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
-from raftkv.tools.simulation.liveness import BeyondRepair, excuse
-from raftkv.tools.simulation.machine import Machine, Process
-from raftkv.tools.simulation.options import REJOINS, REPAIRS, Options
-from raftkv.tools.simulation.repair_checks import MARK
-from raftkv.tools.simulation.run import Simulation
-from raftkv.tools.simulation.threads import THREADS
 from raftkv.transport.peer.client import PeerClient
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS

@@ -10,11 +10,11 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.datadir.clock_stamp import StampFile
+from raftkv.simulation.options import Options
+from raftkv.simulation.run import Simulation
+from raftkv.simulation.world.scheduler import SECOND
 from raftkv.system import idle
 from raftkv.system.clocks import BootTime
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.run import Simulation
-from raftkv.tools.simulation.scheduler import SECOND
 from tests.simulation.calls import call, put
 
 LEASE = "/etcdserverpb.Lease/Lease"

@@ -10,10 +10,10 @@ import pytest
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.api.drain import WATCH
-from raftkv.tools.simulation.calls import ClientCall, Metadata
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.limits import limited
-from raftkv.tools.simulation.options import Options
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.limits import limited
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.calls import ClientCall, Metadata
 from tests.simulation.auth import change, enable_auth, log_in
 from tests.simulation.calls import PUT, wait_serving
 

@@ -9,12 +9,12 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import OVERLOAD_PREFIX
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk
-from raftkv.tools.simulation.members import Operator
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.run import Simulation
-from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop, Scheduler
+from raftkv.simulation.clients.members import Operator
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.run import Simulation
+from raftkv.simulation.world.disk import FaultyDisk
+from raftkv.simulation.world.scheduler import SECOND, ProcessLoop, Scheduler
 from tests.simulation.calls import PUT, begin, call, get, put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"

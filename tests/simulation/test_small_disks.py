@@ -14,10 +14,10 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.assembly import known_members
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.options import REPAIRS, Options
-from raftkv.tools.simulation.scheduler import SECOND
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import REPAIRS, Options
+from raftkv.simulation.world.machine import Machine
+from raftkv.simulation.world.scheduler import SECOND
 from tests.simulation.calls import PUT, call, get, put
 from tests.simulation.searching import sim
 

@@ -8,8 +8,8 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2
 from raftkv.server.start.survey import Survey, Surveyor
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import MEMBER_CHANGES, REJOINS, Options
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import MEMBER_CHANGES, REJOINS, Options
 from tests.simulation.calls import call, put
 
 

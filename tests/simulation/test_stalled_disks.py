@@ -10,9 +10,9 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import NOBODY, Message, Ready, Role, TimeoutNow
 from raftkv.replica.driver.log_writer import LONG_QUEUE
 from raftkv.replica.replica import Replica
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.options import LinkConditions, Options
-from raftkv.tools.simulation.stalls import GRANT, KEEP_ALIVE, LEASE_ID, PUT, Probe, StallTrial
+from raftkv.simulation.checks.stalls import GRANT, KEEP_ALIVE, LEASE_ID, PUT, Probe, StallTrial
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import LinkConditions, Options
 from tests.simulation.calls import call
 
 TRANSFER_SECONDS = 1.8

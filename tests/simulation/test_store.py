@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from raftkv.server.config import StartError
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.run import run
+from raftkv.simulation.world.disk import DiskOutage, FaultyDisk
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.watch import backlog
 from raftkv.store.watch.event import EventBatch, Response
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.run import run
 from tests.simulation.calls import get, put
 
 

@@ -15,13 +15,13 @@ from raftkv.server.datadir.restore import Plan, write_member
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
-from raftkv.tools.simulation.deployment.datacenter import Datacenter
-from raftkv.tools.simulation.deployment.profiles import PROFILES
-from raftkv.tools.simulation.deployment.runbooks import Deployment, configure, force, return_to
-from raftkv.tools.simulation.deployment.service import Service, serves
-from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.scheduler import Scheduler
+from raftkv.simulation.deployment.datacenter import Datacenter
+from raftkv.simulation.deployment.profiles import PROFILES
+from raftkv.simulation.deployment.runbooks import Deployment, configure, force, return_to
+from raftkv.simulation.deployment.service import Service, serves
+from raftkv.simulation.options import Options
+from raftkv.simulation.world.machine import Machine
+from raftkv.simulation.world.scheduler import Scheduler
 from raftkv.transport.peer.client import PeerClient
 
 pytestmark = pytest.mark.slow

@@ -8,12 +8,12 @@ import pytest
 from raftkv.pb import rpc_pb2
 from raftkv.replica.driver import proposals, ready_loop
 from raftkv.replica.driver.availability import Outage
-from raftkv.tools.simulation import transport
-from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.network import Bottleneck
-from raftkv.tools.simulation.options import Options
-from raftkv.tools.simulation.scheduler import SECOND
-from raftkv.tools.simulation.stalls import GRANT, KEEP_ALIVE
+from raftkv.simulation.checks.stalls import GRANT, KEEP_ALIVE
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.world import transport
+from raftkv.simulation.world.network import Bottleneck
+from raftkv.simulation.world.scheduler import SECOND
 from tests.simulation.calls import PUT, begin, call, get, put
 
 RATE = 20_000

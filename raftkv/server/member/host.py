@@ -1,6 +1,6 @@
 """What a member needs from the machine that it runs on: disks, threads and a network.
 
-`raftkv.server.member.system_host` provides them with the operating system, and `raftkv.tools.simulation.machine` under
+`raftkv.server.member.system_host` provides them with the operating system, and `raftkv.simulation.world.machine` under
 virtual time. The lifecycle cannot tell the difference, so every simulated run starts, repairs and rejoins as a real
 member does.
 """

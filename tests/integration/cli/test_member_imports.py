@@ -22,7 +22,14 @@ LIBRARIES = {
     "uvloop",
     "wsproto",
 }
-OPTIONAL = {"raftkv.backup.archive", "raftkv.backup.archiver", "raftkv.client", "raftkv.testing", "raftkv.tools"}
+OPTIONAL = {
+    "raftkv.backup.archive",
+    "raftkv.backup.archiver",
+    "raftkv.client",
+    "raftkv.testing",
+    "raftkv.simulation",
+    "raftkv.tools",
+}
 LIST_MODULES = """
 import sys
 before = set(sys.modules)

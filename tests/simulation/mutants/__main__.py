@@ -3,7 +3,7 @@
 import inspect
 import sys
 
-from raftkv.tools.simulation.command import sim
+from raftkv.simulation.command import sim
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.mutants.registry import Search
 

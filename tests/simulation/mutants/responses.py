@@ -6,7 +6,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.server.api import kv, range_stream
 from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.gateway.json_responses import JsonResponses
-from raftkv.tools.simulation.options import RECORDED_SEEDS
+from raftkv.simulation.options import RECORDED_SEEDS
 from raftkv.transport.grpc.http2_call import Http2Call
 from raftkv.transport.grpc.unary_call import UnaryCall
 from raftkv.transport.http.stream import Stream

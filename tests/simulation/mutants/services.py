@@ -10,11 +10,11 @@ from raftkv.replica.leases.leases import LeaseManager
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.api import call_checks, drain
 from raftkv.server.api.lock_queue import QueuePlace
+from raftkv.simulation.options import RECORDED_SEEDS
 from raftkv.store.lease import Lessor
 from raftkv.store.watch import WatchHub, WatchStream, hub
 from raftkv.store.watch.history import HistoryBatch
 from raftkv.system.resources import UNLIMITED
-from raftkv.tools.simulation.options import RECORDED_SEEDS
 from tests.simulation.mutants.registry import replaces, searched
 
 # Watches

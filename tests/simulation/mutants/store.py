@@ -15,6 +15,8 @@ from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.reads import shared_ranges
 from raftkv.replica.state.state_machine import _APPLIED, ReplicatedState, applied_position, set_applied_position
+from raftkv.simulation.options import RECORDED_SEEDS
+from raftkv.simulation.world.disk import FaultyFile
 from raftkv.store.engine import META, Backend, Flush, Rewrite, StoreDamaged, deltas
 from raftkv.store.engine.files import Files
 from raftkv.store.engine.segment import Segment
@@ -22,8 +24,6 @@ from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.store import Store
 from raftkv.store.mvcc.txn import TxnExecutor
 from raftkv.store.mvcc.view import ReadView
-from raftkv.tools.simulation.disk import FaultyFile
-from raftkv.tools.simulation.options import RECORDED_SEEDS
 from tests.simulation.mutants.registry import replaces, searched, staged
 
 # Reading

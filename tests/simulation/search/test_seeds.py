@@ -8,7 +8,7 @@ import math
 
 import pytest
 
-from raftkv.tools.simulation.command import MAX_BEYOND_REPAIR
+from raftkv.simulation.command import MAX_BEYOND_REPAIR
 from tests.simulation.searching import BOUND_SECONDS, sim, sim_with_a_bare_majority
 
 pytestmark = pytest.mark.slow

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from raftkv.tools.simulation.disk import FaultyDisk
+from raftkv.simulation.world.disk import FaultyDisk
 
 
 class RecordingDisk(FaultyDisk):

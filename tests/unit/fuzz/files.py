@@ -11,10 +11,10 @@ from raftkv.backup.snapshot import EtcdFile, OfflineError
 from raftkv.backup.snapshot.bbolt.pages import META, META_BYTES, fnv1a
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryKind
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.wal import LoggedEntry, RefusedLog, Wal, votes
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.dump import dump
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.etcd_files import database, range_of_file
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.target import Target

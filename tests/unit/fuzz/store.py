@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.checksum import crc32c
+from raftkv.simulation.world.disk import FaultyDisk, FaultyFile
 from raftkv.store.engine import LEASES, MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat, deltas
 from raftkv.store.engine.manifest import decode_manifest, encode_manifest
 from raftkv.store.mvcc import Store
-from raftkv.tools.simulation.disk import FaultyDisk, FaultyFile
 from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend
 from tests.unit.fuzz.bytestream import Choices
 from tests.unit.fuzz.files import disk_of

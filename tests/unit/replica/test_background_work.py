@@ -30,10 +30,10 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService
 from raftkv.server.gateway import json_events
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.transport.grpc import Method
 from raftkv.transport.grpc.framing import Deframer, frame
 from raftkv.transport.http import frames

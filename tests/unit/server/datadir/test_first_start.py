@@ -13,11 +13,11 @@ from raftkv.server.config.flags import parse
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import check_store_follows, continue_from_store, force_new_cluster
 from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, Wal, WalContents, WalError
 from raftkv.system.disk import OsDisk
-from raftkv.tools.simulation.disk import FaultyDisk
 
 SEGMENT_BYTES = 4096
 

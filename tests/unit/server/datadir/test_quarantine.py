@@ -3,7 +3,7 @@
 import contextlib
 
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LIMIT, LOST, REASON, Quarantine
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 
 
 def store(disk: FaultyDisk, *names: str) -> list[str]:

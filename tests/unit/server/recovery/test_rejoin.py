@@ -14,9 +14,9 @@ from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.quarantine import DIFFERED, LIMIT, LOST, Quarantine
 from raftkv.server.recovery.markers import write_marker
 from raftkv.server.recovery.rejoin import check_not_interrupted, quarantine_old_files
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import format as wal_format
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 
 DATA = DataDir("/data")
 KNOWN = peer_pb2.KnownMembers(initial_members=[rpc_pb2.Member(ID=1)])

@@ -1,9 +1,9 @@
 """Small stores on a simulated disk, and everything that they hold."""
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import AUTH, LEASES, META, Backend, Packer, Record, Unpacker
 from raftkv.store.mvcc import Store
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend
 
 DIRECTORY = "store"

@@ -5,12 +5,12 @@ import random
 import pytest
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.attachments import AttachedKeys
 from raftkv.store.mvcc.encoding import decode_kv
 from raftkv.store.mvcc.writer import Writer
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import apply_delete, compact, compress
 from tests.unit.store.engine.stores import new_store, open_store
 

@@ -11,12 +11,12 @@ from raftkv.raft import InstallSnapshot
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import receiver_beside
 from raftkv.server.config.memory import memory_budget
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import Backend, compression
 from raftkv.store.engine.columns import compressed
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.writer import Writer
 from raftkv.system.resources import UNLIMITED
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import compact, compress, reclaim
 from tests.unit.store.engine.stores import DIRECTORY, new_store, open_store
 

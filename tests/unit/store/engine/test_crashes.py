@@ -7,9 +7,9 @@ from itertools import count
 
 import pytest
 
+from raftkv.simulation.world.disk import PowerCut
 from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, deltas, history, segment_file
 from raftkv.store.mvcc import Store
-from raftkv.tools.simulation.disk import PowerCut
 from tests.support.builders.store_steps import compact
 from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.engine import stores

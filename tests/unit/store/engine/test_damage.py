@@ -15,11 +15,11 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.server.datadir import first_start
 from raftkv.server.datadir.data_dir import DataDir
+from raftkv.simulation.world.disk import DiskOutage, FaultyDisk
 from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, deltas, manifest
 from raftkv.store.mvcc import Events, Store, hash_as_etcd
 from raftkv.store.wal import LoggedState, WalContents
 from raftkv.system.resources import UNLIMITED
-from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from tests.support.builders.store_steps import compact
 from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.engine import stores

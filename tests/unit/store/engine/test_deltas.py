@@ -10,10 +10,10 @@ from itertools import count
 import pytest
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.simulation.world.disk import FaultyDisk, FaultyFile, PowerCut
 from raftkv.store.engine import AUTH, LEASES, MANIFEST, META, Backend, StoreDamaged, Unpacker, deltas, history, manifest
 from raftkv.store.engine.files import RESTORE_REMEDY
 from raftkv.store.mvcc import Store
-from raftkv.tools.simulation.disk import FaultyDisk, FaultyFile, PowerCut
 from tests.support.builders.store_steps import apply_put, compact, reclaim
 from tests.support.faults.recording_disk import RecordingDisk
 from tests.unit.store.engine import stores

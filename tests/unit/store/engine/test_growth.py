@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable
 import pytest
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import history
 from raftkv.store.mvcc import Store
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import apply_delete, apply_put, compact
 from tests.support.steps import assert_grows_with_sum, count_steps
 from tests.unit.store.engine.stores import new_store

@@ -13,10 +13,10 @@ from raftkv.load.policy import MIN_LIMIT_BYTES
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.persistence.quota import CLEAR_PERCENT
 from raftkv.server.config.memory import memory_budget
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import Packer
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.writer import Writer
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import apply_delete, compact, open_backend, reclaim
 from tests.unit.store.engine.stores import new_store, open_store, packed, put
 

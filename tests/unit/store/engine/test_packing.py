@@ -4,8 +4,8 @@ import contextlib
 
 import pytest
 
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import Packer, StoreDamaged
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.unit.store.engine import stores
 
 

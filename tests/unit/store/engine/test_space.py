@@ -11,10 +11,10 @@ import pytest
 
 from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import Backend, Packer, Unpacker, View
 from raftkv.store.mvcc import Events, Store, keyspace
 from raftkv.system.resources import UNLIMITED
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend, reclaim
 from tests.support.descriptors import removed_but_open
 from tests.unit.store.engine import stores

@@ -13,10 +13,10 @@ from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import Backend, Flush, Record, Rewrite, View, history, reclaim, segment_file
 from raftkv.store.mvcc import Events, RangePart, Store, hash_as_etcd, hash_history, index, keyspace, validate
 from raftkv.system.resources import UNLIMITED
-from raftkv.tools.simulation.disk import FaultyDisk
 from tests.support.builders import store_steps
 from tests.unit.store.mvcc.model import Model, ModelError
 from tests.unit.store.mvcc.requests import KEYS, Requests

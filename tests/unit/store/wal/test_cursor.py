@@ -5,8 +5,8 @@ import random
 import pytest
 
 from raftkv.raft import Entry, EntryKind
+from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.wal import EntriesUnavailable, Wal
-from raftkv.tools.simulation.disk import FaultyDisk
 
 SEGMENT_BYTES = 2048
 Record = tuple[int, int, int, bytes]

@@ -6,9 +6,9 @@ import itertools
 import pytest
 
 from raftkv.raft import Entry, EntryKind
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.format import MARKER_BYTES, SECTOR_BYTES
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 
 SEGMENT_BYTES = 16 << 10
 SEGMENT, EXTENT = "wal/0000000000000000.wal", "wal/extent"

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from raftkv.raft import Entry, EntryKind
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.wal import CorruptLog, RefusedLog, Wal, WalContents
 from raftkv.store.wal.format import SECTOR_BYTES
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 
 BLOCK_BYTES = 4096
 SEGMENT_BYTES = 4 * BLOCK_BYTES

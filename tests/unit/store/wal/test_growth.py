@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from raftkv.raft import Entry, EntryKind
+from raftkv.simulation.limits import limited
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.wal import Wal, log
 from raftkv.system.disk import OsDisk
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
-from raftkv.tools.simulation.limits import limited
 
 FIRST_BYTES, SEGMENT_BYTES = 2 << 10, 64 << 10
 

@@ -17,8 +17,8 @@ from hypothesis.stateful import (
 )
 
 from raftkv.raft import Entry, EntryKind
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.wal import CorruptLog, Wal, WalContents, WalError
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 
 SEGMENT = 2 << 10
 DIRECTORY = "data/wal"

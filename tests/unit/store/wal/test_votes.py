@@ -8,9 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.raft import Entry, EntryKind
+from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.wal import LostVote, RefusedLog, UnsupportedLog, Wal, WalError, votes
 from raftkv.store.wal import format as fmt
-from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 
 IDENTITY = b"identity"
 COPIES = ("wal/vote.0", "wal/vote.1")

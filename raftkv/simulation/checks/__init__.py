@@ -1,0 +1,1 @@
+"""The checks that drive a whole cluster, or judge it after the faults."""

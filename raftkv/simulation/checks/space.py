@@ -1,0 +1,251 @@
+"""Checks that small disks never stop the puts of the cluster for good (I43, docs/decisions/0006).
+
+Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults. The disk stays
+small until the puts have been checked.
+"""
+
+import errno
+import os
+import random
+from collections.abc import Callable
+
+from google.protobuf.message import Message
+
+from raftkv.pb import rpc_pb2
+from raftkv.replica.persistence.disk_space import reserve_for
+from raftkv.replica.persistence.quota import ABSENT_ELECTIONS, index_bytes
+from raftkv.replica.state.alarms import NOSPACE
+from raftkv.server.datadir.quarantine import Quarantine
+from raftkv.simulation.checks.stalls import (
+    GRANT,
+    LEASE_SECONDS,
+    PUT,
+    QUIET_SECONDS,
+    TRIAL_TIMEOUT_SECONDS,
+    Probe,
+    StallTrial,
+)
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.limits import limited
+from raftkv.simulation.world.machine import Machine
+from raftkv.store.engine.files import generations
+from raftkv.testing.checkers.violation import Violation
+
+STORE_RESERVES = 8
+"""Size of the values that the trial adds to the store, in multiples of `Options.reserve_bytes`."""
+SMALL_PUT = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
+FILLED_RESERVES = 15
+"""Space that puts may take before a disk is full, in multiples of `Options.reserve_bytes`."""
+FIRST_LEASE_ID = 1000
+DELETE = "/etcdserverpb.KV/DeleteRange"
+
+
+class SpaceTrial(StallTrial):
+    """Shrinks the disk of a follower in a cluster that has no other faults and no other clients."""
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        super().__init__(cluster)
+        self._reserve_bytes = cluster.options.reserve_bytes or 0
+
+    def run(self, rng: random.Random) -> None:
+        """Let a follower lack the room for a snapshot, die with its alarm raised, or rejoin beside its old store. Then
+        fill one disk or all of them with puts, and free the space again.
+
+        Raises:
+            Violation: the cluster breaks an invariant, refuses puts, or does not heal once there is room.
+        """
+        cluster = self._cluster
+        cluster.run_for(QUIET_SECONDS)
+        self._expect(lambda: cluster.leader() is not None, "there is no leader")
+        self._expect(lambda: not self._alarmed(), "NOSPACE stays although every disk has room")
+        if len(self.voters()) >= 3:
+            self._shrink_follower(rng)
+        # In proportion to the reserve, members flush as often as real ones.
+        with limited({"FLUSH_BYTES": self._reserve_bytes // 8}):
+            self._fill_and_free(rng)
+
+    def _shrink_follower(self, rng: random.Random) -> None:
+        cluster = self._cluster
+        machine = cluster.machines[rng.choice([one for one in self.voters() if one != self.leader().number])]
+        self._fill(rng, STORE_RESERVES * self._reserve_bytes)
+        self._wait_flushed()
+        # Delete what earlier faults left in quarantine now. The member could otherwise delete it later, and have more
+        # room than the case intends.
+        Quarantine(machine.disk, machine.data_dir.path).make_room(machine.disk.free_bytes(machine.data_dir.path) + 1)
+        cases = [self._fall_behind, self._die_with_alarm, *[self._rejoin] * 2 * machine.config.auto_rejoin]
+        rng.choice(cases)(rng, machine)
+        machine.disk.size_bytes = None
+        cluster.start(machine.number)
+        commit = self.leader().replica.node.log.commit
+        self._expect(
+            lambda: machine.process is not None and machine.process.replica.state.index >= commit,
+            f"member {machine.number} does not catch up although it has room again",
+        )
+
+    def _fill_and_free(self, rng: random.Random) -> None:
+        """Put until NOSPACE. Deleting those keys and compacting must find room, and end the alarm."""
+        cluster, reserve = self._cluster, self._reserve_bytes
+        largest = min(reserve // 4, cluster.options.pending_bytes // 4)
+        key_bytes, value_bytes = rng.choice(((largest, 0), (largest // 2, largest // 2), (0, largest)))
+        updates, leases = rng.choice((0.0, 0.4)), range(FIRST_LEASE_ID, FIRST_LEASE_ID + rng.choice((0, 1, 5)))
+        for lease in leases:
+            self._must(GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=LEASE_SECONDS))
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+        self._wait_flushed()
+        voters = self.voters()
+        machines = [cluster.machines[one] for one in rng.choice((voters, [rng.choice(voters)]))]
+        needed = reserve_for(self.leader().replica.state.store.deletion_bytes, reserve)
+        for machine in machines:
+            machine.disk.leave_free(needed + FILLED_RESERVES * reserve)
+        failures = [len(machine.disk.failures) for machine in machines]
+        count = 0
+        while not self._alarmed():
+            count += 1
+            key = b"filler%d" % (rng.randrange(count) if rng.random() < updates else count)
+            put = rpc_pb2.PutRequest(
+                key=key.ljust(key_bytes), value=bytes(value_bytes), lease=rng.choice(leases or [0])
+            )
+            if self._call(PUT, put) is None:
+                self._expect(self._alarmed, "a put fails although there is no alarm")
+            # A quarter of a real reserve in each tick would be 80 to 320 MiB/s.
+            cluster.run_for(self._tick)
+        for lease in leases:
+            self._must("/etcdserverpb.Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
+        self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"filler", range_end=b"filles"))
+        # A compaction keeps the values that its own revision has deleted, unless they are large by real standards.
+        self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"probe"))
+        self._wait_flushed()
+        revision = self.leader().replica.state.store.revision
+        self._must("/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+        self._expect(lambda: not self._alarmed(), "NOSPACE stays after the keys were deleted and compacted")
+        if self._call(PUT, rpc_pb2.PutRequest(key=b"probe")) is None:
+            # Another disk can reach its reserve before the compaction has freed its files.
+            self._expect(self._alarmed, "a put fails although there is no alarm")
+            self._expect(lambda: not self._alarmed(), "a later NOSPACE stays after the compaction")
+            self._put(rpc_pb2.PutRequest(key=b"probe"))
+        for machine, before in zip(machines, failures, strict=True):
+            if machine.disk.failures[before:]:
+                raise Violation(f"I43 small disks: the reserve of member {machine.number} is too small")
+            machine.disk.size_bytes = None
+
+    def _fill(self, rng: random.Random, total_bytes: int) -> None:
+        size = min(self._reserve_bytes, self._cluster.options.pending_bytes // 2)
+        for number in range(total_bytes // size):
+            self._put(rpc_pb2.PutRequest(key=b"large%d" % number, value=rng.randbytes(size)))
+
+    def _wait_flushed(self) -> None:
+        self._expect(
+            lambda: not any(one.replica.state.store.backend.pending_bytes for one in self._cluster.serving()),
+            "the members do not flush",
+        )
+
+    def _store_sizes(self) -> list[int]:
+        """Return the bytes on disk of each serving member's store."""
+        return [one.machine.disk.used_bytes(one.machine.data_dir.store) for one in self._cluster.serving()]
+
+    def _fall_behind(self, rng: random.Random, machine: Machine) -> None:
+        cluster, disk = self._cluster, machine.disk
+        assert machine.process is not None
+        own = machine.process.replica.state.store.backend.files.generation
+        self._stop_until_compacted(machine)
+        if cluster.options.fetches_entries:
+            # The missed entries must not fit either.
+            self._fill(rng, STORE_RESERVES * self._reserve_bytes)
+        free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
+        # The snapshot must not fit even if the member deletes everything but its store, such as retired log segments.
+        room = free + disk.used_bytes() - disk.used_bytes(machine.data_dir.store)
+        if (surplus := room - min(self._store_sizes())) > 0:
+            self._fill(rng, surplus + self._reserve_bytes)
+            self._wait_flushed()
+        disk.leave_free(free)
+        cluster.start(machine.number)
+        # Shrink the disk again: the start removes files that the kill left behind, which may make room for a snapshot.
+        disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
+
+        def reports() -> bool:
+            return machine.process is not None and bool(machine.process.replica.components.space.problem("snapshot"))
+
+        self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")
+        # ENOSPC is allowed for the member's own flushes, but not for a snapshot, whose files have another generation.
+        refused = [os.path.basename(failure.filename) for failure in disk.failures if failure.errno == errno.ENOSPC]
+        if generations(refused) - {own}:
+            raise Violation(f"I43 small disks: a snapshot has filled the disk of member {machine.number}")
+
+    def _die_with_alarm(self, rng: random.Random, machine: Machine) -> None:
+        def fill() -> bool:
+            # Refill the disk at every poll, because the member frees space when it compacts its log or rewrites a
+            # segment.
+            machine.disk.leave_free(self._reserve_bytes // 2)
+            return self._alarmed()
+
+        if not self._cluster.run_until(fill, QUIET_SECONDS):
+            raise Violation(f"I43 small disks: member {machine.number} raises no alarm although its disk is full")
+        self._cluster.kill(machine.number, power=rng.random() < 0.5)
+        if not self._cluster.run_until(lambda: not self._alarmed(), (ABSENT_ELECTIONS + 2) * self._election):
+            raise Violation(f"I43 small disks: the alarm of member {machine.number} outlasts it")
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+
+    def _rejoin(self, rng: random.Random, machine: Machine) -> None:
+        cluster, disk, voters = self._cluster, machine.disk, len(self.voters())
+        former = self._stop_until_compacted(machine)
+        for name in disk.list(machine.data_dir.wal):
+            disk.lose(os.path.join(machine.data_dir.wal, name))
+        machine.rejoining = True
+        old = disk.used_bytes(machine.data_dir.store)
+        new = max(self._store_sizes())
+        # Room for the new store, the reserve and a log, but not also for the old store.
+        # The receiver estimates the reserve from the index, which is all that it knows of the keys.
+        reserve = reserve_for(min(new, index_bytes(self.leader().replica.state.store)), self._reserve_bytes)
+        disk.leave_free(new - old + reserve + 6 * self._reserve_bytes)
+        cluster.start(machine.number)
+
+        def promoted() -> bool:
+            now = self.leader().replica.node.conf_state.voters
+            return former not in now and len(now) == voters
+
+        self._without_alarm(promoted, f"member {machine.number} does not rejoin, although one store fits")
+
+    def _stop_until_compacted(self, machine: Machine) -> int:
+        """Kill a member, and write until it needs a snapshot. Return its ID."""
+        cluster = self._cluster
+        assert machine.process is not None
+        member, last = machine.process.replica.node.id, self.leader().replica.node.log.last_index
+        cluster.kill(machine.number, power=False)
+        writing = Probe(cluster, self.leader().number, PUT, SMALL_PUT, self._tick / 2)
+        self._expect(
+            lambda: all(one.replica.node.log.snapshot_index > last for one in cluster.serving()),
+            "the log is not compacted",
+        )
+        writing.stop()
+        return member
+
+    def _alarmed(self) -> bool:
+        return bool(self.leader().replica.state.alarms.get(NOSPACE))
+
+    def _without_alarm(self, done: Callable[[], bool], problem: str) -> None:
+        """Wait for a condition and a little longer. NOSPACE must not be raised meanwhile."""
+        self._expect(lambda: self._alarmed() or done(), problem)
+        if self._cluster.run_until(self._alarmed, 2.0):
+            raise Violation("I43 small disks: a member that receives a store has raised NOSPACE")
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+
+    def _put(self, request: rpc_pb2.PutRequest) -> None:
+        if self._call(PUT, request) is None:
+            raise Violation("I43 small disks: a put fails although a majority has room")
+
+    def _must(self, path: str, request: Message) -> None:
+        if self._call(path, request) is None:
+            raise Violation(f"I43 small disks: {path} fails")
+
+    def _call(self, path: str, request: Message) -> bytes | None:
+        """Return the leader's response; None if the call fails."""
+        loop, calls = self._cluster.client_loop, []
+        call = self._cluster.caller(-1).try_call(
+            self.leader().number, path, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS
+        )
+        loop.run_in(lambda: calls.append(loop.create_task(call)))
+        return calls[0].result() if self._cluster.run_until(calls[0].done, TRIAL_TIMEOUT_SECONDS, step=0.01) else None
+
+    def _expect(self, done: Callable[[], bool], problem: str) -> None:
+        if not self._cluster.run_until(done, TRIAL_TIMEOUT_SECONDS):
+            raise Violation(f"I43 small disks: {problem}")

@@ -1,0 +1,1 @@
+"""The fault types, and the plan of a run."""
