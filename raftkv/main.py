@@ -67,13 +67,13 @@ def _print(text: str) -> int:
 
 
 def _wal(arguments: Sequence[str]) -> NoReturn:
-    from raftkv.tools.commands import wal
+    from raftkv.admin.commands import wal
 
     wal.main(arguments, "raftkv wal")
 
 
 def _check(arguments: Sequence[str]) -> NoReturn:
-    from raftkv.tools.commands import check
+    from raftkv.admin.commands import check
 
     check.main(arguments, "raftkv check")
 
@@ -92,7 +92,7 @@ def _cluster(arguments: Sequence[str]) -> NoReturn:
 
 def _lab(arguments: Sequence[str]) -> NoReturn:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
-    from raftkv.tools.lab.command import lab
+    from raftkv.lab.command import lab
 
     lab.main(arguments, "raftkv lab")
 

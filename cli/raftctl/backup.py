@@ -18,9 +18,9 @@ from raftctl.flags import UINT, CommandGroup, GoType, switch
 from raftctl.progress import waiting
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
+from raftkv.admin.wording import plural
 from raftkv.protocol.times import parse_time
 from raftkv.system.progress_bars import progress_bars
-from raftkv.tools.doctor.wording import plural
 
 # `raftkv.backup.archive` is imported inside the functions, to keep --help and shell completion fast.
 if TYPE_CHECKING:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from raftctl import golang
 from raftctl.printers import Row
+from raftkv.admin.wording import plural
 from raftkv.backup.archive import Bucket, Catalog, RestorePoint, Span, format_time
 from raftkv.backup.archive.catalog import Timeline
 from raftkv.backup.archive.epochs import time_ahead
@@ -12,7 +13,6 @@ from raftkv.backup.archive.errors import Damaged
 from raftkv.backup.archive.manifests import describe_writer, read_label, read_manifests, replacements_of
 from raftkv.backup.archive.targets import successor
 from raftkv.pb.archive_pb2 import TimelineManifest
-from raftkv.tools.doctor.wording import plural
 
 HEADINGS = ("TIMELINE", "CLUSTER", "MEMBERS", "PARENT", "KEYS", "SIZE", "REVISIONS", "FROM", "TO", "STATUS")
 SHOWN_NAMES = 5

@@ -8,12 +8,12 @@ from raftctl.blocking import iterating
 from raftctl.failure import warn
 from raftctl.messages import event_message
 from raftctl.session import session
+from raftkv.admin.browse.history import History
 from raftkv.client import AsyncClient
 from raftkv.client._core.scope import key_range
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import RangeRequest
-from raftkv.tools.browse.history import History
 
 _UNCONFIRMED = (
     "the server did not confirm that it has sent all events, so changes may be missing; "

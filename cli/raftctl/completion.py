@@ -100,8 +100,8 @@ def keys(context: click.Context, typed: str) -> list[CompletionItem]:
     # Imported here because the completion of commands and flags does not need the client.
     import asyncio
 
+    from raftkv.admin.browse.tree import all_children
     from raftkv.client import AsyncClient, ClientError
-    from raftkv.tools.browse.tree import all_children
 
     async def below(client: AsyncClient, prefix: bytes) -> list[bytes]:
         names: list[bytes] = []

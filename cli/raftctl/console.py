@@ -18,11 +18,11 @@ from raftctl.kubernetes.yaml import dump
 from raftctl.printers.view import View
 from raftctl.session import session
 from raftctl.signals import Interrupted
+from raftkv.admin.console import connect, console_pages
+from raftkv.admin.console.site import bind, run_until_signal, serve
+from raftkv.admin.relays import list_members
 from raftkv.client import Client
 from raftkv.pb.kv_pb2 import KeyValue
-from raftkv.tools.console import connect, console_pages
-from raftkv.tools.console.site import bind, run_until_signal, serve
-from raftkv.tools.doctor.relays import list_members
 
 
 @click.command("console", cls=Command)

@@ -15,9 +15,9 @@ from raftctl.golang import raw
 from raftctl.printers.columns import columns
 from raftctl.progress import waiting
 from raftctl.session import session
-from raftkv.tools.doctor.gather import OBSERVE_SECONDS, Observer
-from raftkv.tools.doctor.report import Finding, Report
-from raftkv.tools.doctor.wording import duration, size
+from raftkv.admin.doctor.gather import OBSERVE_SECONDS, Observer
+from raftkv.admin.doctor.report import Finding, Report
+from raftkv.admin.wording import duration, size
 
 _STATUSES = {"healthy": 0, "warning": FOUND_WARNING, "critical": FOUND_CRITICAL}
 _COLORS = {"healthy": "green", "warning": "yellow", "critical": "red", "note": "blue"}

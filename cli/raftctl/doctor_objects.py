@@ -9,10 +9,10 @@ from raftctl.kubernetes.rules import Rule
 from raftctl.revert.plan import Selection
 from raftctl.revert.sources import from_cluster
 from raftctl.session import session
+from raftkv.admin.doctor.remedies import Advice
+from raftkv.admin.doctor.report import Finding, Report, Severity
+from raftkv.admin.wording import plural
 from raftkv.system.progress_bars import progress_bars
-from raftkv.tools.doctor.remedies import Advice
-from raftkv.tools.doctor.report import Finding, Report, Severity
-from raftkv.tools.doctor.wording import plural
 
 _FINDINGS = {
     Rule.KEY: ("object-key", "Objects are stored under other names than their own."),

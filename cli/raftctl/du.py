@@ -14,10 +14,10 @@ from raftctl.printers import Row, write_line
 from raftctl.printers.columns import columns
 from raftctl.session import session
 from raftkv import errors
+from raftkv.admin.browse.usage import DEPTH, TOP, Tally, Usage, add_history, scan
+from raftkv.admin.wording import printable, size
 from raftkv.client import Refused
 from raftkv.system.progress_bars import progress_bars
-from raftkv.tools.doctor.usage import DEPTH, TOP, Tally, Usage, add_history, scan
-from raftkv.tools.doctor.wording import printable, size
 
 _POSITIVE = click.IntRange(min=1)
 

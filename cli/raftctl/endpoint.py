@@ -15,13 +15,13 @@ from raftctl.flags import INT, CommandGroup, switch
 from raftctl.printers import Row
 from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
+from raftkv.admin.relays import list_members, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
 from raftkv.client._core.endpoints import split_relayed
 from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.protocol.status import Code
-from raftkv.tools.doctor.relays import list_members, relayed_endpoints
 
 A = TypeVar("A", rpc_pb2.StatusResponse, rpc_pb2.HashKVResponse)
 

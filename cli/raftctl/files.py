@@ -92,7 +92,7 @@ class Snapshot:
         return Range(RangeResponse(header=stubs.header, more=stubs.more, count=stubs.count), _Pages(keys, stubs))
 
     def listing(self, request: RangeRequest) -> _Listing:
-        """Return a `raftkv.tools.browse.tree.Caller` for the range and the revision of a request.
+        """Return a `raftkv.admin.browse.tree.Caller` for the range and the revision of a request.
 
         Raises:
             Failure: the file lacks the revision.

@@ -18,9 +18,9 @@ from raftctl.golang import name, raw
 from raftctl.printers import Printer, Row, write_line
 from raftctl.printers.columns import columns
 from raftctl.session import OBJECT_FORMATS, session
+from raftkv.admin.wording import plural, size
 from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import ResponseHeader, WatchResponse
-from raftkv.tools.doctor.wording import plural, size
 
 
 @click.command("history", cls=Command, arguments="KEY")

@@ -13,11 +13,11 @@ from raftctl.flags import INT, Command, from_file
 from raftctl.golang import name, raw
 from raftctl.printers import write_line
 from raftctl.session import session
+from raftkv.admin.browse.tree import Caller, all_children
 from raftkv.client import rpcs
 from raftkv.errors import PermissionDenied
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.prefix import prefix_end
-from raftkv.tools.browse.tree import Caller, all_children
 
 _COUNT_COLUMNS = 7
 """Width of the counts. It is fixed, because lines are printed before the largest count is known."""

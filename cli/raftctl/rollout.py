@@ -9,7 +9,7 @@ import click
 from raftctl.failure import Failure
 from raftctl.flags import DURATION, UINT, Command
 from raftctl.session import session
-from raftkv.tools.doctor import pages
+from raftkv.admin.doctor import pages
 
 POLL_SECONDS = 0.5
 PROBE_SECONDS = 5.0

@@ -15,14 +15,14 @@ from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, skip_h
 from raftctl.session import TABLE_FORMATS, session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
+from raftkv.admin.wording import plural
 from raftkv.backup.snapshot import examine
 from raftkv.client import ClientError
 from raftkv.system.progress_bars import progress_bars
-from raftkv.tools.doctor.wording import plural
 
 if TYPE_CHECKING:
+    from raftkv.admin.salvage import SalvageReport
     from raftkv.client import Client, Snapshot
-    from raftkv.tools.salvage import SalvageReport
 
 snapshot = CommandGroup(
     "snapshot",
@@ -222,7 +222,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
       raftctl snapshot salvage /mnt/read-only-copy salvaged.db -w json > missing.json
     """
     # Imported here because it is slow, and only this command needs it.
-    from raftkv.tools.salvage import salvage
+    from raftkv.admin.salvage import salvage
 
     printer = session().printer("json", "simple", "table")
     with refusals(), unwinding_on_signals(), progress_bars() as bars:

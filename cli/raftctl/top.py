@@ -16,10 +16,10 @@ from raftctl.printers import write_line
 from raftctl.printers.columns import columns
 from raftctl.progress import waiting
 from raftctl.session import session
+from raftkv.admin.relays import cause
+from raftkv.admin.top import HEADINGS, LIMIT, MAX_SECONDS, SECONDS, Top, gather
+from raftkv.admin.wording import printable
 from raftkv.client import ClientError
-from raftkv.tools.doctor.relays import cause
-from raftkv.tools.doctor.top import HEADINGS, LIMIT, MAX_SECONDS, SECONDS, Top, gather
-from raftkv.tools.doctor.wording import printable
 
 if TYPE_CHECKING:
     from rich.console import Console, Group

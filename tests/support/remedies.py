@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client, ClientError
 from raftkv.testing import MemberGroup, MemberProcess, Program, until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.support.programs.processes import STABLE_LEADER, Cluster, Process, cluster
 from tests.support.programs.raftctl import Result
 from tests.support.programs.zygote import raftctl
@@ -178,7 +178,7 @@ def remedies_in(advice: str) -> list[Remedy]:
 def advised(endpoints: str, code: str, *remedies: Remedy, flags: Iterable[str] = ()) -> dict[str, Any]:
     """Wait until the doctor reports a finding with these remedies, and return it. The caller must follow them.
 
-    tests/unit/tools/doctor/followed.py looks for the tests that call this.
+    tests/unit/admin/doctor/followed.py looks for the tests that call this.
     """
 
     def found() -> list[dict[str, Any]]:

@@ -14,9 +14,9 @@ from raftctl.cluster.inventory import MEMBER_PREFIX
 from raftctl.cluster.members import Address
 from raftctl.cluster.survey import Survey
 from raftctl.failure import Failure, warn
+from raftkv.admin.doctor.tls_reports import Answer
 from raftkv.client import Member
 from raftkv.protocol.tls_report import CertificateInfo, PortReport, TlsReport
-from raftkv.tools.doctor.tls_reports import Answer
 
 _RENEWAL_SECONDS = 60
 """Time by which the certificates of one command may differ in their expiry."""

@@ -11,12 +11,12 @@ from raftctl.cluster.directory import Directory
 from raftctl.cluster.inventory import MEMBER_PREFIX
 from raftctl.failure import Failure
 from raftctl.session import session
+from raftkv.admin.doctor import pages
+from raftkv.admin.doctor.tls_reports import Answer, ask
+from raftkv.admin.relays import relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member
 from raftkv.client._core.endpoints import HTTPS, target, with_scheme
 from raftkv.protocol.tls_report import TlsReport
-from raftkv.tools.doctor import pages
-from raftkv.tools.doctor.relays import relayed_endpoints
-from raftkv.tools.doctor.tls_reports import Answer, ask
 
 
 @dataclass

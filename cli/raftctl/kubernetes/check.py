@@ -18,8 +18,8 @@ from raftctl.kubernetes.places import Place, group, is_built_in, is_prerelease, 
 from raftctl.kubernetes.resources import Resource, scan
 from raftctl.kubernetes.rules import Problem, Rule
 from raftkv import errors
+from raftkv.admin.wording import plural
 from raftkv.client import Client
-from raftkv.tools.doctor.wording import plural
 
 _DEFINITIONS = b"apiextensions.k8s.io/customresourcedefinitions/"
 

@@ -3,9 +3,9 @@
 import hashlib
 
 from raftctl.kubernetes.encryption import label
+from raftkv.admin.browse.json_text import formatted_json
+from raftkv.admin.wording import size
 from raftkv.pb.kv_pb2 import KeyValue
-from raftkv.tools.browse.json_text import formatted_json
-from raftkv.tools.doctor.wording import size
 
 TEXT_BYTES = 64 << 10
 """Maximum size of a text that is compared line by line, which can take quadratic time."""

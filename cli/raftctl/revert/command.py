@@ -23,11 +23,11 @@ from raftctl.revert.diff import describe
 from raftctl.revert.plan import Change, Plan, Selection, make_plan, pairs, split
 from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_txn_ops_option
 from raftctl.session import session
+from raftkv.admin.wording import plural
 from raftkv.client import Client
 from raftkv.protocol.times import parse_time
 from raftkv.system import files
 from raftkv.system.progress_bars import progress_bars
-from raftkv.tools.doctor.wording import plural
 
 
 @click.command("revert", cls=Command, arguments="KEY")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from raftctl.golang import name
 from raftctl.printers.view import View
 from raftctl.revert.plan import Change, Plan
-from raftkv.tools.doctor.wording import plural
+from raftkv.admin.wording import plural
 
 
 def describe(plan: Plan, revision: int, transactions: int, view: View) -> Iterator[str]:

@@ -13,10 +13,10 @@ from raftctl.kubernetes.encryption import Keyring
 from raftctl.kubernetes.rules import stored_form
 from raftctl.revert.plan import Change, check, transaction
 from raftkv import errors
+from raftkv.admin.wording import plural
 from raftkv.client import Client, ClientError, NotConnected, Refused
 from raftkv.client.rpcs import TXN
 from raftkv.pb.rpc_pb2 import TxnRequest
-from raftkv.tools.doctor.wording import plural
 
 MAX_TXN_OPS = 128
 MAX_TXN_BYTES = 1_500_000

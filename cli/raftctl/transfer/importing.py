@@ -30,9 +30,9 @@ from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_
 from raftctl.session import session
 from raftctl.transfer.leases import NewLeases
 from raftctl.transfer.lines import Reader
+from raftkv.admin.wording import plural
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.system.progress_bars import ProgressBars, progress_bars
-from raftkv.tools.doctor.wording import plural
 
 LISTED_CONFLICTS = 10
 """Maximum number of keys that an error names."""

@@ -12,8 +12,8 @@ from typing import IO, Any, NamedTuple
 
 from raftctl.failure import Failure
 from raftctl.golang import name
+from raftkv.admin.wording import plural
 from raftkv.pb.kv_pb2 import KeyValue
-from raftkv.tools.doctor.wording import plural
 
 MAX_TTL = 9_000_000_000
 """Longest TTL in seconds that etcd grants."""

@@ -8,12 +8,12 @@ from pathlib import Path
 
 from pyrage.x25519 import Identity
 
+from raftkv.admin.doctor.backup_problems import DIAGNOSES
+from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.backup.archive import Bucket
 from raftkv.backup.archive.errors import ObjectMissing
 from raftkv.backup.archiver import Problem
 from raftkv.testing import until
-from raftkv.tools.doctor.backup_problems import DIAGNOSES
-from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.archives import keys_of_file, metric, put
 from tests.integration.cluster.http_pages import get
 from tests.support.programs.processes import STABLE_LEADER, Cluster, Process

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from pyrage.x25519 import Identity
 
+from raftkv.admin.doctor.backups import OLD_SECONDS, OVERDUE_SECONDS
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.backup.archive import Bucket, open_bucket
 from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archiver import Problem
 from raftkv.testing import until
-from raftkv.tools.doctor.backups import OLD_SECONDS, OVERDUE_SECONDS
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.backup.operating import (
     KEY,
     check_backup_works,

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.backup.archive import Bucket, Catalog, open_bucket
 from raftkv.backup.archiver import Problem
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.backup.operating import (
     ExportRefused,
     check_backup_works,

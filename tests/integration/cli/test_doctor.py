@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from raftkv import errors
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client
 from raftkv.store.engine import MANIFEST
 from raftkv.system import signals
 from raftkv.testing import Cluster, MemberGroup, until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import flip_bit
 from tests.support.certificates import Authority
 from tests.support.programs.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from raftctl.cluster.authority import CA_DAYS
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cli.secure_site import Site, founded
 from tests.support.remedies import advised, doctor
 

@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.testing import Cluster
-from raftkv.tools.doctor.remedies import Remedy
 from tests.support.programs.processes import STABLE_LEADER
 from tests.support.remedies import advised, run, wait_gone, writing
 

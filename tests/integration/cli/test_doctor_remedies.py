@@ -1,6 +1,6 @@
 """Each test provokes a finding of `raftctl doctor`, follows its advice, and checks that this has helped.
 
-A test passes the remedies that it follows to `advised`. tests/unit/tools/doctor/test_remedies.py checks that none is
+A test passes the remedies that it follows to `advised`. tests/unit/admin/doctor/test_remedies.py checks that none is
 left out. A few are followed in other files, beside the tests that build their situation.
 """
 
@@ -17,15 +17,15 @@ from typing import Any
 import pytest
 
 from raftkv import errors, testing
+from raftkv.admin.doctor.data import FREE_BYTES, NEVER_COMPACTED
+from raftkv.admin.doctor.gather import HASHED_BYTES
+from raftkv.admin.doctor.remedies import Remedy
+from raftkv.admin.doctor.speed import ELECTIONS
 from raftkv.client import Client, Key, Put, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.testing import CLIENTS, MemberGroup, MemberProcess, until
-from raftkv.tools.doctor.data import FREE_BYTES, NEVER_COMPACTED
-from raftkv.tools.doctor.gather import HASHED_BYTES
-from raftkv.tools.doctor.remedies import Remedy
-from raftkv.tools.doctor.speed import ELECTIONS
 from tests.integration.cluster.store_files import Failpoints, change, flip_bit, flush, segments, store_of
 from tests.support import users
 from tests.support.builders.store_steps import apply_put

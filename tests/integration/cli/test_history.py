@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.browse.history import History
 from raftkv.client import AsyncClient, Client
-from raftkv.tools.browse.history import History
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment

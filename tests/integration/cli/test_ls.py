@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.browse import tree
 from raftkv.client import AsyncClient, Client, Put
-from raftkv.tools.browse import tree
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
 from tests.integration.cli.shells import bash, install
 from tests.support.faults.interceptor import Interceptor

@@ -28,7 +28,8 @@ OPTIONAL = {
     "raftkv.client",
     "raftkv.testing",
     "raftkv.simulation",
-    "raftkv.tools",
+    "raftkv.admin",
+    "raftkv.lab",
 }
 LIST_MODULES = """
 import sys

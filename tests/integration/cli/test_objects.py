@@ -325,7 +325,7 @@ def test_a_deleted_namespace_comes_back_as_it_was_when_it_was_marked(store: Stor
 
 _UNCONFIRMED = f"""
 from raftctl.main import main
-from raftkv.tools.browse.history import History
+from raftkv.admin.browse.history import History
 
 def replay(self, *arguments, real=History.replay, **flags):
     self.confirmed = self._key == b"{SHOP}"

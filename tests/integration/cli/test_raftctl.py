@@ -20,8 +20,8 @@ from raftctl.flags import GLOBAL_OPTIONS
 from raftctl.main import PLACES, TASKS
 from raftctl.main import raftctl as command_line
 from raftkv import ETCD_API_VERSION, __version__
+from raftkv.admin.commands import wal
 from raftkv.client import Client
-from raftkv.tools.commands import wal
 from tests.support.certificates import Authority
 from tests.support.faults.faulty import answer, blackhole, close, faulty, refusing, silence
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3lock_pb2
 from raftkv.testing import Cluster, MemberProcess, until
-from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.client.streams import background, both_clients, gauge, values
 from tests.support.programs.balancers import balancer, needs
 from tests.support.programs.processes import CALL_SECONDS

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.backup.archive import ArchiveError, BlockDecoder, Bucket, Catalog, Span, Target, export
 from raftkv.backup.snapshot import EtcdFile
 from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
-from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.http_pages import get
 from tests.support.builders.etcd_files import range_of_file
 from tests.support.programs.processes import Cluster, Process

@@ -7,10 +7,10 @@ import json
 import pytest
 
 from raftkv import errors
+from raftkv.admin.console.overview import Overview
 from raftkv.client import AsyncClient, Client, ClientTls, NotConnected, Refused, rpcs
 from raftkv.embed import EmbeddedMember
 from raftkv.testing import until
-from raftkv.tools.console.overview import Overview
 from tests.integration.embed.observing import member, runs_with, three_peers
 from tests.support.folders import manage, on_loopback, prepare
 from tests.support.programs.processes import CALL_SECONDS, Cluster

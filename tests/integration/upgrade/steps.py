@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.client import Client, ClientError
 from raftkv.testing import Program, until
-from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.http_pages import get
 from tests.support.programs.processes import START_SECONDS, Cluster, Process
 

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from raftkv import __version__
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import ClientError
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.cluster_version import SUPPORTED_VERSION as OLD
 from raftkv.raft import EntryKind
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program, until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import append_to_log
 from tests.integration.upgrade.newer import KEY, VERSION
 from tests.integration.upgrade.steps import cluster_version, files, load, metrics, run

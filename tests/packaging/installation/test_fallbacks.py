@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.system import fallbacks
 from raftkv.testing import Program
-from raftkv.tools.doctor.remedies import Remedy
 from tests.support.programs.installation import PIP, install, pins, run
 from tests.support.programs.processes import cluster
 from tests.support.remedies import advised, quoted, wait_gone

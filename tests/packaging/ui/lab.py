@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from playwright.sync_api import Page, ViewportSize, expect
 
-from raftkv.tools.lab.stage import Scene
+from raftkv.lab.stage import Scene
 from tests.packaging.ui.browser import named
 from tests.support.websocket import first_message
 

@@ -7,9 +7,9 @@ from playwright.sync_api import Page, expect
 
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import decode
+from raftkv.lab.tour import SCENES
 from raftkv.testing import Cluster
 from raftkv.testing.workload import Recorder
-from raftkv.tools.lab.tour import SCENES
 from tests.packaging.ui.browser import (
     CHROMIUM,
     DEPLOYMENT,

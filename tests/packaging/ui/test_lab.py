@@ -11,9 +11,9 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from raftkv.client import Client
+from raftkv.lab import event_log
+from raftkv.lab.tour import SCENES
 from raftkv.testing import until
-from raftkv.tools.lab import event_log
-from raftkv.tools.lab.tour import SCENES
 from tests.packaging.ui.browser import check_usable, figure, named, serving
 from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, press, request
 from tests.support.paths import ROOT

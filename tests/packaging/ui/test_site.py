@@ -14,15 +14,15 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from raftkv.admin.browse import tree
+from raftkv.admin.browse.json_text import formatted_json
+from raftkv.admin.console import console_pages
+from raftkv.admin.console.keys import KeyBrowser
+from raftkv.admin.console.site import SiteError, bind
+from raftkv.admin.console.site import serve as serve_site
 from raftkv.client import AsyncClient, Client
+from raftkv.lab.command import follow_members
 from raftkv.testing import until
-from raftkv.tools.browse import tree
-from raftkv.tools.browse.json_text import formatted_json
-from raftkv.tools.console import console_pages
-from raftkv.tools.console.keys import KeyBrowser
-from raftkv.tools.console.site import SiteError, bind
-from raftkv.tools.console.site import serve as serve_site
-from raftkv.tools.lab.command import follow_members
 from tests.packaging.ui.browser import console
 from tests.packaging.ui.lab import call, request
 from tests.support.programs.raftctl import raftctl

@@ -13,9 +13,9 @@ from itertools import groupby, permutations
 import pytest
 from playwright.sync_api import Page, expect
 
+from raftkv.lab.stage import Scene
+from raftkv.lab.tour import SCENES, term_at
 from raftkv.testing import until
-from raftkv.tools.lab.stage import Scene
-from raftkv.tools.lab.tour import SCENES, term_at
 from tests.packaging.ui.browser import figure, named, serving
 from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, play
 

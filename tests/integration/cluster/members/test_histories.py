@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.replica.state.membership import stored_history
 from raftkv.server.datadir.identity import Identity
 from raftkv.store.engine import MANIFEST, read_meta
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import flush
 from tests.support.builders.restoring import raftctl, restore_flags
 from tests.support.programs.processes import Cluster, Process, cluster, wait_log

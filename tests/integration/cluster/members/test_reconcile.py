@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client, ClientError, Member
 from raftkv.system import failpoints
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.support.certificates import Authority
 from tests.support.membership import FAST
 from tests.support.programs.processes import (

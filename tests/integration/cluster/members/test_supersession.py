@@ -11,11 +11,11 @@ from pathlib import Path
 import grpc
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.remedies import (

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import grpc
 
+from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.overload.large_txns import nested
 from tests.support.faults.cgroups import CONFINED, MemoryGroup, memory_group

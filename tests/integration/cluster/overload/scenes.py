@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Concatenate, Literal, ParamSpec
 
+from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.supervision.program import RAFTKV, Program
-from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.overload.connections import Call, Connection, connect
 from tests.integration.cluster.overload.limited_members import MIB

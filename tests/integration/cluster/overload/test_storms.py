@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.load.memory import FRAGMENTED
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.overload.limited_members import MIB, SECONDS, UNAVAILABLE, call, connect, metric
 from tests.integration.cluster.store_files import store_of
 from tests.support.builders.store_steps import apply_put

@@ -12,11 +12,11 @@ from pathlib import Path
 import grpc
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client, ClientError, Put, rpcs
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc.responses import LARGE_KEYS
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.audit_log import await_line, lines, of
 from tests.integration.cluster.http_pages import get
 from tests.support.certificates import Authority

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.admin.doctor.tls_reports import ask
 from raftkv.client import Client, ClientTls, NotConnected, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.tls_report import PortReport, describe_pem
 from raftkv.testing import until
-from raftkv.tools.doctor.tls_reports import ask
 from tests.support.certificates import Authority
 from tests.support.programs.processes import CALL_SECONDS, Cluster, free_ports, wait_log
 from tests.support.users import CHEAP, set_up

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.raft import EntryKind
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.reader import Reader
@@ -19,7 +20,6 @@ from raftkv.system.disk import OsDisk
 from raftkv.system.signals import SIGCONT, SIGKILL
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.support.faults.crashes import reboot
 from tests.support.programs.processes import wait_log
 from tests.support.programs.zygote import raftctl

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client, ClientError
 from raftkv.store.engine import MANIFEST
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get, post
 from tests.integration.cluster.store_files import flip_bit, flush, store_of
 from tests.support.faults.small_disk import DISK_MIB, fill, mounted

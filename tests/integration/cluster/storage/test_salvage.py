@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from raftctl.failure import INCOMPLETE
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client, ClientError, Delete, Key, Put
 from raftkv.store.engine import MANIFEST
 from raftkv.store.engine.files import SALVAGE_REMEDY
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.store_files import VALUE, damage_value, flip_bit, flush, segments, store_of
 from tests.support.builders.restoring import raftctl, restored
 from tests.support.builders.salvaging import fingerprint

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client, ClientError, Put
 from raftkv.system.files import free_inodes
 from raftkv.system.resources import UNLIMITED
 from raftkv.testing import until
-from raftkv.tools.doctor.remedies import Remedy
 from tests.support.faults.small_disk import fill, free, mounted
 from tests.support.programs.processes import STABLE_LEADER, Cluster, cluster, wait_log
 from tests.support.remedies import advised, wait_gone

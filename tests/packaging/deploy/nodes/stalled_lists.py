@@ -9,10 +9,10 @@ from functools import partial
 
 import grpc
 
+from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
-from raftkv.tools.doctor.pages import MetricsPage
 
 PREFIX = "/large/"
 KEYS = 1000

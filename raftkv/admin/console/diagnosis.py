@@ -1,0 +1,56 @@
+"""The calls behind the Doctor, Top and Space pages."""
+
+import contextlib
+import dataclasses
+import time
+from collections.abc import AsyncGenerator
+
+from raftkv import errors
+from raftkv.admin.browse.usage import Tally, Usage, scan
+from raftkv.admin.console.site import Json, SiteError
+from raftkv.admin.console.values import key_bytes, key_text
+from raftkv.admin.doctor.gather import Observer
+from raftkv.admin.top import gather
+from raftkv.client import AsyncClient, ClientTls
+
+PROGRESS_SECONDS = 0.2
+"""Minimum time between two reports of progress."""
+
+
+class Diagnosis:
+    """Runs the analyses of `raftctl doctor`, `top` and `du` for the page. Methods may raise `ClientError`."""
+
+    def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
+        self._client = client
+        self._observer = Observer(client, tls)
+
+    async def doctor(self) -> Json:
+        """Observe the cluster for a few seconds, and return the report of `raftctl doctor`."""
+        return dataclasses.asdict(await self._observer.diagnose())
+
+    async def top(self, seconds: int) -> Json:
+        """Return the table of `raftctl top` for the last `seconds`."""
+        found = await gather(self._client, seconds)
+        return {"summary": found.summary(), "gaps": found.gaps(), "rows": found.rows()}
+
+    async def usage(self, prefix: str) -> AsyncGenerator[Json, None]:
+        """Yield the progress of `raftctl du`, and then its result.
+
+        Raises:
+            SiteError: the revision was compacted meanwhile.
+        """
+        tally, due = Tally(key_bytes(prefix)), 0.0
+        try:
+            async with contextlib.aclosing(scan(self._client, tally)) as progress:
+                async for done, total in progress:
+                    if time.monotonic() >= due:
+                        due = time.monotonic() + PROGRESS_SECONDS
+                        yield {"done": done, "total": total}
+        except errors.Compacted as error:
+            raise SiteError(f"Revision {tally.revision} was compacted meanwhile. Try a longer prefix.") from error
+        yield {"revision": tally.revision, "usage": _usage(tally.result())}
+
+
+def _usage(usage: Usage) -> Json:
+    sums = {"prefix": key_text(usage.prefix), "keys": usage.keys, "size": usage.size, "omitted": usage.omitted}
+    return sums | {"children": list(map(_usage, usage.children)), "rest": usage.omitted and _usage(usage.rest())}
