@@ -12,7 +12,7 @@ import pytest
 from raftkv.client import ClientError
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2
-from raftkv.server.api.drain import MAX_PAUSE_SECONDS
+from raftkv.server.interceptors.drain import MAX_PAUSE_SECONDS
 from raftkv.testing import until
 from tests.integration.cluster.http_pages import get
 from tests.support.load import go_client

@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
-from raftkv.server.api.drain import KEEP_ALIVE, WATCH
+from raftkv.server.interceptors.drain import KEEP_ALIVE, WATCH
 from raftkv.server.member.states import State
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REJOINS, REPAIRS, Options

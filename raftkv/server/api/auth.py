@@ -8,9 +8,9 @@ from raftkv.protocol.overload import LOGIN_SUFFIX
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.auth.password_checker import Origin
-from raftkv.server.api.access import authenticate, caller, propose_once
-from raftkv.server.api.drain import requires_leader
 from raftkv.server.api.messages import RequestLimits, decode, encode
+from raftkv.server.interceptors.access import authenticate, caller, propose_once
+from raftkv.server.interceptors.drain import requires_leader
 from raftkv.store.auth.passwords import check_hash
 from raftkv.transport.grpc import Context
 

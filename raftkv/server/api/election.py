@@ -14,8 +14,8 @@ from raftkv.pb import v3election_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import lock_queue
-from raftkv.server.api.call_checks import end_without_leader
 from raftkv.server.api.messages import RequestLimits, decode
+from raftkv.server.interceptors.call_checks import end_without_leader
 from raftkv.transport.grpc import Context
 
 NO_LEADER = "election: no leader"

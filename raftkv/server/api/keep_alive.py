@@ -20,8 +20,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import authenticate, caller, end_with_user
 from raftkv.server.api.messages import decode
+from raftkv.server.interceptors.access import authenticate, caller, end_with_user
 from raftkv.store.auth import Caller
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.grpc.waiter import Waiter

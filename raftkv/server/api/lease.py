@@ -11,9 +11,9 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import bytes_field, field_tag, int_field
 from raftkv.raft import Role
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import caller, check_user, propose_once
 from raftkv.server.api.keep_alive import KeepAliveStream
 from raftkv.server.api.messages import decode
+from raftkv.server.interceptors.access import caller, check_user, propose_once
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc import validate
 from raftkv.transport.grpc import Context, Requests, without_messages

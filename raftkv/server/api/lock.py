@@ -8,8 +8,9 @@ from collections.abc import AsyncIterator
 
 from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api import access, lock_queue
+from raftkv.server.api import lock_queue
 from raftkv.server.api.messages import RequestLimits
+from raftkv.server.interceptors import access
 from raftkv.store.mvcc import validate
 from raftkv.transport.grpc import Context
 

@@ -27,9 +27,9 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api import access
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.messages import RequestLimits, decode
+from raftkv.server.interceptors import access
 from raftkv.store.auth import MEMBER
 from raftkv.store.mvcc import Store, validate
 from raftkv.store.mvcc import encoding as enc

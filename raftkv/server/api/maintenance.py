@@ -14,8 +14,8 @@ from raftkv.load.memory import Holding
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import caller
 from raftkv.server.api.messages import decode, encode
+from raftkv.server.interceptors.access import caller
 from raftkv.store.auth.permissions import ROOT
 from raftkv.store.engine.segment_file import in_chunks
 from raftkv.transport.grpc import Context

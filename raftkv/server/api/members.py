@@ -9,7 +9,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay, top
 from raftkv.server.api.messages import decode
-from raftkv.server.api.samples import Samples
+from raftkv.server.interceptors.samples import Samples
 from raftkv.store.watch.stream import WatchStream
 from raftkv.transport.grpc import Context
 

@@ -6,7 +6,7 @@ from typing import Final
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import caller, check_auth_is_on
+from raftkv.server.interceptors.access import caller, check_auth_is_on
 from raftkv.store.mvcc import RangeStream
 from raftkv.store.mvcc.interval import interval
 from raftkv.transport.grpc import Context

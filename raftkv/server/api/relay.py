@@ -11,8 +11,8 @@ from urllib.parse import parse_qs
 from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol import tls_report
 from raftkv.protocol.status import Code, StatusError
-from raftkv.server.api.local_calls import RANGE, TOP
 from raftkv.server.api.messages import decode
+from raftkv.server.interceptors.local_calls import RANGE, TOP
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.http.requests import Request
 from raftkv.transport.peer.client import NoAnswer, PeerClient

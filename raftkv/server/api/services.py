@@ -8,23 +8,23 @@ from functools import partial
 
 from raftkv.pb.descriptors import POOL
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import check_access_rules
 from raftkv.server.api.auth import AuthService
 from raftkv.server.api.backup import BackupService
-from raftkv.server.api.call_checks import with_call_checks
 from raftkv.server.api.cluster import ClusterService
-from raftkv.server.api.drain import ClientDrain
 from raftkv.server.api.election import ElectionService
-from raftkv.server.api.fail_closed import FailClosed
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.lock import LockService
 from raftkv.server.api.maintenance import MaintenanceService
 from raftkv.server.api.members import MembersService
 from raftkv.server.api.messages import RequestLimits
-from raftkv.server.api.samples import Samples
 from raftkv.server.api.watch import WatchService
 from raftkv.server.config import Config
+from raftkv.server.interceptors.access import check_access_rules
+from raftkv.server.interceptors.call_checks import with_call_checks
+from raftkv.server.interceptors.drain import ClientDrain
+from raftkv.server.interceptors.fail_closed import FailClosed
+from raftkv.server.interceptors.samples import Samples
 from raftkv.transport.grpc import Kind, Method, health, reflection
 
 _SERVICES: dict[str, type] = {

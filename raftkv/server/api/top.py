@@ -6,9 +6,9 @@ from random import Random
 
 from raftkv.load.tasks import OPERATION_COST, SORT_COST, Task, batches
 from raftkv.pb.members_pb2 import Activity, TopRequest, TopResponse
-from raftkv.server.api.call_ends import SEPARATOR, client_label
-from raftkv.server.api.request_keys import MAX_KEY_BYTES
-from raftkv.server.api.samples import HISTORY_SECONDS, Samples
+from raftkv.server.interceptors.call_ends import SEPARATOR, client_label
+from raftkv.server.interceptors.request_keys import MAX_KEY_BYTES
+from raftkv.server.interceptors.samples import HISTORY_SECONDS, Samples
 from raftkv.store.watch.stream import Watcher, WatchStream
 from raftkv.transport.grpc import Context
 

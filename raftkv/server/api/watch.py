@@ -17,12 +17,12 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import authenticate
-from raftkv.server.api.drain import is_own_client, resumes_streams
 from raftkv.server.api.messages import decode
 from raftkv.server.api.watch_access import WatchAccess
 from raftkv.server.api.watch_progress import ProgressTimers
 from raftkv.server.api.watch_sender import Outlet
+from raftkv.server.interceptors.access import authenticate
+from raftkv.server.interceptors.drain import is_own_client, resumes_streams
 from raftkv.store.watch import watched_interval
 from raftkv.store.watch.stream import WatchStream, cancel_reason
 from raftkv.transport.grpc import Context, Requests, without_messages

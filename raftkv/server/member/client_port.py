@@ -14,8 +14,6 @@ from raftkv.load.scheduler import Scheduler
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
-from raftkv.server.api.call_checks import AUTHENTICATE
-from raftkv.server.api.fail_closed import is_exempt
 from raftkv.server.api.relay import Receiver
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
@@ -28,6 +26,8 @@ from raftkv.server.gateway.json_paths import gateway_paths
 from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
 from raftkv.server.gateway.pages import certificates_page, client_pages, metrics_pages, variables_page
 from raftkv.server.gateway.router import Router
+from raftkv.server.interceptors.call_checks import AUTHENTICATE
+from raftkv.server.interceptors.fail_closed import is_exempt
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.gate import ClientGate, ClientInterceptor, unavailable
 from raftkv.server.member.listeners import Listeners

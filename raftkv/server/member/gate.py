@@ -14,14 +14,14 @@ from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.driver.availability import Outage
-from raftkv.server.api.call_checks import AUTHENTICATE, call_after
-from raftkv.server.api.call_ends import CallObserver, observe_unknown
-from raftkv.server.api.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
-from raftkv.server.api.fail_closed import FailClosed
-from raftkv.server.api.local_calls import RELAY, STATUS, TOP
-from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
+from raftkv.server.interceptors.call_checks import AUTHENTICATE, call_after
+from raftkv.server.interceptors.call_ends import CallObserver, observe_unknown
+from raftkv.server.interceptors.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
+from raftkv.server.interceptors.fail_closed import FailClosed
+from raftkv.server.interceptors.local_calls import RELAY, STATUS, TOP
+from raftkv.server.interceptors.samples import Samples
 from raftkv.server.member.states import CurrentState, State
 from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import App, Context, Kind, Method, Requests, respond_after

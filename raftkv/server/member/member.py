@@ -265,9 +265,9 @@ class MemberServer:
             StartError: the file cannot be written.
         """
         # Most members have no audit log, and imports take most of the time of a start.
-        from raftkv.server.api.audit import with_audit
-        from raftkv.server.api.audit_log import AuditLog, RotatingFile
-        from raftkv.server.api.peer_audit import with_peer_audit
+        from raftkv.server.interceptors.audit import with_audit
+        from raftkv.server.interceptors.audit_log import AuditLog, RotatingFile
+        from raftkv.server.interceptors.peer_audit import with_peer_audit
 
         path = self.config.audit_log
         try:

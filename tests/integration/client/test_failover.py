@@ -17,7 +17,7 @@ from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.server.api.audit import AUDIT_LOG_FAILING
+from raftkv.server.interceptors.audit import AUDIT_LOG_FAILING
 from raftkv.testing import until
 from tests.support.faults.faulty import (
     Fault,

@@ -8,8 +8,8 @@ from raftkv.protocol.drain import GO_RETRY_MESSAGE
 from raftkv.protocol.status import Code
 from raftkv.replica.leases.leases import LeaseManager
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.server.api import call_checks, drain
 from raftkv.server.api.lock_queue import QueuePlace
+from raftkv.server.interceptors import call_checks, drain
 from raftkv.simulation.options import RECORDED_SEEDS
 from raftkv.store.lease import Lessor
 from raftkv.store.watch import WatchHub, WatchStream, hub

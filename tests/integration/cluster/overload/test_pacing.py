@@ -6,9 +6,9 @@ import socket
 import time
 from pathlib import Path
 
-from raftkv.server.api.call_checks import AUTHENTICATE
-from raftkv.server.api.drain import KEEP_ALIVE, WATCH
 from raftkv.server.config.flags import parse
+from raftkv.server.interceptors.call_checks import AUTHENTICATE
+from raftkv.server.interceptors.drain import KEEP_ALIVE, WATCH
 from raftkv.server.member import MemberServer
 from raftkv.testing.addresses import Address, Ports
 from raftkv.transport.http import frames

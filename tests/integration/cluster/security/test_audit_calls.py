@@ -23,8 +23,8 @@ from raftkv.pb.backup_pb2 import TimelineRequest
 from raftkv.pb.descriptors import POOL
 from raftkv.pb.members_pb2 import ReconcileRequest, RelayRequest, TopRequest
 from raftkv.protocol.status import GO_NAMES, Code
-from raftkv.server.api.access import RULES, Rule
-from raftkv.server.api.audit import AUDITED
+from raftkv.server.interceptors.access import RULES, Rule
+from raftkv.server.interceptors.audit import AUDITED
 from tests.integration.cluster.audit_log import await_line, lines
 from tests.support.certificates import Authority
 from tests.support.programs.processes import Cluster, cluster

@@ -22,7 +22,7 @@ from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
-from raftkv.server.api.access import RULES, Rule, check_access_rules
+from raftkv.server.interceptors.access import RULES, Rule, check_access_rules
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.security.secret_requests import RAW, REQUESTS, request_for
 from tests.support.certificates import Authority

@@ -18,10 +18,10 @@ from hypothesis import strategies as st
 
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.server.api.access import RULES
-from raftkv.server.api.audit import AUDITED
-from raftkv.server.api.audit_fields import request_type
 from raftkv.server.gateway.json_paths import json_routes
+from raftkv.server.interceptors.access import RULES
+from raftkv.server.interceptors.audit import AUDITED
+from raftkv.server.interceptors.audit_fields import request_type
 from tests.support.builders.filled_messages import fill
 from tests.support.programs.processes import Process, cluster, wait_log
 from tests.support.programs.zygote import raftctl

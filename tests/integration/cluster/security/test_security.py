@@ -16,7 +16,7 @@ from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.pb import peer_pb2, v3election_pb2, v3lock_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.server.api import audit_log
+from raftkv.server.interceptors import audit_log
 from raftkv.system import log_limit
 from raftkv.testing import until
 from raftkv.transport.peer import paths

@@ -18,12 +18,12 @@ from raftkv.pb.members_pb2 import Activity, TopRequest, TopResponse
 from raftkv.protocol.caller import Caller
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api import top
-from raftkv.server.api.audit import AUDITED
-from raftkv.server.api.audit_fields import request_type
-from raftkv.server.api.call_ends import CallObserver
-from raftkv.server.api.drain import Drained
-from raftkv.server.api.samples import MAX_PERIODS, PERIOD_SAMPLES, Sampler, Samples
 from raftkv.server.api.services import method_kinds
+from raftkv.server.interceptors.audit import AUDITED
+from raftkv.server.interceptors.audit_fields import request_type
+from raftkv.server.interceptors.call_ends import CallObserver
+from raftkv.server.interceptors.drain import Drained
+from raftkv.server.interceptors.samples import MAX_PERIODS, PERIOD_SAMPLES, Sampler, Samples
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.store.watch.stream import Watcher, WatchStream
 from raftkv.system.log_limit import BURST_LINES, LogLimit

@@ -12,9 +12,9 @@ from google.protobuf import descriptor_pb2, descriptor_pool
 from grpc_reflection.v1alpha import reflection_pb2
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, ServerReflectionResponse
 
-from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods
 from raftkv.server.config import Config
+from raftkv.server.interceptors.samples import Samples
 from raftkv.transport.grpc import App
 from tests.support.replica.idle import idle_replica
 from tests.support.serving import grpc_app

@@ -10,10 +10,10 @@ import pytest
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api import audit
-from raftkv.server.api.audit import AUDIT_LOG_FAILING, with_audit
-from raftkv.server.api.audit_log import AuditLog
-from raftkv.server.api.drain import ClientDrain
+from raftkv.server.interceptors import audit
+from raftkv.server.interceptors.audit import AUDIT_LOG_FAILING, with_audit
+from raftkv.server.interceptors.audit_log import AuditLog
+from raftkv.server.interceptors.drain import ClientDrain
 from raftkv.transport.grpc import Context, Method
 from tests.support.serving import call_context
 

@@ -13,10 +13,10 @@ from google.protobuf.message import DecodeError
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
-from raftkv.server.api.drain import ClientDrain, awaits_quorum, requires_leader, with_quorum
-from raftkv.server.api.fail_closed import FailClosed
-from raftkv.server.api.local_calls import RELAY, STATUS, TOP
+from raftkv.server.interceptors.access import RULES, Rule, authorize, call_authorized
+from raftkv.server.interceptors.drain import ClientDrain, awaits_quorum, requires_leader, with_quorum
+from raftkv.server.interceptors.fail_closed import FailClosed
+from raftkv.server.interceptors.local_calls import RELAY, STATUS, TOP
 from raftkv.transport.grpc import Context, Kind, Method, Response, respond_after
 
 

@@ -13,9 +13,9 @@ from typing import Final
 from raftkv import errors
 from raftkv.pb.rpc_pb2 import WatchRequest
 from raftkv.protocol.status import GO_NAMES, Code, StatusError
-from raftkv.server.api import request_keys
-from raftkv.server.api.drain import Drained
-from raftkv.server.api.samples import Sampler, Samples
+from raftkv.server.interceptors import request_keys
+from raftkv.server.interceptors.drain import Drained
+from raftkv.server.interceptors.samples import Sampler, Samples
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.system.histogram import Histogram
 from raftkv.system.log_limit import LogLimit

@@ -13,9 +13,9 @@ from raftkv.pb import v3election_pb2, v3lock_pb2
 from raftkv.protocol.drain import GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.availability import Outage
-from raftkv.server.api.access import RULES
-from raftkv.server.api.drain import KEEP_ALIVE, MAX_PAUSE_SECONDS, MAX_RETURNS, WATCH, ClientDrain
-from raftkv.server.api.local_calls import STATUS, is_local
+from raftkv.server.interceptors.access import RULES
+from raftkv.server.interceptors.drain import KEEP_ALIVE, MAX_PAUSE_SECONDS, MAX_RETURNS, WATCH, ClientDrain
+from raftkv.server.interceptors.local_calls import STATUS, is_local
 from raftkv.transport.grpc import Context
 from tests.support.serving import call_context
 

@@ -14,11 +14,11 @@ from google.protobuf.message import Message
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code, StatusError
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.access import caller
-from raftkv.server.api.audit_fields import Fields, all_writes, request_fields, request_type
-from raftkv.server.api.audit_log import AuditLog
-from raftkv.server.api.call_checks import AUTHENTICATE
-from raftkv.server.api.drain import ClientDrain
+from raftkv.server.interceptors.access import caller
+from raftkv.server.interceptors.audit_fields import Fields, all_writes, request_fields, request_type
+from raftkv.server.interceptors.audit_log import AuditLog
+from raftkv.server.interceptors.call_checks import AUTHENTICATE
+from raftkv.server.interceptors.drain import ClientDrain
 from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.transport.grpc import Context, Method, Requests, Response, close_stream

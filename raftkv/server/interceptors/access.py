@@ -68,7 +68,7 @@ def check_access_rules(paths: Iterable[str]) -> None:
     """Raise RuntimeError, which prevents the start of the member, if an RPC has no rule."""
     missing = sorted(set(paths) - RULES.keys())
     if missing:
-        raise RuntimeError(f"raftkv.server.api.access has no rule for {', '.join(missing)}")
+        raise RuntimeError(f"raftkv.server.interceptors.access has no rule for {', '.join(missing)}")
 
 
 def caller(context: Context) -> Caller:

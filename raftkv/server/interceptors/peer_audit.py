@@ -12,9 +12,9 @@ from typing import Any
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code
 from raftkv.raft import Propose
-from raftkv.server.api.audit import AUDIT_LOG_FAILING, record_call, record_writes, status_code
-from raftkv.server.api.audit_fields import Fields, message_fields
-from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.interceptors.audit import AUDIT_LOG_FAILING, record_call, record_writes, status_code
+from raftkv.server.interceptors.audit_fields import Fields, message_fields
+from raftkv.server.interceptors.audit_log import AuditLog
 from raftkv.transport.grpc import Context, Method, Requests, Response
 from raftkv.transport.peer import paths
 from raftkv.transport.peer.authentication import claimed_sender

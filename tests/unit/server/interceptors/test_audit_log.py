@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from raftkv.server.api import audit_log
-from raftkv.server.api.audit_log import AuditLog, RotatingFile
+from raftkv.server.interceptors import audit_log
+from raftkv.server.interceptors.audit_log import AuditLog, RotatingFile
 from raftkv.system import files
 
 

@@ -18,7 +18,7 @@ from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.availability import Outage
 from raftkv.replica.driver.leadership import Leadership
-from raftkv.server.api.local_calls import RANGE, RANGE_STREAM, STATUS, is_local
+from raftkv.server.interceptors.local_calls import RANGE, RANGE_STREAM, STATUS, is_local
 from raftkv.transport.grpc import Context, Response
 
 logger = logging.getLogger(__name__)

@@ -5,7 +5,7 @@ application full access. All other callers have `Context.needs_auth`, which is c
 
 1. A call is refused when it arrives.
 2. Streams end when authentication is disabled.
-3. A read in progress fails instead of responding (`raftkv.server.api.access`).
+3. A read in progress fails instead of responding (`raftkv.server.interceptors.access`).
 4. A write in progress fails when its entry is applied (`Caller.needs_auth`).
 """
 

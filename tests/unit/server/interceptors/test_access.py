@@ -11,9 +11,9 @@ from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.state_machine import apply_login
-from raftkv.server.api import access
-from raftkv.server.api.access import RULES, Rule
-from raftkv.server.api.call_checks import with_call_checks
+from raftkv.server.interceptors import access
+from raftkv.server.interceptors.access import RULES, Rule
+from raftkv.server.interceptors.call_checks import with_call_checks
 from raftkv.store.auth import Caller
 from raftkv.store.auth.tokens import SimpleTokens
 from raftkv.transport.grpc import Context, Kind, Method

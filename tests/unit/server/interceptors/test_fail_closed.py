@@ -9,11 +9,11 @@ import pytest
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.replica import Replica
-from raftkv.server.api.call_checks import with_call_checks
-from raftkv.server.api.fail_closed import FailClosed, is_exempt
-from raftkv.server.api.samples import Samples
 from raftkv.server.api.services import client_methods
 from raftkv.server.config import Config
+from raftkv.server.interceptors.call_checks import with_call_checks
+from raftkv.server.interceptors.fail_closed import FailClosed, is_exempt
+from raftkv.server.interceptors.samples import Samples
 from raftkv.store.auth.permissions import MEMBER
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
