@@ -19,8 +19,8 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import VERIFICATION, member_directory
-from raftkv.server.gateway.archiver_metrics import archiver_metrics
 from raftkv.server.member.resource_scope import ResourceScope
+from raftkv.server.monitoring.archiver_metrics import archiver_metrics
 from raftkv.system import files
 from raftkv.system.timeouts import CHILD_EXIT_SECONDS
 

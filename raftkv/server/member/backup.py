@@ -9,8 +9,8 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.protocols import Until
 from raftkv.server.config import Config
-from raftkv.server.gateway.backup_metrics import stopped_metrics
 from raftkv.server.member.resource_scope import ResourceScope
+from raftkv.server.monitoring.backup_metrics import stopped_metrics
 
 logger = logging.getLogger(__name__)
 

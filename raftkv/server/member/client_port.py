@@ -18,14 +18,8 @@ from raftkv.server.api.relay import Receiver
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
 from raftkv.server.config.shared_ca import SHARED_CA_WARNING, clients_pass_as_members
-from raftkv.server.gateway.backup_metrics import without_archive_url
-from raftkv.server.gateway.certificate_metrics import CertificateMetrics
-from raftkv.server.gateway.health import HealthChecks
 from raftkv.server.gateway.json_gateway import Gateway
 from raftkv.server.gateway.json_paths import gateway_paths
-from raftkv.server.gateway.metrics import Metrics, counter, gauge, starting_metrics
-from raftkv.server.gateway.pages import certificates_page, client_pages, metrics_pages, variables_page
-from raftkv.server.gateway.router import Router
 from raftkv.server.interceptors.call_checks import AUTHENTICATE
 from raftkv.server.interceptors.fail_closed import is_exempt
 from raftkv.server.member.backup import Backup
@@ -33,7 +27,13 @@ from raftkv.server.member.gate import ClientGate, ClientInterceptor, unavailable
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
+from raftkv.server.monitoring.backup_metrics import without_archive_url
+from raftkv.server.monitoring.certificate_metrics import CertificateMetrics
+from raftkv.server.monitoring.health import HealthChecks
+from raftkv.server.monitoring.metrics import Metrics, counter, gauge, starting_metrics
+from raftkv.server.monitoring.pages import certificates_page, client_pages, metrics_pages, variables_page
 from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.router import Router
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import App, ClientVersionCounter, Context, Multiplexer

@@ -19,12 +19,12 @@ from raftkv.server.api.messages import decode
 from raftkv.server.assembly import known_members
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
-from raftkv.server.gateway.pages import peer_pages
-from raftkv.server.gateway.router import Router
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession
+from raftkv.server.monitoring.pages import peer_pages
 from raftkv.server.peer_calls import absent_methods, peer_methods
+from raftkv.server.router import Router
 from raftkv.server.start.survey import Callers
 from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response

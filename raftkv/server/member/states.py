@@ -11,7 +11,7 @@ from enum import Enum
 
 from raftkv.replica.driver.availability import Outage
 from raftkv.server.datadir.identity import DataLost
-from raftkv.server.gateway.metrics import gauge
+from raftkv.server.monitoring.metrics import gauge
 from raftkv.store.engine import StoreDamaged
 from raftkv.system.log_limit import LogLimit
 

@@ -5,7 +5,7 @@ import contextlib
 
 from raftkv.replica.persistence.disk_space import REPAIR, DiskSpace
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
-from raftkv.server.gateway.metrics import counter, gauge, missing_space
+from raftkv.server.monitoring.metrics import counter, gauge, missing_space
 
 
 class RepairStatus:

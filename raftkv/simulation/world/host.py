@@ -12,11 +12,11 @@ from raftkv.replica.runtime.background import Work, in_thread
 from raftkv.replica.runtime.protocols import Volume
 from raftkv.server.config import Config
 from raftkv.server.gateway.json_gateway import Gateway
-from raftkv.server.gateway.router import Router
 from raftkv.server.member.gate import ClientGate
 from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
+from raftkv.server.router import Router
 from raftkv.simulation.world.hardware import Hardware
 from raftkv.simulation.world.scheduler import SECOND, ProcessLoop
 from raftkv.simulation.world.sockets import Server

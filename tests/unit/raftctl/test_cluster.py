@@ -19,7 +19,7 @@ from raftkv.server.config import Config, ConfigError
 from raftkv.server.config.flags import parse
 from raftkv.server.config.settings import check_first_start
 from raftkv.server.config.tls import check_files
-from raftkv.server.gateway.certificate_metrics import CertificateMetrics
+from raftkv.server.monitoring.certificate_metrics import CertificateMetrics
 from raftkv.system import files
 from raftkv.transport.http.certificates import in_days
 

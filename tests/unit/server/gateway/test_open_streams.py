@@ -10,7 +10,7 @@ from h2.settings import SettingCodes
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.server.gateway.json_gateway import Gateway
-from raftkv.server.gateway.router import PageResponse, Router
+from raftkv.server.router import PageResponse, Router
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import Multiplexer
 from raftkv.transport.http import ServerLoad

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from raftkv.backup.archive.names import MICROSECONDS
 from raftkv.backup.archiver import ArchiveContext, Archiver, Problem
-from raftkv.server.gateway.backup_metrics import stopped_gauge
-from raftkv.server.gateway.metrics import counter, gauge
+from raftkv.server.monitoring.backup_metrics import stopped_gauge
+from raftkv.server.monitoring.metrics import counter, gauge
 
 
 def archiver_metrics(archiver: Archiver, context: ArchiveContext) -> Iterator[str]:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from raftkv.server.config import Config
 from raftkv.server.config.tls import check_files
-from raftkv.server.gateway.metrics import gauge
+from raftkv.server.monitoring.metrics import gauge
 
 
 class CertificateMetrics:

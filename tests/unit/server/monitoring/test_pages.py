@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv import __version__, errors
-from raftkv.server.gateway.health import HealthChecks
-from raftkv.server.gateway.pages import client_pages, metrics_pages
-from raftkv.server.gateway.router import Router
+from raftkv.server.monitoring.health import HealthChecks
+from raftkv.server.monitoring.pages import client_pages, metrics_pages
+from raftkv.server.router import Router
 from raftkv.transport.grpc import Admission, Multiplexer
 from raftkv.transport.http.exchange import Exchange, respond
 from raftkv.transport.http.frames import Headers

@@ -27,7 +27,7 @@ from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.replica.wiring import Components
 from raftkv.server.config import Config
 from raftkv.server.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
-from raftkv.server.gateway.health import HealthChecks
+from raftkv.server.monitoring.health import HealthChecks
 from raftkv.system import fallbacks, resources
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram

@@ -14,8 +14,8 @@ from raftkv.backup.snapshot.etcd_writer import member_json
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.tls_report import TlsReport
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.gateway.health import HealthChecks
-from raftkv.server.gateway.router import Page, PageResponse, Query
+from raftkv.server.monitoring.health import HealthChecks
+from raftkv.server.router import Page, PageResponse, Query
 from raftkv.system import resources
 from raftkv.transport.http.exchange import ONLY_TEXT
 

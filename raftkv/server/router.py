@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import NamedTuple
 from urllib.parse import parse_qs
 
-from raftkv.server.gateway.origins import page_origin
+from raftkv.server.origins import page_origin
 from raftkv.transport.grpc import Admission
 from raftkv.transport.grpc.timeouts import discard_body
 from raftkv.transport.http.exchange import ONLY_TEXT, TEXT, Exchange, respond

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 
 from raftkv.replica.archive_source import ArchiveSource
-from raftkv.server.gateway.metrics import gauge
+from raftkv.server.monitoring.metrics import gauge
 
 
 def stopped_metrics(source: ArchiveSource) -> Iterator[str]:

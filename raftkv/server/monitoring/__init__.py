@@ -1,0 +1,1 @@
+"""Health checks, metrics and the other HTTP pages for operators."""
