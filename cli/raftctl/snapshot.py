@@ -180,7 +180,7 @@ def restore(
     if mark_compacted != bool(bump_revision):
         raise Failure("--bump-revision and --mark-compacted must be used together", BAD_ARGUMENTS)
     # Imported here because it is slow, and only this command needs it.
-    from raftkv.server.datadir.restore import Plan, restore
+    from raftkv.server.restore.new_data_dir import Plan, restore
 
     plan = Plan(
         path=path,

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from raftkv.server.recovery.repair import StoreRepair
+from raftkv.server.repair.store_repair import StoreRepair
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REPAIRS, LinkConditions, Options
 from raftkv.simulation.world import transport

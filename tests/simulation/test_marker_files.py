@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 from raftkv.raft import ConflictingHistories
-from raftkv.server.recovery import markers
+from raftkv.server.datadir import markers
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REJOINS, Options
 from raftkv.testing.checkers.violation import Violation

@@ -18,12 +18,12 @@ from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import RESULT_SECONDS, Scrubber
 from raftkv.replica.integrity.value_fetcher import ValueFetcher
 from raftkv.replica.state.alarms import CORRUPT
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
 from raftkv.server.member.states import State
-from raftkv.server.recovery import markers
-from raftkv.server.recovery.log_voter import LogVoter
-from raftkv.server.recovery.repair import StoreRepair
+from raftkv.server.repair.log_voter import LogVoter
+from raftkv.server.repair.store_repair import StoreRepair
 from raftkv.simulation.checks.liveness import BeyondRepair, excuse
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.invariants.repairs import MARK
@@ -389,7 +389,7 @@ def test_a_repair_reads_the_manifest_on_a_thread(cluster: SimulatedCluster, monk
         in_job.append(any(frame.function == "_finish" for frame in inspect.stack(0)))
         return unused_generation(disk, directory)
 
-    monkeypatch.setattr("raftkv.server.recovery.repair.unused_generation", read)
+    monkeypatch.setattr("raftkv.server.repair.store_repair.unused_generation", read)
     restart_damaged(cluster)
     await_repairs(cluster, 1)
     assert set(in_job) == {True}

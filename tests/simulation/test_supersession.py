@@ -11,10 +11,10 @@ import pytest
 from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.server.config import Config
-from raftkv.server.datadir.restore import Plan, write_member
+from raftkv.server.datadir import markers
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.states import State
-from raftkv.server.recovery import markers
+from raftkv.server.restore.new_data_dir import Plan, write_member
 from raftkv.simulation.deployment.datacenter import Datacenter
 from raftkv.simulation.deployment.profiles import PROFILES
 from raftkv.simulation.deployment.runbooks import Deployment, configure, force, return_to

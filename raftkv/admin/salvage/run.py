@@ -25,8 +25,8 @@ from raftkv.replica.state.state_machine import applied_position, set_applied_pos
 from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import Identity
+from raftkv.server.datadir.markers import DIFFERS, ROLLED_BACK
 from raftkv.server.datadir.quarantine import DIFFERED, Quarantine
-from raftkv.server.recovery.markers import DIFFERS, ROLLED_BACK
 from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, UnsupportedFormat
 from raftkv.store.engine.deltas import read_manifest
 from raftkv.store.engine.manifest import meta_of

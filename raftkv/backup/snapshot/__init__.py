@@ -1,6 +1,6 @@
 """Snapshot files: reading and writing etcd's format.
 
-`raftkv.server.datadir.restore` creates data directories from them.
+`raftkv.server.restore.new_data_dir` creates data directories from them.
 
 The modules:
     snapshot_file  gzip and zip, the SHA-256 at the end of a file, and shared types

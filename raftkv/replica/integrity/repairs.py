@@ -1,7 +1,7 @@
 """A running member's part in a repair: it leaves when its own store is damaged, and sends its store to others.
 
 To *leave* is to stop the replica while remaining a member of the cluster. The member then fetches an intact store from
-another one (`raftkv.server.recovery.repair`). docs/decisions/0026 has the rules.
+another one (`raftkv.server.repair.store_repair`). docs/decisions/0026 has the rules.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The candidate's side of an election with a member that is repairing its store (docs/decisions/0026).
 
 That member has no streams for Raft messages, so it polls this one. Each call carries its last response, and returns the
-next vote request. `raftkv.server.recovery.log_voter` implements the voter's side.
+next vote request. `raftkv.server.repair.log_voter` implements the voter's side.
 """
 
 from collections.abc import AsyncIterable

@@ -20,7 +20,7 @@ from raftkv.system.disk import MORE_FILES, Disk, OsDisk
 
 MEMBER = "member"
 TOOK_PART, FORCE_USED = "took-part", "force-used"
-"""Names of two marker files (`raftkv.server.recovery.markers`). A directory with only these counts as empty."""
+"""Names of two marker files (`raftkv.server.datadir.markers`). A directory with only these counts as empty."""
 VERIFICATION = "verification"
 """Name of the directory in which a leader restores its archive to verify it. It never counts as data."""
 PREPARED = "prepared"

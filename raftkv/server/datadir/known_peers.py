@@ -1,7 +1,7 @@
 """Known peers: the members whose messages this one has ever accepted.
 
 Each is recorded durably before its first message is processed, and is never removed.
-The record also lists the members that have registered with this one (`raftkv.server.recovery.registration`).
+The record also lists the members that have registered with this one (`raftkv.server.start.registration`).
 
 This record distinguishes a member that starts for the first time from one that has lost its data
 (`raftkv.server.start.decision`). It has a file of its own, written at most once for each other member: 16

@@ -32,7 +32,7 @@ from raftkv.server.monitoring.certificate_metrics import CertificateMetrics
 from raftkv.server.monitoring.health import HealthChecks
 from raftkv.server.monitoring.metrics import Metrics, counter, gauge, starting_metrics
 from raftkv.server.monitoring.pages import certificates_page, client_pages, metrics_pages, variables_page
-from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.repair.status import RepairStatus
 from raftkv.server.router import Router
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram

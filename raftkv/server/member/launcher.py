@@ -10,7 +10,7 @@ from raftkv.server.member.host import Host, OpenData
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession
-from raftkv.server.recovery.registration import Registration, must_register
+from raftkv.server.start.registration import Registration, must_register
 
 
 async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: PeerPort) -> Replica:

@@ -19,6 +19,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.failures import Removed, StateDiffers, explain_conflict
 from raftkv.server.assembly import confirm_cluster_versions, publish, replica_options
 from raftkv.server.config import Config, StartError
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.data_dir import disk_error
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Host
@@ -28,8 +29,7 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.starter import Starter
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.member.timers import ResumedTimers
-from raftkv.server.recovery import markers
-from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.repair.status import RepairStatus
 from raftkv.server.start.directory import Directory
 from raftkv.server.start.survey import Surveyor
 from raftkv.store.engine import StoreDamaged

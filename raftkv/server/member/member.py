@@ -32,7 +32,7 @@ from raftkv.server.member.peer_port import PeerHook, PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
-from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.repair.status import RepairStatus
 
 logger = logging.getLogger(__name__)
 

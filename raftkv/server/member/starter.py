@@ -16,6 +16,7 @@ from raftkv.replica.runtime.failures import Removed
 from raftkv.replica.state.membership import Membership
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import DEFAULT_PEER_URLS
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap, continue_from_store, force_new_cluster
 from raftkv.server.datadir.host_names import with_listed_urls
@@ -26,15 +27,15 @@ from raftkv.server.member.host import Host, OpenData
 from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
-from raftkv.server.recovery import markers, rejoin
-from raftkv.server.recovery.registration import ASK_SECONDS
-from raftkv.server.recovery.repair import StoreRepair, quarantine_differing_store
-from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.repair import rejoin
+from raftkv.server.repair.status import RepairStatus
+from raftkv.server.repair.store_repair import StoreRepair, quarantine_differing_store
 from raftkv.server.restore.offers import Offers
 from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.server.start.cases import Action, Case
 from raftkv.server.start.decision import Decision, decide, describe_loss, offers_in
 from raftkv.server.start.directory import Directory, Files, look
+from raftkv.server.start.registration import ASK_SECONDS
 from raftkv.server.start.survey import Survey, Surveyor
 from raftkv.store.engine import StoreDamaged
 from raftkv.system.backoff import Backoff

@@ -16,9 +16,9 @@ from raftkv.protocol.status import StatusError
 from raftkv.raft import EntryKind, NodeId, Role
 from raftkv.replica.members.standing import Successor, decode_successor, url_hash
 from raftkv.replica.replica import Replica
+from raftkv.server.datadir import markers
 from raftkv.server.member.host import Host, OpenData
-from raftkv.server.recovery import markers
-from raftkv.server.recovery.registration import ASK_SECONDS
+from raftkv.server.start.registration import ASK_SECONDS
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 from raftkv.transport.peer.histories import AGREED_ID, FORCED, is_agreed

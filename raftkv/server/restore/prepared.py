@@ -17,7 +17,7 @@ from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.server.datadir.data_dir import PREPARED, DataDir
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.datadir.restore import Restored, install, take_over
+from raftkv.server.restore.new_data_dir import Restored, install, take_over
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.index import KeyIndex

@@ -17,8 +17,8 @@ from raftkv.server.config import Config
 from raftkv.server.config.settings import check_first_start
 from raftkv.server.datadir.data_dir import PREPARED, member_directory
 from raftkv.server.datadir.identity import Identity, first_members, founded_with, mistaken_for
-from raftkv.server.recovery.markers import CONFLICTS
-from raftkv.server.recovery.rejoin import NO_MAJORITY
+from raftkv.server.datadir.markers import CONFLICTS
+from raftkv.server.repair.rejoin import NO_MAJORITY
 from raftkv.server.restore.offers import Offers, decided_token, read_offers
 from raftkv.server.start.cases import Case
 from raftkv.server.start.directory import Directory
@@ -280,7 +280,7 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
 def _is_first_start(config: Config, survey: Survey, cluster: Cluster, known: KnownMembers, own: Member) -> bool:
     """Return whether more than half of the other voters deny knowing a member.
 
-    A member that has taken part is known to a majority that includes itself (`raftkv.server.recovery.registration`), so
+    A member that has taken part is known to a majority that includes itself (`raftkv.server.start.registration`), so
     one of them would know it. A voter whose record is damaged is unsure, and cannot deny. An empty one may have lost
     its record, so it counts only among founders whose directories an operator has looked at.
     """

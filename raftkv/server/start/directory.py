@@ -15,12 +15,12 @@ from raftkv.replica.runtime.failures import Removed, StateDiffers
 from raftkv.replica.state.membership import decode_conf_state, stored_history, stored_members
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.config import Config
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.data_dir import TOOK_PART, DataDir
 from raftkv.server.datadir.first_start import check_store_follows, check_unused, open_log, open_store
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.quarantine import Quarantine
-from raftkv.server.recovery import markers
-from raftkv.server.recovery.rejoin import check_not_interrupted
+from raftkv.server.repair.rejoin import check_not_interrupted
 from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.store.engine import MANIFEST, StoreDamaged, Tables, UnsupportedFormat, read_meta
 from raftkv.store.mvcc import Store

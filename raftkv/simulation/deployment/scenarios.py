@@ -18,7 +18,7 @@ from raftkv.backup.archiver import Problem
 from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import rpc_pb2
 from raftkv.server.datadir import quarantine
-from raftkv.server.datadir.restore import Plan, write_member
+from raftkv.server.restore.new_data_dir import Plan, write_member
 from raftkv.simulation.deployment.datacenter import PATIENCE_SECONDS, Datacenter, label
 from raftkv.simulation.deployment.profiles import PROFILES
 from raftkv.simulation.deployment.runbooks import Deployment, configure, force, listing, return_to

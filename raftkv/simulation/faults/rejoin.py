@@ -11,8 +11,8 @@ import random
 
 from raftkv.pb.peer_pb2 import RejoinRequest
 from raftkv.raft import NodeId
-from raftkv.server.recovery import rejoin
-from raftkv.server.recovery.rejoin import RejoinRefused
+from raftkv.server.repair import rejoin
+from raftkv.server.repair.rejoin import RejoinRefused
 from raftkv.simulation.faults.log import LogFaults
 from raftkv.simulation.faults.staged import fault
 from raftkv.simulation.world.disk import FaultyDisk

@@ -30,6 +30,7 @@ from raftkv.server.assembly import (
     replica_options,
 )
 from raftkv.server.config import Config, StartError
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
@@ -38,9 +39,8 @@ from raftkv.server.member.host import Network, OpenData
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.starter import Refused
 from raftkv.server.member.states import State
-from raftkv.server.recovery import markers
-from raftkv.server.recovery.rejoin import RejoinRefused
-from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.server.repair.rejoin import RejoinRefused
+from raftkv.server.repair.status import RepairStatus
 from raftkv.server.start.cases import Case
 from raftkv.simulation.options import MEMBER_CHANGES, Options
 from raftkv.simulation.world.calls import SimulatedCaller

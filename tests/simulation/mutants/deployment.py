@@ -10,10 +10,10 @@ from raftkv.replica.driver.founding import Founding
 from raftkv.replica.members import reconcile_plan
 from raftkv.replica.members.probes import Presence
 from raftkv.replica.members.rolling_restart import RollingRestart
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.identity import Identity, founded_with
 from raftkv.server.member import starter
 from raftkv.server.member.supersession import Supersession
-from raftkv.server.recovery import markers
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.start import decision, survey
 from raftkv.transport.peer.authentication import PeerAuthenticator

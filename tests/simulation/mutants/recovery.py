@@ -20,12 +20,12 @@ from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM
 from raftkv.replica.state import changes
 from raftkv.replica.state.membership import Membership
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import Quarantine
 from raftkv.server.member.lifecycle import MemberLifecycle
-from raftkv.server.recovery import markers
-from raftkv.server.recovery.log_voter import LogVoter
-from raftkv.server.recovery.repair import StoreRepair
+from raftkv.server.repair.log_voter import LogVoter
+from raftkv.server.repair.store_repair import StoreRepair
 from raftkv.store.engine.files import SegmentFile
 from raftkv.store.wal import LoggedState, WalContents
 from tests.simulation.mutants.registry import replaces, searched, staged

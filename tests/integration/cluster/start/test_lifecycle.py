@@ -18,9 +18,9 @@ from raftkv.pb import rpc_pb2
 from raftkv.pb.health_pb2 import HealthCheckResponse
 from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.server.config.settings import DEFAULT_TOKEN
+from raftkv.server.datadir import markers
 from raftkv.server.datadir.identity import member_id
 from raftkv.server.member.states import State
-from raftkv.server.recovery import markers
 from raftkv.store.engine import MANIFEST
 from raftkv.testing import until
 from tests.integration.cluster.http_pages import get

@@ -19,7 +19,7 @@ from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
 from raftkv.server.member import MemberServer
 from raftkv.server.member.states import State
-from raftkv.server.recovery.repair import StoreRepair
+from raftkv.server.repair.store_repair import StoreRepair
 from raftkv.store.engine import MANIFEST, RECEIVED, StoreDamaged
 from raftkv.system import failpoints
 from tests.integration.cluster.store_files import store_of

@@ -17,9 +17,9 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind, LostEntries
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.markers import write_marker
 from raftkv.server.datadir.quarantine import DAMAGED, LOST, REASON, Quarantine
-from raftkv.server.recovery.markers import write_marker
-from raftkv.server.recovery.repair import quarantine_differing_store
+from raftkv.server.repair.store_repair import quarantine_differing_store
 from raftkv.store.auth.store import stored_auth
 from raftkv.store.lease.store import stored_leases
 from raftkv.store.mvcc import Store

@@ -10,7 +10,7 @@ import pytest
 from raftkv.backup.snapshot import EtcdFile, conversion
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.datadir.offline import hash_offline
-from raftkv.server.datadir.restore import Plan, restore
+from raftkv.server.restore.new_data_dir import Plan, restore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, hash_as_etcd, index, keyspace

@@ -15,12 +15,11 @@ from raftkv import errors
 from raftkv.pb.peer_pb2 import KnownMembers, RejoinRequest, RejoinResponse
 from raftkv.server.assembly import replica_options
 from raftkv.server.config.settings import Config, StartError
-from raftkv.server.datadir import known_peers
+from raftkv.server.datadir import known_peers, markers
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import DataLost
 from raftkv.server.datadir.quarantine import DIFFERED, LOST, Quarantine
-from raftkv.server.recovery import markers
-from raftkv.server.recovery.repair import quarantine_differing_store
+from raftkv.server.repair.store_repair import quarantine_differing_store
 from raftkv.store.wal.retired import delete_retired
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint

@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.raft import RequestVote, RequestVoteResponse
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.recovery.log_voter import LogVoter
+from raftkv.server.repair.log_voter import LogVoter
 from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, Wal, WalContents, WalError
 from raftkv.system.disk import OsDisk

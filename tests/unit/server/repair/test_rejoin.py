@@ -11,9 +11,9 @@ from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap, open_log
 from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.server.datadir.markers import write_marker
 from raftkv.server.datadir.quarantine import DIFFERED, LIMIT, LOST, Quarantine
-from raftkv.server.recovery.markers import write_marker
-from raftkv.server.recovery.rejoin import check_not_interrupted, quarantine_old_files
+from raftkv.server.repair.rejoin import check_not_interrupted, quarantine_old_files
 from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import format as wal_format

@@ -9,7 +9,7 @@ from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.replica.state.membership import Membership
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.recovery.registration import Registration
+from raftkv.server.start.registration import Registration
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 

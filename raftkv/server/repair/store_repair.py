@@ -7,7 +7,7 @@ This member has no replica meanwhile, so the same steps serve a store that canno
 3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
 4. The damaged files are quarantined (`raftkv.server.datadir.quarantine`), and the new manifest is renamed into place.
 
-Until step 3, this member still votes (`raftkv.server.recovery.log_voter`). Nothing is removed before that step. After a
+Until step 3, this member still votes (`raftkv.server.repair.log_voter`). Nothing is removed before that step. After a
 crash, the store is still damaged or already replaced.
 """
 
@@ -36,7 +36,7 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, Quarantine
-from raftkv.server.recovery.log_voter import LogVoter
+from raftkv.server.repair.log_voter import LogVoter
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, unused_generation
 from raftkv.store.wal import Log, WalContents
 from raftkv.system.backoff import Backoff
