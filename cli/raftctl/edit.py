@@ -20,8 +20,8 @@ from raftctl.kubernetes.places import group, storage_key
 from raftctl.kubernetes.rules import Rule, finalizing_command, stored_form
 from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import load
-from raftctl.messages import key_value
 from raftctl.printers import write_line
+from raftctl.printers.messages import key_value
 from raftctl.session import session
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2

@@ -65,7 +65,7 @@ force = switch("--force", help="Write Kubernetes objects even if they break the 
 
 
 def from_file(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the flags `source` and `skip_hash_check`, for `raftctl.files.opened`."""
+    """Add the flags `source` and `skip_hash_check`, for `raftctl.reading.files.opened`."""
 
     @wraps(command)
     def checked(*words: str, **flags: Any) -> None:

@@ -30,7 +30,7 @@ PLACES = {
     "auth": CommandEntry("access", "auth", "Enable, disable or show authentication."),
     "backup": CommandEntry("backup", "backup", "Manage the archive of a continuous backup."),
     "check": CommandEntry("check", "check", "Check the cluster's performance, or its readiness for a rollout."),
-    "cluster": CommandEntry("cluster.command", "cluster", "Prepare a secure cluster, and manage its certificates."),
+    "cluster": CommandEntry("cluster", "cluster", "Prepare a secure cluster, and manage its certificates."),
     "compaction": CommandEntry("kv", "compaction", "Compact the history up to REVISION."),
     "console": CommandEntry("console", "console", "Browse, watch and edit the cluster in a web browser."),
     "defrag": CommandEntry("maintenance", "defrag", "Defragment the storage of the members."),
@@ -40,11 +40,11 @@ PLACES = {
     "du": CommandEntry("du", "du", "Print the number and size of the keys by prefix, the largest first."),
     "elect": CommandEntry("concurrency", "elect", "Campaign in a leader election, or observe it."),
     "endpoint": CommandEntry("endpoint", "endpoint", "Print the status, health or hash of endpoints."),
-    "export": CommandEntry("transfer.exporting", "export", "Print the keys with a prefix as JSON lines, for `import`."),
+    "export": CommandEntry("exporting", "export", "Print the keys with a prefix as JSON lines, for `import`."),
     "get": CommandEntry("kv", "get", "Print a key or a range of keys."),
     "hashkv": CommandEntry("snapshot", "hashkv", "Print the hash of the history in a snapshot or a data directory."),
     "history": CommandEntry("history", "history", "Print the retained changes of a key as diffs, the newest first."),
-    "import": CommandEntry("transfer.importing", "import_keys", "Write the keys of a file that `export` has printed."),
+    "import": CommandEntry("importing", "import_keys", "Write the keys of a file that `export` has printed."),
     "lease": CommandEntry("lease", "lease", "Grant, renew, revoke and list leases."),
     "lock": CommandEntry("concurrency", "lock", "Acquire a lock, and hold it until interrupted or while COMMAND runs."),
     "ls": CommandEntry("ls", "ls", "List the folders and keys directly below a prefix, with counts."),
@@ -54,7 +54,7 @@ PLACES = {
     "member": CommandEntry("member", "member", "List, add, promote, update and remove members."),
     "move-leader": CommandEntry("maintenance", "move_leader", "Transfer leadership to another member."),
     "put": CommandEntry("kv", "put", "Write a key."),
-    "revert": CommandEntry("revert.command", "revert", "Put keys back as they were at an earlier revision or time."),
+    "revert": CommandEntry("revert", "revert", "Put keys back as they were at an earlier revision or time."),
     "role": CommandEntry("access", "role", "Manage roles and their permissions."),
     "snapshot": CommandEntry("snapshot", "snapshot", "Save, inspect, restore and salvage snapshots."),
     "top": CommandEntry("top", "top", "Print the clients that cause the most load, with their keys."),
@@ -86,7 +86,7 @@ class Commands(CommandGroup):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in PLACES and cmd_name not in self.commands:
             place = PLACES[cmd_name]
-            self.add_command(getattr(importlib.import_module(f"raftctl.{place.module}"), place.name))
+            self.add_command(getattr(importlib.import_module(f"raftctl.commands.{place.module}"), place.name))
         return super().get_command(ctx, cmd_name)
 
     def resolve_command(

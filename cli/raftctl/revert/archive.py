@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from raftctl.archives import byte_progress, make_decoder, opened_archive, print_notes
 from raftctl.failure import Failure
-from raftctl.files import Snapshot, opened
+from raftctl.reading.archives import byte_progress, make_decoder, opened_archive, print_notes
+from raftctl.reading.files import Snapshot, opened
 from raftctl.signals import unwinding_on_signals
 from raftkv.backup.archive import Bucket, Catalog, Exported, Target, export
 from raftkv.backup.archive.exporting import scratch_directory

@@ -8,15 +8,15 @@ from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from raftctl.changes import Changes
 from raftctl.failure import Failure, warn
 from raftctl.golang import name
 from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.objects import Json, outline
 from raftctl.kubernetes.places import locate
-from raftctl.messages import key_value
 from raftctl.printers import write_line
+from raftctl.printers.messages import key_value
 from raftctl.printers.view import View
+from raftctl.reading.changes import Changes
 from raftctl.revert.plan import Change, Selection
 from raftkv.client import Client
 from raftkv.pb.kv_pb2 import Event, KeyValue

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from raftctl.kubernetes.encryption import Keyring
 from raftctl.kubernetes.rules import is_stale
-from raftctl.ranges import Spool
+from raftctl.reading.ranges import Spool
 from raftkv.pb.kv_pb2 import Event, KeyValue
 from raftkv.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest
 

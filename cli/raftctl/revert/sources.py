@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from raftctl.failure import Failure
-from raftctl.ranges import Range, read
+from raftctl.reading.ranges import Range, read
 from raftctl.revert.plan import Selection
 from raftkv import errors
 from raftkv.client import Client

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftctl.check import LoadResult, verdicts_of
+from raftctl.commands.check import LoadResult, verdicts_of
 from raftkv.client import Client
 from tests.support.certificates import Authority
 from tests.support.programs.etcd_programs import missing

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftctl import mirror_leases
-from raftctl.mirror_leases import ENDED_TTL, MirrorLeases
+from raftctl.transfer import mirror_leases
+from raftctl.transfer.mirror_leases import ENDED_TTL, MirrorLeases
 from raftkv.client import Client, LeaseInfo
 from raftkv.testing import InProcessMember, until
 from tests.support.mirrors import mirror

@@ -5,9 +5,9 @@ from collections.abc import Callable
 import pytest
 
 from raftctl import golang
+from raftctl.commands.kv import key_range
+from raftctl.commands.txn import parse_compare, parse_request, split_words
 from raftctl.failure import Failure
-from raftctl.kv import key_range
-from raftctl.txn import parse_compare, parse_request, split_words
 from raftkv.pb import rpc_pb2
 
 

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from raftctl.access import role_lines
-from raftctl.maintenance import alarm_text
+from raftctl.commands.access import role_lines
+from raftctl.commands.maintenance import alarm_text
 from raftctl.printers.formats import make_printer
 from raftkv.pb import auth_pb2, kv_pb2, rpc_pb2
 

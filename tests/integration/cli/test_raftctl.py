@@ -93,14 +93,14 @@ def test_help_and_version_start_without_grpc_and_asyncio() -> None:
             check=True,
         )
         loaded = set(done.stderr.split())
-        assert not loaded & {f"raftctl.{place.module}" for place in PLACES.values()}
+        assert not loaded & {f"raftctl.commands.{place.module}" for place in PLACES.values()}
         assert not loaded & {"grpc", "asyncio", "google.protobuf.message"}
         assert not loaded & {"raftkv.client", "raftkv.pb.rpc_pb2"}
 
 
 def test_the_list_of_commands_matches_their_help() -> None:
     for name, place in PLACES.items():
-        command = getattr(importlib.import_module(f"raftctl.{place.module}"), place.name)
+        command = getattr(importlib.import_module(f"raftctl.commands.{place.module}"), place.name)
         assert command.name == name
         assert not command.hidden
         assert place.summary == command.get_short_help_str()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftctl import ranges
+from raftctl.reading import ranges
 from raftkv.client import Client, Put
 from raftkv.client._core.paging import Pages
 from raftkv.client.errors import Unavailable

@@ -11,10 +11,10 @@ from functools import partial
 
 import pytest
 
-from raftctl import ranges
-from raftctl.kv import print_range
-from raftctl.make_mirror import Mirror
+from raftctl.commands.kv import print_range
+from raftctl.commands.make_mirror import Mirror
 from raftctl.printers.formats import make_printer
+from raftctl.reading import ranges
 from raftkv.client import Client
 from raftkv.client.rpcs import RANGE
 from raftkv.errors import Compacted

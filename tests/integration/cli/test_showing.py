@@ -57,7 +57,9 @@ def on_terminal(live: str, line: str, *, until: bytes = b"", **variables: str) -
     tty.setraw(theirs)
     command, shown = ("raftctl", "--endpoints", live, *LONG_TIMEOUTS, *shlex.split(line)), b""
     with open(theirs, "r+b", buffering=0) as terminal:
-        process = zygote.Forked(command, environment(**variables), [terminal] * 3, ["raftctl.main", "raftctl.kv"])
+        process = zygote.Forked(
+            command, environment(**variables), [terminal] * 3, ["raftctl.main", "raftctl.commands.kv"]
+        )
     # Reading from a terminal whose other end is closed is an error.
     with open(ours, "rb", buffering=0) as screen, contextlib.suppress(OSError):
         while not (until and until in shown) and (data := screen.read(65536)):

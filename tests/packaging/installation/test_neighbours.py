@@ -31,7 +31,7 @@ NEIGHBOURS = [
     ),
 ]
 """CI runs the first two, one for each implementation of protobuf."""
-RAFTKV = "raftkv.client, raftkv.testing, raftkv.server.member.member, raftctl.kv"
+RAFTKV = "raftkv.client, raftkv.testing, raftkv.server.member.member, raftctl.commands.kv"
 CONFTEST = """
 import {imports}
 import asyncio, pytest

@@ -28,7 +28,7 @@ _RAFTCTL_MODULES = (
     "raftctl.main",
     "raftctl.printers.formats",
     "raftctl.printers.simple",
-    *(f"raftctl.{place.module}" for place in PLACES.values()),
+    *(f"raftctl.commands.{place.module}" for place in PLACES.values()),
 )
 
 

@@ -5,7 +5,7 @@ import io
 import pytest
 from rich.console import Console
 
-from raftctl.top import _screen
+from raftctl.commands.top import _screen
 from raftkv.admin.top import MEASURES, Load, merge, split
 from raftkv.client import Member, Refused
 from raftkv.pb.members_pb2 import Activity, TopResponse

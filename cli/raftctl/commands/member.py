@@ -7,10 +7,10 @@ from urllib.parse import urlsplit
 import click
 
 from raftctl import golang
+from raftctl.commands.kv import is_serializable
+from raftctl.commands.reconcile import reconcile
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
-from raftctl.kv import is_serializable
-from raftctl.reconcile import reconcile
 from raftctl.session import MESSAGE_FORMATS, session
 from raftkv.client import rpcs
 from raftkv.client.rpcs import Q, Rpc

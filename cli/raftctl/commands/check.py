@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 import click
 
+from raftctl.commands.rollout import rollout
 from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, ERROR, INVALID_INPUT, Failure
 from raftctl.flags import DURATION, CommandGroup, switch
-from raftctl.rollout import rollout
 from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv.client import AsyncClient, ClientError, ClientTls, Delete

@@ -19,11 +19,11 @@ import click
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, UINT, Command, switch
 from raftctl.golang import raw
-from raftctl.mirror_leases import ROUND_SECONDS, MirrorLeases
-from raftctl.ranges import Call, Range, fetch, for_pages
+from raftctl.reading.ranges import Call, Range, fetch, for_pages
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
+from raftctl.transfer.mirror_leases import ROUND_SECONDS, MirrorLeases
 from raftkv.client import Client, ClientError, Delete, Event, Put, Watch
 from raftkv.client.errors import concerns_member
 from raftkv.client.rpcs import RANGE

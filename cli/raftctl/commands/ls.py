@@ -8,10 +8,10 @@ from contextlib import AbstractAsyncContextManager
 
 import click
 
-from raftctl.blocking import iterating
 from raftctl.flags import INT, Command, from_file
 from raftctl.golang import name, raw
 from raftctl.printers import write_line
+from raftctl.reading.blocking import iterating
 from raftctl.session import session
 from raftkv.admin.browse.tree import Caller, all_children
 from raftkv.client import rpcs
@@ -53,7 +53,7 @@ def ls(prefix: str = "", *, rev: int, source: str | None, skip_hash_check: bool)
 
 def _file(path: str, prefix: bytes, revision: int, skip_hash_check: bool) -> AbstractAsyncContextManager[Caller]:
     # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.files import opened
+    from raftctl.reading.files import opened
 
     with opened(path, skip_hash_check=skip_hash_check) as file:
         keys = RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix), revision=revision)

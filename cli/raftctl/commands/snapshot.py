@@ -8,10 +8,10 @@ import click
 
 from raftctl import golang
 from raftctl.client_errors import failing, text
-from raftctl.current_member import current_endpoint
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INCOMPLETE, NOT_SAVED, Failure
-from raftctl.files import refusals
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, skip_hash_check, switch
+from raftctl.reading.current_member import current_endpoint
+from raftctl.reading.files import refusals
 from raftctl.session import TABLE_FORMATS, session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import click
 
 from raftctl import golang
-from raftctl.archives import byte_progress, make_decoder, opened_archive, print_notes
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import UINT, CommandGroup, GoType, switch
 from raftctl.progress import waiting
+from raftctl.reading.archives import byte_progress, make_decoder, opened_archive, print_notes
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftkv.admin.wording import plural
@@ -117,7 +117,7 @@ def list_timelines(url: str) -> None:
       raftctl backup list file:///mnt/backup
       raftctl backup list s3://backups/production -w table
     """
-    from raftctl.backup_listing import HEADINGS, Listing
+    from raftctl.printers.backup_listing import HEADINGS, Listing
 
     printer = session().printer("json", "simple", "table")
     with opened_archive(url) as bucket, waiting("listing"):
@@ -148,7 +148,7 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None, newe
       raftctl backup verify file:///mnt/backup
       raftctl backup verify s3://backups/production --newest --identity backup.key
     """
-    from raftctl.backup_listing import point_record, span_record
+    from raftctl.printers.backup_listing import point_record, span_record
     from raftkv.backup.archive import verify
 
     printer = session().printer("json", "simple")
@@ -204,7 +204,7 @@ def export_snapshot(
       raftctl backup export file:///mnt/backup before.db --time "10m ago"
       raftctl backup export s3://backups/production before.db --time 2026-03-01T14:05:00Z --identity backup.key
     """
-    from raftctl.backup_listing import point_record
+    from raftctl.printers.backup_listing import point_record
     from raftkv.backup.archive import Target, export, format_time
 
     printer = session().printer("json", "simple")

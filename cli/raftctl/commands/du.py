@@ -85,7 +85,7 @@ def _read_cluster(tally: Tally) -> int | None:
 
 def _read_snapshot(tally: Tally, path: str, *, skip_hash_check: bool) -> None:
     # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.files import opened
+    from raftctl.reading.files import opened
 
     with opened(path, skip_hash_check=skip_hash_check) as file:
         add_history(tally, file.sizes())

@@ -16,7 +16,7 @@ from raftctl.flags import INT, Command, GoType, force, from_file, match, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer, write_line
 from raftctl.progress import waiting
-from raftctl.ranges import Range, Spool, read
+from raftctl.reading.ranges import Range, Spool, read
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftkv.client._sync.connections import Connections
 from raftkv.client.errors import ClientError, OutcomeUnknown
@@ -289,7 +289,7 @@ def get(
             found = stack.enter_context(read(request, stream=stream, format_page=format_page))
         else:
             # Imported here because it is slow, and a cluster does not need it.
-            from raftctl.files import opened
+            from raftctl.reading.files import opened
 
             found = stack.enter_context(opened(source, skip_hash_check=skip_hash_check)).read(request)
         if globs:

@@ -9,8 +9,8 @@ import click
 from raftctl.failure import BAD_ARGUMENTS, LOCK_BUSY, Failure
 from raftctl.flags import DURATION, INT, Command, switch
 from raftctl.golang import raw
-from raftctl.messages import key_value
 from raftctl.printers import Printer
+from raftctl.printers.messages import key_value
 from raftctl.session import FORMATS, session
 from raftctl.startup import within, without_limit
 from raftctl.supervisor import accept_interrupts, supervising, until_stopped

@@ -11,17 +11,17 @@ import click
 
 from raftctl import golang
 from raftctl.client_errors import LOGIN_FAILED, text
+from raftctl.commands.txn import split_words
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INVALID_INPUT, WATCH_CANCELED, Failure, UsageFailure
 from raftctl.flags import INT, Command, Line, switch
 from raftctl.golang import raw
-from raftctl.messages import compacted_response, watch_response
 from raftctl.printers import Printer
-from raftctl.read_ahead import read_ahead
+from raftctl.printers.messages import compacted_response, watch_response
+from raftctl.reading.read_ahead import read_ahead
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftctl.signals import Interrupted
 from raftctl.startup import without_limit
 from raftctl.supervisor import Supervisor, supervising
-from raftctl.txn import split_words
 from raftkv.client import Client, ClientError, Closed, Refused, Watch, WatchCompacted
 from raftkv.errors import NotSupportedForLearner
 from raftkv.pb import kv_pb2, rpc_pb2

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from raftctl import golang
 from raftctl.failure import Failure
-from raftctl.ranges import Range
+from raftctl.reading.ranges import Range
 from raftkv.backup.snapshot import EtcdFile, MissingDigest, OfflineError, keyspace
 from raftkv.client.rpcs import Rpc
 from raftkv.pb.kv_pb2 import Event, KeyValue
@@ -68,7 +68,7 @@ class _Pages:
 
 
 class Snapshot:
-    """An open file, and its `raftctl.changes.Changes`. Each search reads all of it, and shows the progress."""
+    """An open file, and its `raftctl.reading.changes.Changes`. Each search reads all of it, and shows the progress."""
 
     confirmed = True
 

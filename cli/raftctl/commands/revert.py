@@ -8,15 +8,15 @@ from itertools import islice
 
 import click
 
-from raftctl.backup import identity_option
-from raftctl.changes import ClusterChanges
+from raftctl.commands.backup import identity_option
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.files import Snapshot, opened
 from raftctl.flags import INT, Command, GoType, force, match, skip_hash_check, switch
 from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.printers import write_line
-from raftctl.ranges import Spool
+from raftctl.reading.changes import ClusterChanges
+from raftctl.reading.files import Snapshot, opened
+from raftctl.reading.ranges import Spool
 from raftctl.revert import sources
 from raftctl.revert.deleted import OTHER_KEYS, Deletion, find_key, find_namespace
 from raftctl.revert.diff import describe

@@ -7,10 +7,10 @@ import click
 
 from raftctl import golang
 from raftctl.client_errors import text
-from raftctl.endpoint import direct, find_targets, in_cluster
+from raftctl.commands.endpoint import direct, find_targets, in_cluster
+from raftctl.commands.member import member_id
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, CommandGroup, lock_timeout, program_name
-from raftctl.member import member_id
 from raftctl.progress import at
 from raftctl.session import session
 from raftkv import errors
@@ -61,7 +61,7 @@ def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
         if cluster:
             raise Failure("--data-dir and --cluster cannot be used together", BAD_ARGUMENTS)
         # Imported here because it is slow, and the other commands do not need it.
-        from raftctl.snapshot import defragment_directory
+        from raftctl.commands.snapshot import defragment_directory
 
         defragment_directory(data_dir)
         return

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import click
 
+from raftctl.commands.kv import key_range
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.golang import raw
-from raftctl.kv import key_range
 from raftctl.printers import shown, write_line
 from raftctl.session import ask_password, session
 from raftctl.startup import when_ready

@@ -17,7 +17,8 @@ from typing import IO
 
 import click
 
-from raftctl import golang, kv
+from raftctl import golang
+from raftctl.commands import kv
 from raftctl.failure import INVALID_INPUT, Failure, UsageFailure
 from raftctl.flags import Command, Line, switch
 from raftctl.printers import write_line

@@ -4,9 +4,9 @@ import contextlib
 from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Protocol
 
-from raftctl.blocking import iterating
 from raftctl.failure import warn
-from raftctl.messages import event_message
+from raftctl.printers.messages import event_message
+from raftctl.reading.blocking import iterating
 from raftctl.session import session
 from raftkv.admin.browse.history import History
 from raftkv.client import AsyncClient

@@ -11,12 +11,12 @@ from itertools import islice
 
 import click
 
-from raftctl.changes import Changes, ClusterChanges
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import UINT, Command, from_file, switch
 from raftctl.golang import name, raw
 from raftctl.printers import Printer, Row, write_line
 from raftctl.printers.columns import columns
+from raftctl.reading.changes import Changes, ClusterChanges
 from raftctl.session import OBJECT_FORMATS, session
 from raftkv.admin.wording import plural, size
 from raftkv.pb.kv_pb2 import Event
@@ -62,7 +62,7 @@ def _opened(path: str | None, *, skip_hash_check: bool) -> contextlib.AbstractCo
     if path is None:
         return ClusterChanges()
     # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.files import opened
+    from raftctl.reading.files import opened
 
     return opened(path, skip_hash_check=skip_hash_check)
 

@@ -8,8 +8,8 @@ from typing import IO, Any
 
 import pytest
 
-from raftctl import read_ahead as module
-from raftctl.read_ahead import read_ahead
+from raftctl.reading import read_ahead as module
+from raftctl.reading.read_ahead import read_ahead
 
 RECORDS = [random.Random(number).randbytes(1 + number * 7 % 300) for number in range(400)]
 

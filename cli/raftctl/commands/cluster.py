@@ -13,9 +13,9 @@ from raftctl.cluster.directory import DEFAULT_PATH, Directory, create, opened
 from raftctl.cluster.inventory import ROOT, Inventory
 from raftctl.cluster.members import CONFIG, Address, checked_host, parse_members
 from raftctl.cluster.survey import Survey, survey
+from raftctl.commands.reconcile import change_members, time_limit
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftctl.flags import CommandGroup, switch
-from raftctl.reconcile import change_members, time_limit
 from raftctl.session import session
 from raftkv.client import Client
 from raftkv.client._core.credentials import KEY

@@ -48,7 +48,7 @@ def export(prefix: str, *, rev: int, source: str | None, skip_hash_check: bool) 
                 )
         else:
             # Imported here because it is slow, and a cluster does not need it.
-            from raftctl.files import opened
+            from raftctl.reading.files import opened
 
             file = stack.enter_context(opened(source, skip_hash_check=skip_hash_check))
             found, remaining = sources.from_file(file.read, selection, rev), file.remaining

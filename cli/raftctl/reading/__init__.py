@@ -1,0 +1,1 @@
+"""Reads keys and their changes from a cluster, a snapshot file or an archive."""
