@@ -16,7 +16,9 @@ for applications. The packages follow in layer order: each imports only packages
 - `supervision`: members as child processes, which are restarted when they end.
 - `embed`: a member that an application carries with it.
 - `testing`: real clusters with injected faults, for tests.
-- `tools`: programs to study or operate a cluster, such as the simulation, the lab and the doctor.
+- `admin`: the doctor, top, the console, browsing and salvage.
+- `lab`: a real cluster that one can watch and break in a browser.
+- `simulation`: whole clusters under virtual time, with faults and checks.
 """
 
 import os

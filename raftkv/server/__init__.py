@@ -4,13 +4,16 @@ Each part imports only parts that are listed before it. To follow a start from t
 
 - `config`: flags, environment variables and the configuration file.
 - `ports`: binds the URLs of the settings.
-- `api`: the gRPC services and their interceptors.
-- `gateway`: the JSON gateway, health checks and metrics.
-- `datadir`: locks, creates, checks and restores the data directory.
+- `interceptors`: what every call passes: access rules, the audit log, draining and sampling.
+- `api`: the gRPC services.
+- `router`, `origins`: route the HTTP requests that are not gRPC, and enforce --cors.
+- `gateway`: the JSON gateway.
+- `monitoring`: health checks, metrics and other pages.
+- `datadir`: locks, creates and checks the data directory.
 - `assembly`: builds a replica from an open log and store.
 - `peer_calls`: the unary calls that a replica answers for other members.
-- `recovery`: gets a member without usable data into the cluster.
-- `restore`: founds a cluster from a backup, with --restore-from.
+- `repair`: replaces the damaged or lost data of one member with data from the other members.
+- `restore`: founds a new cluster from a backup.
 - `start`: decides what a member does with its directory.
 - `member`: the ports, and the state machine that runs all of the above.
 """

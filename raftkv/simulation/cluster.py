@@ -236,7 +236,7 @@ class SimulatedCluster:
     def unsound(self) -> list[int]:
         """Return the numbers of the machines in service that need a repair.
 
-        Their store has lasting damage, or the mark with which a fault makes a state differ (see `repair_checks`).
+        Their store has lasting damage, or the mark with which a fault makes a state differ (`invariants.repairs`).
         """
         current = {number: member for member, number in self.members.items()}
         marks = self.repair_checks.marks

@@ -15,7 +15,7 @@ from raftkv.simulation.limits import LIMITS
 
 T = TypeVar("T")
 
-# `faults.STATIC` describes the fault types that have no docstring here.
+# `faults.plan.STATIC` describes the fault types that have no docstring here.
 MEMBER_CHANGES = "member-changes"
 PARTITIONED_CHANGE = "partitioned-change"
 """Fault type that needs an operator too, to start and remove the members it leaves behind."""

@@ -1,6 +1,5 @@
 """`raftctl cluster` generates the settings and certificates of a secure cluster (docs/decisions/0048).
 
-command     the commands
 access      an application's user and role, in the running cluster
 recovery    a new directory from a member's folder
 comparison  what the directory lacks of the members' state, and the reverse

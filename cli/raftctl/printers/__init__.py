@@ -2,7 +2,7 @@
 
 `formats` selects a subclass of `Printer` from `simple`, `json`, `fields`, `protobuf`, `table`, `yaml`, `decoded`,
 `manifest` or `terminal`. `columns` aligns text for the commands that etcdctl does not have. `values` renders single
-values, and `view` decrypts and compares them.
+values, and `view` decrypts and compares them. `messages` and `backup_listing` prepare results for the formats.
 """
 
 import sys

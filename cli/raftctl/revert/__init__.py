@@ -1,5 +1,5 @@
-"""revert: put keys of a running cluster back as they were, as new revisions.
+"""The steps of `raftctl revert`, which puts keys of a running cluster back as they were, as new revisions.
 
-`command` runs the steps: `deleted` finds the revision before a deletion, `sources` and `archive` read the keys, `plan`
-decides what to write, `diff` describes the plan, and `writing` sends the transactions.
+`deleted` finds the revision before a deletion, `sources` and `archive` read the keys, `plan` decides what to write,
+`diff` describes the plan, and `writing` sends the transactions.
 """

@@ -1,9 +1,7 @@
-"""Everything on the client port that is not gRPC: the JSON gateway, health checks, metrics and other pages.
+"""The JSON gateway: etcd's API as JSON over HTTP and WebSockets.
 
-- `router`: routes a request to the JSON gateway or to a page.
 - `json_gateway`, `json_call`: make a JSON request a `Call` of the gRPC application, so that the same handlers, limits
   and errors apply to both. `json_requests` and `json_responses` are its two directions. `websocket` adds WebSockets.
 - `json_paths`, `json_messages`, `json_text`: the mapping to JSON. `json_events` is a fast path for watch events.
   `json_shared` converts a list once for all clients that request it. `rope` slices a response without joining it.
-- `pages`, `health`, `metrics`: the pages for operators.
 """

@@ -1,1 +1,1 @@
-"""Health checks, metrics and the other HTTP pages for operators."""
+"""The HTTP `pages` for operators, with the `health` checks and the `metrics` behind them."""

@@ -1,4 +1,7 @@
-"""--restore-from: empty members found a new cluster from an archive or a snapshot file (docs/decisions/0036).
+"""Founds a new cluster from a backup.
+
+`new_data_dir` writes a member's data, for `raftctl snapshot restore` and for --restore-from. The other modules let
+empty members agree on one backup, with --restore-from (docs/decisions/0036):
 
 - `restorer`: the protocol by which the initial members agree on one restore.
 - `offers`: what the answers of the other members mean for a restore.

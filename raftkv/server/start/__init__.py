@@ -5,4 +5,6 @@
 - `decision`: `decide`, a pure function, chooses one of the `cases`.
 
 `raftkv.server.member.starter` acts on the decision.
+
+`registration` then makes a new member known to a majority, so that a later loss of its data is noticed.
 """
