@@ -13,7 +13,6 @@ from raftkv.testing import until
 from tests.interop.repair_guide import BLOCKS, SAVE, STORAGE, WIDGETS, Namespace
 from tests.support.builders.registry import check_objects
 from tests.support.builders.sample_registry import create_application
-from tests.support.paths import ROOT
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS
 from tests.support.programs.servers import KINDS, serve
@@ -35,14 +34,10 @@ def test_the_repairs_of_single_objects(tmp_path: Path, kind: str) -> None:
             printed = shop.shell(*BLOCKS["Read an object or a Secret"])
             assert (printed[1].split(), "  user: YW5u" in printed) == (["1", "/registry/secrets/shop/login"], True)
 
-            readme = re.search(
-                r"^```sh\n(kubectl delete secret.*?)^```$", (ROOT / "README.md").read_text(), re.M | re.S
-            )
             (revert,), before = BLOCKS["Bring back a deleted object"], plane.get("-n", "shop", "secret/login")
-            for commands in (readme[1], f"kubectl delete secret login -n shop\n{revert}"):
-                shop.shell(commands)
-                after = plane.get("-n", "shop", "secret/login")
-                assert (after["data"], after["metadata"]["uid"]) == (before["data"], before["metadata"]["uid"])
+            shop.shell(f"kubectl delete secret login -n shop\n{revert}")
+            after = plane.get("-n", "shop", "secret/login")
+            assert (after["data"], after["metadata"]["uid"]) == (before["data"], before["metadata"]["uid"])
 
             # A volume that is deleted while it is bound stays terminating.
             shop.kubectl("create", "--filename=-", stdin=STORAGE.replace("NAME", "shop").rpartition("---")[0])

@@ -77,9 +77,9 @@ def test_examples_with_output(live: str, tmp_path: Path, page: str, minimum: int
         assert normalized(done.stdout) == normalized(printed), command
 
 
-def test_the_readme_imports_lists_and_shows_the_registry_in_a_terminal(live: str) -> None:
+def test_the_readme_imports_and_shows_the_registry_in_a_terminal(live: str) -> None:
     """In the output on the page, a line with only "…" stands for one or more lines."""
-    assert [command.split()[1] for command, _ in examples("README.md")] == ["import", "ls", "get", "get"]
+    assert [command.split()[1] for command, _ in examples("README.md")] == ["import", "get"]
     for command, printed in examples("README.md"):
         with contextlib.chdir(ROOT):
             shown = run_on_terminal("--endpoints", live, *LONG_TIMEOUTS, *command.split()[1:], with_stdout=True)
@@ -88,6 +88,10 @@ def test_the_readme_imports_lists_and_shows_the_registry_in_a_terminal(live: str
         lines = (r"(?:.*\n)+?" if line.strip() == "…" else re.escape(f"{line}\n") for line in printed.splitlines())
         assert (shown.status, bool(re.fullmatch("".join(lines), text))) == (0, True), text
         assert text.replace("\n", "").isprintable()
+
+
+def test_the_readme_is_short() -> None:
+    assert len(README.splitlines()) <= 130
 
 
 def test_the_front_page_starts_and_uses_a_member_without_flags(tmp_path: Path) -> None:
