@@ -18,7 +18,7 @@ MAX_SOURCES = 1024
 """Maximum number of pairs of a statement and a host that a limit remembers."""
 MAX_MESSAGE_CHARACTERS = 1000
 """Length at which messages are cut, because they may quote the caller."""
-_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.load.", "asyncio")
+_EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.server.monitoring.", "raftkv.load.", "asyncio")
 """Prefixes of the loggers whose code runs for callers without credentials."""
 
 

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftkv.server.monitoring import pages
 from raftkv.system import log_limit, logs
 
 WAIT_SECONDS = 60.0
@@ -162,7 +163,7 @@ logs.flush(60)
     assert ("outdated" in warning["msg"], "in a finalizer" in error["stacktrace"], done.stderr) == (True, True, "")
 
 
-@pytest.mark.parametrize("name", ["raftkv.transport.http", "raftkv.load.evictor"])
+@pytest.mark.parametrize("name", ["raftkv.transport.http", "raftkv.load.evictor", pages.logger.name])
 def test_a_flood_hides_no_other_statement_of_compiled_code(output: Output, name: str) -> None:
     direct(output)
     for number, message in enumerate(["refused caller %d"] * 2 * log_limit.BURST_LINES + ["lost member %d"]):
