@@ -37,6 +37,7 @@ TESTS_OF_LIBRARIES = (
     "unit/store/auth/test_store.py",
     "unit/server/config",
     "unit/server/gateway",
+    "unit/server/monitoring",
     "unit/transport/http/test_http1.py",
     "unit/transport/http/test_tls.py",
     "unit/transport/http/test_websocket.py",
