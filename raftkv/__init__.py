@@ -7,6 +7,7 @@ for applications. The packages follow in layer order: each imports only packages
 - `pb`: the generated protobuf messages.
 - `protocol`: encodings and constants that the server and its clients share.
 - `raft`: consensus without I/O.
+- `load`: the memory budget, queues and evictions under overload.
 - `transport`: HTTP, gRPC, and the messages between members.
 - `store`: the write-ahead log, the keyspace with its history, leases, users and watchers.
 - `replica`: one member's replicated state machine, which connects Raft, the log and the stores.

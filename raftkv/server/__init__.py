@@ -6,7 +6,7 @@ Each part imports only parts that are listed before it. To follow a start from t
 - `ports`: binds the URLs of the settings.
 - `interceptors`: what every call passes: access rules, the audit log, draining and sampling.
 - `api`: the gRPC services.
-- `router`, `origins`: route the HTTP requests that are not gRPC, and enforce --cors.
+- `origins`, `router`: enforce --cors, and route the HTTP requests that are not gRPC.
 - `gateway`: the JSON gateway.
 - `monitoring`: health checks, metrics and other pages.
 - `datadir`: locks, creates and checks the data directory.

@@ -6,5 +6,6 @@
 - `known_peers`: the record of which other members have taken part.
 - `quarantine`, `volume`: files that are kept after a repair or a rejoin, and the free disk space.
 - `markers`: files that keep a later start from using data that has turned out to be wrong.
+- `clock_stamp`: the time at which a sole member last kept time for leases.
 - `offline`: commands that work without a running member.
 """
