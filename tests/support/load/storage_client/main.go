@@ -1,6 +1,6 @@
 // Command storage_client runs steps of the storage workload against a member, and checks every response.
 //
-// It prints one line of JSON for each step. ../../README.md describes the steps.
+// It prints one line of JSON for each step. benchmarks/README.md describes the steps.
 package main
 
 import (
