@@ -37,7 +37,8 @@ def test_unknown_enum_values_are_printed_as_numbers(form: str, capfdbinary: pyte
 def test_a_watch_command_gets_the_number_of_an_unknown_event_type() -> None:
     # A supervisor adopts orphans, so it must not run in pytest's process.
     program = """
-from raftctl import supervisor, watch
+from raftctl import supervisor
+from raftctl.commands import watch
 from raftkv.pb import kv_pb2, rpc_pb2
 command = ["printenv", "ETCD_WATCH_EVENT_TYPE"]
 watch._run(supervisor.Supervisor(), command, None, rpc_pb2.WatchResponse(), kv_pb2.Event(type=7))

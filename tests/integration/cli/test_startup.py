@@ -18,8 +18,10 @@ finally:
     print(*sys.modules, file=sys.stderr)
 """
 NEEDED = {
-    "raftctl": "failure flags golang kv main printers progress ranges session signals",
+    "raftctl": "commands failure flags golang main printers progress reading session signals",
+    "raftctl.commands": "kv",
     "raftctl.printers": "formats simple",
+    "raftctl.reading": "ranges",
     "raftkv": "client errors pb protocol system",
     "raftkv.client": "_core _process _sync errors rpcs",
     "raftkv.client._core": "causes channels endpoints failover paging settings tls",
