@@ -92,3 +92,15 @@ def test_a_put_is_not_repeated_if_the_clock_of_its_member_reaches_the_deadline_f
         go_put(simulation, simulation.cluster.leader().number)
         model = simulation.replay()
         assert (list(model.outcomes), model.repeated) == ([1], [])
+
+
+def test_a_fast_clock_does_not_make_the_client_repeat_a_compaction() -> None:
+    with started(clock_rate=1.25) as simulation:
+        for machine in simulation.cluster.machines:
+            machine.stall(5.5)
+        client = RandomClient(simulation.clients, 0)
+        client.member, client.go_headers = simulation.cluster.leader().number, client.go_headers[:2]
+        simulation.clients.run(client.call("compact", rpc_pb2.CompactionRequest(revision=2)))
+        simulation.cluster.run_for(7.0)
+        model = simulation.replay()
+        assert (list(model.outcomes), model.repeated) == ([1], [])

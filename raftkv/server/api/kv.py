@@ -122,6 +122,7 @@ class KVService:
     async def compact(self, request: bytes, context: Context) -> list[bytes]:
         """Compact the history. With `physical`, respond after this member has removed the old versions."""
         proposal = self._prepare("compaction", request, context)
+        context.writes = True
         response = await self._submit(proposal, len(request))
         if proposal.request.physical:
             await self._replica.maintenance.wait_for_compaction()
