@@ -245,6 +245,8 @@ class DiskSpace:
 
     def check_reserve(self) -> None:
         """Raise OSError if the reserve is being used, for example because another program fills the disk. Blocks."""
+        # A member that has just got room for a snapshot must not raise NOSPACE because of an older measurement.
+        self.measure()
         if self._volume is not None and self._volume.free_bytes() <= self._reserve_bytes:
             raise OSError(errno.ENOSPC, "the disk is nearly full")
 

@@ -268,6 +268,15 @@ async def test_a_failed_flush_counts_as_a_full_disk_until_it_succeeds(error: int
     assert not await member.alarmed()
 
 
+async def test_the_receiver_of_a_store_forgets_that_its_disk_was_full() -> None:
+    member = Member(-1, free_bytes=MIB)
+    member.space.measure()
+    member.volume.free = 1 << 40
+    assert member.space.is_full
+    member.space.check_reserve()
+    assert not member.space.is_full
+
+
 async def test_the_keys_that_the_compacted_revision_has_deleted_do_not_keep_the_alarm() -> None:
     member = Member(max_bytes=3000 * 300)
     for number in range(3000):
