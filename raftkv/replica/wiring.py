@@ -515,6 +515,7 @@ def _build_persistence(
         node,
         wal,
         state.store,
+        follows_snapshot=outgoing.is_catching_up,
         jobs=runtime.jobs,
         thread=environment.background_thread,
         fail_stop=runtime.fail_stop,

@@ -12,6 +12,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol import compression
 from raftkv.protocol.compression import zstd
 from raftkv.raft import AppendEntries, Message
+from raftkv.replica.driver import log_retention
 from raftkv.replica.runtime.background import Done, Work
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.simulation.checks.failover import GAP_SECONDS
@@ -123,6 +124,26 @@ def test_it_gets_the_log_if_the_smaller_snapshot_does_not_fit_on_its_disk() -> N
         absence.leave()
         absence.absent.disk.leave_free((HELD + MISSED) * VALUE_BYTES)
         assert absence.come_back() == 0
+
+
+@pytest.mark.slow
+@pytest.mark.plain_python("replaces a constant")
+def test_the_writes_during_a_snapshot_do_not_cause_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are larger than the compressed store, and the leader compacts them before the transfer ends."""
+    monkeypatch.setattr(log_retention, "HELD_BYTES", 3 * VALUE_BYTES)
+    absence = Absence(VALUE_BYTES // 20)
+    with contextlib.closing(absence.cluster) as cluster:
+        absence.leave()
+        cluster.start(absence.absent.number)
+        outgoing = absence.leader.process.replica.components.outgoing
+        assert cluster.run_until(
+            lambda: outgoing.is_sending(absence.absent.process.replica.node.id), 10.0, STEP_SECONDS
+        )
+        absence.absent.stall(5.0)
+        absence.write(MISSED)
+        commit = absence.leader.process.replica.node.log.commit
+        assert cluster.run_until(lambda: absence.absent.process.replica.state.index >= commit, 10.0)
+        assert absence.absent.snapshots == 1
 
 
 @pytest.mark.plain_python("replaces a method")

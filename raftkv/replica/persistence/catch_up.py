@@ -28,13 +28,13 @@ def compression_ratio(files: Sequence[SegmentFile]) -> float:
     sizes = [one.values_bytes + one.index_bytes for one in files]
     plain_bytes = sent_bytes = 0
     for offset in range(0, sum(sizes), max(CHUNK_BYTES, sum(sizes) // SAMPLES + 1)):
-        sample = b""
+        sample, in_file = b"", offset
         for one, size in zip(files, sizes, strict=True):
-            if (start := max(offset, 0)) < (end := min(offset + CHUNK_BYTES, size)):
+            if (start := max(in_file, 0)) < (end := min(in_file + CHUNK_BYTES, size)):
                 # Damage is left to the scrub, because the log can serve a follower without these files.
                 with suppress(OSError):
                     sample += one.file.read(start, end - start)
-            offset -= size
+            in_file -= size
         plain_bytes += len(sample)
         sent_bytes += min(len(sample), len(compress(sample)))
     return sent_bytes / plain_bytes if plain_bytes else 1.0
@@ -49,6 +49,7 @@ class EntryFetcher:
         wal: Log,
         store: Store,
         *,
+        follows_snapshot: Callable[[NodeId], bool],
         jobs: BackgroundJobs,
         thread: Blocking,
         fail_stop: FailStop,
@@ -60,7 +61,8 @@ class EntryFetcher:
         Args:
             node: the Raft node, which asks for entries and receives them.
             wal: the write-ahead log.
-            store: the store, which is sent instead if it is smaller than the entries after compression.
+            store: the store, which is sent instead if its compressed size is below that of the entries.
+            follows_snapshot: returns whether a follower is catching up after a snapshot.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: reads the log.
             fail_stop: shows whether the member has stopped.
@@ -70,6 +72,7 @@ class EntryFetcher:
         self._node = node
         self._wal = wal
         self._store = store
+        self._follows_snapshot = follows_snapshot
         self._jobs = jobs
         self._read_thread = thread
         self._fail_stop = fail_stop
@@ -101,14 +104,21 @@ class EntryFetcher:
         if (progress := self._node.followers().get(fetch.peer)) is not None:
             max_bytes = progress.append_bytes(max_bytes)
         entries: list[Entry] = []
+        follows_snapshot = self._follows_snapshot(fetch.peer)
+
+        def snapshot_bytes() -> int:
+            if follows_snapshot:
+                # Installing takes time by the plain size. The writes in that time would cause snapshots without end.
+                return store_bytes
+            ratio = compression_ratio([segment.file for segment in segments if segment.file is not None])
+            # Dead values are sent as zeros, which compress to almost nothing.
+            return round(ratio * (store_bytes - dead_bytes))
 
         def read() -> None:
             nonlocal cursor
             try:
                 if cursor is None or fetch.first < cursor.first:
-                    ratio = compression_ratio([segment.file for segment in segments if segment.file is not None])
-                    # Dead values are sent as zeros, which compress to almost nothing.
-                    cursor = self._open(fetch, store_bytes, round(ratio * (store_bytes - dead_bytes)))
+                    cursor = self._open(fetch, store_bytes, snapshot_bytes)
                 found = cursor.read(fetch.first, fetch.last, max_bytes)
                 entries.extend([Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found])
             except (EntriesUnavailable, OSError) as error:
@@ -131,12 +141,12 @@ class EntryFetcher:
     def _count_reads(self) -> None:
         self._memory.resize(len(self._reading) * READ_MESSAGES * self._node.config.max_message_bytes)
 
-    def _open(self, fetch: Fetch, store_bytes: int, snapshot_bytes: int) -> Cursor:
+    def _open(self, fetch: Fetch, store_bytes: int, snapshot_bytes: Callable[[], int]) -> Cursor:
         """Return a cursor, unless a snapshot serves the follower better. Blocks."""
         cursor, size = self._wal.open_cursor(fetch.first)
         # The follower writes a snapshot uncompressed, so it may have room only for the entries.
-        if size > snapshot_bytes and store_bytes <= fetch.room_bytes:
-            raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot has about {snapshot_bytes}")
+        if store_bytes <= fetch.room_bytes and size > (estimate := snapshot_bytes()):
+            raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot has about {estimate}")
         # Entries take space twice, in the log and in the store. A snapshot that does not fit is refused without harm.
         if 2 * size > fetch.room_bytes:
             raise EntriesUnavailable(f"its disk has no room for the {size} bytes of the log that it lacks")
