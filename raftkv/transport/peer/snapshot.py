@@ -50,6 +50,8 @@ MIN_READ_BYTES = 256
 """Lowest value to which broken connections reduce `MAX_READ_BYTES`."""
 RECONNECT_SECONDS = (0.01, 1.0)
 """Pause after a call that has made progress, and longest pause after calls that have not."""
+BURST_SECONDS = 1.0
+"""Time for which unused rate is saved. Parts that compress well leave most of it unused."""
 RESPONSE_SECONDS = 600.0
 """Time for the receiver to write a part, or to load a complete store. Pings detect a dead receiver earlier."""
 
@@ -266,7 +268,7 @@ class _Sender:
         return min(max(progress // 4, MIN_READ_BYTES), MAX_READ_BYTES)
 
     async def _send_data(self, call: Call) -> None:
-        rate = ByteRate(self._bytes_per_second, self._clock, catches_up=True)
+        rate = ByteRate(self._bytes_per_second, self._clock, burst_seconds=BURST_SECONDS)
         # Send smaller chunks at a low rate, or the pause after each could exceed the receiver's `SILENCE_SECONDS`.
         least = max(1, int(min(CHUNK_BYTES, self._bytes_per_second * SILENCE_SECONDS / 10)))
         offset = self._acknowledged

@@ -398,6 +398,26 @@ async def test_a_part_is_compressed_if_that_helps_and_the_rate_counts_what_is_se
 
 
 @pytest.mark.loop("virtual")
+async def test_parts_that_compress_well_do_not_lift_the_limit_for_later_ones() -> None:
+    zeros, rate = 8 * CHUNK_BYTES, CHUNK_BYTES // 4
+    file, clock, began = bytes(zeros) + FILE[:CHUNK_BYTES] * 4, asyncio.get_running_loop().time, list[float]()
+
+    async def connect(on_response: Callable[[bytes], None]) -> snapshot.Call:
+        return RecordingCall(on_response, [], accepts_frames=True)
+
+    async def read_zeros_slowly(offset: int, length: int) -> list[snapshot.Chunk]:
+        if offset < zeros:
+            await asyncio.sleep(5)
+            length = min(length, zeros - offset)
+        else:
+            began.append(clock())
+        return await read(offset, length, file=file)
+
+    await snapshot.send_snapshot(connect, MESSAGE, len(file), read_zeros_slowly, transfer_id=1, bytes_per_second=rate)
+    assert clock() - began[0] == pytest.approx(4 * CHUNK_BYTES / rate - snapshot.BURST_SECONDS, abs=0.01)
+
+
+@pytest.mark.loop("virtual")
 async def test_a_part_that_was_lost_is_sent_compressed_again() -> None:
     file, parts, lost = bytes(3 * CHUNK_BYTES), list[Any](), list[Any]()
 
