@@ -156,6 +156,20 @@ def test_a_large_stream_costs_nothing(world: WatchedStore) -> None:
     assert (small.watchers[0].progress, large.watchers[0].progress) == ([2], [])
 
 
+def test_each_watcher_adds_to_the_cost_of_a_round(world: WatchedStore) -> None:
+    asking(world, EAGER_WATCHERS)
+    world.put(b"other")
+    assert world.eager_progress() > EAGER_WATCHERS
+
+
+def test_a_round_that_meets_a_newer_revision_reports_it_only_once(world: WatchedStore) -> None:
+    clients = [asking(world) for _ in range(2)]
+    world.put(b"other")
+    world.eager_progress(1)
+    write(world, b"other")
+    assert sorted(client.watchers[0].progress for client in clients) == [[2, 3], [3]]
+
+
 def test_streams_take_turns_and_get_the_latest_revision(world: WatchedStore) -> None:
     clients = [asking(world) for _ in range(3)]
     for _ in range(6):
