@@ -240,21 +240,22 @@ def test_the_example_of_the_readme(root, capfd):
         until(lambda: reports() >= 2, "the job has run twice")
         assert [one.poll() for one in copies] == [None] * 3
 
+        # The hardest case: the member of the elected copy is also Raft's leader.
+        name, elected_token = printed[-1]
         with member(root / "a.raftkv", attach_only=True) as client:
+            names = until(lambda: all(found := {one.name: one.id for one in client.admin.members()}) and found)
             leader = until(lambda: client.admin.status().leader_id, "there is a leader")
-            name = until(lambda: {one.id: one.name for one in client.admin.members()}[leader], "it has a name")
+        (leader_name,) = (one for one in names if names[one] == leader)
+        with member(root / f"{leader_name}.raftkv", attach_only=True) as client:
+            client.admin.move_leader(names[name])
         stopped = copies.pop("abc".index(name))
         stopped.kill()
         stopped.wait(CALL_SECONDS)
         os.kill(supervisor_pid(root / f"{name}.raftkv"), signal.SIGKILL)
         wait_until_ended(root / f"{name}.raftkv")
-        # Depose the elected copy, whichever it is. Only a cluster that still works can elect the next one.
-        with member(root / f"{'abc'.replace(name, '')[0]}.raftkv", attach_only=True) as client:
-            revision = until(lambda: client.put("deposed", "", timeout=5), "the others have a leader")
-            until(lambda: client.delete(prefix="reporter/") or True)
         until(
-            lambda: reports() and sum(int(token) > revision for _, token in printed) >= 2,
-            "the job goes on without the leader's copy",
+            lambda: reports() and sum(one != name and int(token) > int(elected_token) for one, token in printed) >= 2,
+            "another copy takes over",
         )
         assert [one.poll() for one in copies] == [None] * 2
     assert len(set(printed)) == len({token for _, token in printed}), "each term belongs to one copy"
