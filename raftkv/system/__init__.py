@@ -28,7 +28,8 @@ The other modules are the same on every system:
 - `stdio`, `logs`, `log_limit`, `progress_bars`: the output of a process.
 - `systemd`: notifications to the service manager, and priorities for its journal.
 - `failpoints`: named places at which tests inject faults.
-- `byte_rate`, `timeouts`: a limit on bytes per second, and the timeouts that depend on each other.
+- `byte_rate`, `token_bucket`: limits on rates.
+- `backoff`, `timeouts`: the pauses between retries, and the timeouts that depend on each other.
 - `idle`: the periods in which an embedded member was not used.
 - `histogram`: bucket counts for metrics.
 - `imports`: importing without garbage collections.

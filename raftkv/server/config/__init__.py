@@ -7,6 +7,7 @@
 - `etcd_flags`: the flags of etcd that are renamed, ignored or refused.
 - `tls_settings`: the checks between the TLS settings.
 - `tls`: turns them into rules for connections, and checks their files.
+- `shared_ca`: detects that the peer port accepts the certificates of clients.
 - `memory`: turns the memory limit into a budget.
 - `help`: the output of --help and --version.
 """

@@ -8,6 +8,7 @@
 - `launcher`: starts a replica with it. `first_election` speeds up the start of a new cluster.
 - `peer_port`, `client_port`: what the ports serve. `listeners` binds them, and `member_tls` has their certificates.
 - `gate`: lets the calls of clients wait until the member can serve them.
+- `activity`: one line that says what the member is doing.
 - `supersession`: finds out whether another history supersedes this one.
 - `timers`: lets leases and automatic compaction continue across starts.
 - `backup`: runs the continuous backup beside each replica. `archiving` is the part that needs --backup-url.

@@ -28,7 +28,9 @@ from raftkv.system import files
 from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)
+
 Rebuilt = tuple[RestoredState, KeyIndex]
+"""The state of a rebuilt store, and its key index."""
 
 
 def digest(*parts: object) -> str:

@@ -13,6 +13,7 @@ In reading order:
     prefaces                  keeps gRPC clients away from a server that is not ready
     http1, websocket          the other two protocols
     tls, self_signed          TLS contexts and certificates
+    revocations               certificate revocation lists
     handshakes, tls_transport the TLS layer of an accepted connection
 """
 
