@@ -188,7 +188,7 @@ def test_an_rpc_without_an_access_rule_is_an_error() -> None:
 PEER = "http://127.0.0.1:0"
 WITHOUT_RULE = """
 import sys
-from raftkv.server.api import access
+from raftkv.server.interceptors import access
 from raftkv.main import main
 del access.RULES["/etcdserverpb.KV/Compact"]
 sys.argv = ["raftkv", *sys.argv[1:]]
