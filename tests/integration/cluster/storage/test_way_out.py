@@ -155,10 +155,11 @@ def test_a_file_system_that_counts_no_inodes_has_enough(tmp_path: Path) -> None:
 
 def test_a_store_without_inodes_refuses_puts_until_some_are_freed(tmp_path: Path) -> None:
     with mounted(tmp_path / "m0", inodes=200) as disk, cluster(tmp_path, 1) as one, one.client() as client:
+        # The flush of this put follows up to 2 s later, so it usually finds no inode.
+        client.put("acknowledged", bytes(MIB))
         with one.members[0].paused(), contextlib.suppress(OSError):
             for number in range(200):
                 (disk / f"other{number}").touch()
-        client.put("acknowledged", bytes(MIB))
         found = advised(one.endpoints, "full", Remedy.FREE_INODES)
         assert found["summary"] == "The disk of m0 is out of inodes, so the whole cluster refuses puts."
         with pytest.raises(ClientError, match="database space exceeded"):
