@@ -232,6 +232,16 @@ def test_the_example_of_the_readme(root, capfd):
         printed.extend(re.findall(r"([abc]) writes a report with token (\d+)", output.out))
         return len(printed)
 
+    def move_leader(name):
+        with member(root / "a.raftkv", attach_only=True) as client:
+            ids, leader = {one.name: one.id for one in client.admin.members()}, client.admin.status().leader_id
+        leader_name = next((one for one in ids if ids[one] == leader), None)
+        if not leader_name or name not in ids:
+            return False
+        with member(root / f"{leader_name}.raftkv", attach_only=True) as client:
+            client.admin.move_leader(ids[name])
+        return True
+
     with contextlib.ExitStack() as stack:
         copies = []
         for name in "abc":
@@ -242,12 +252,7 @@ def test_the_example_of_the_readme(root, capfd):
 
         # The hardest case: the member of the elected copy is also Raft's leader.
         name, elected_token = printed[-1]
-        with member(root / "a.raftkv", attach_only=True) as client:
-            names = until(lambda: all(found := {one.name: one.id for one in client.admin.members()}) and found)
-            leader = until(lambda: client.admin.status().leader_id, "there is a leader")
-        (leader_name,) = (one for one in names if names[one] == leader)
-        with member(root / f"{leader_name}.raftkv", attach_only=True) as client:
-            client.admin.move_leader(names[name])
+        until(lambda: move_leader(name), "its member leads")
         stopped = copies.pop("abc".index(name))
         stopped.kill()
         stopped.wait(CALL_SECONDS)
