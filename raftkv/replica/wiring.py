@@ -515,7 +515,7 @@ def _build_persistence(
         node,
         wal,
         state.store,
-        follows_snapshot=outgoing.is_catching_up,
+        just_installed=outgoing.just_installed,
         jobs=runtime.jobs,
         thread=environment.background_thread,
         fail_stop=runtime.fail_stop,

@@ -20,5 +20,5 @@ class ByteRate:
         return max(0.0, self._resume_at - now)
 
     def overdue_bytes(self) -> int:
-        """Return the bytes by which the work may catch up now; negative during a pause."""
+        """Return the bytes that may be processed now without a pause; negative during a pause."""
         return int(min(self._clock() - self._resume_at, self._burst_seconds) * self._bytes_per_second)

@@ -49,7 +49,7 @@ class EntryFetcher:
         wal: Log,
         store: Store,
         *,
-        follows_snapshot: Callable[[NodeId], bool],
+        just_installed: Callable[[NodeId], bool],
         jobs: BackgroundJobs,
         thread: Blocking,
         fail_stop: FailStop,
@@ -62,7 +62,7 @@ class EntryFetcher:
             node: the Raft node, which asks for entries and receives them.
             wal: the write-ahead log.
             store: the store, which is sent instead if its compressed size is below that of the entries.
-            follows_snapshot: returns whether a follower is catching up after a snapshot.
+            just_installed: returns whether a follower has just installed a snapshot. The plain size counts then.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: reads the log.
             fail_stop: shows whether the member has stopped.
@@ -72,7 +72,7 @@ class EntryFetcher:
         self._node = node
         self._wal = wal
         self._store = store
-        self._follows_snapshot = follows_snapshot
+        self._just_installed = just_installed
         self._jobs = jobs
         self._read_thread = thread
         self._fail_stop = fail_stop
@@ -104,11 +104,11 @@ class EntryFetcher:
         if (progress := self._node.followers().get(fetch.peer)) is not None:
             max_bytes = progress.append_bytes(max_bytes)
         entries: list[Entry] = []
-        follows_snapshot = self._follows_snapshot(fetch.peer)
+        just_installed = self._just_installed(fetch.peer)
 
         def snapshot_bytes() -> int:
-            if follows_snapshot:
-                # Installing takes time by the plain size. The writes in that time would cause snapshots without end.
+            if just_installed:
+                # Installation time depends on the plain size, so the writes meanwhile may exceed the compressed one.
                 return store_bytes
             ratio = compression_ratio([segment.file for segment in segments if segment.file is not None])
             # Dead values are sent as zeros, which compress to almost nothing.
@@ -146,7 +146,7 @@ class EntryFetcher:
         cursor, size = self._wal.open_cursor(fetch.first)
         # The follower writes a snapshot uncompressed, so it may have room only for the entries.
         if store_bytes <= fetch.room_bytes and size > (estimate := snapshot_bytes()):
-            raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot has about {estimate}")
+            raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot costs about {estimate}")
         # Entries take space twice, in the log and in the store. A snapshot that does not fit is refused without harm.
         if 2 * size > fetch.room_bytes:
             raise EntriesUnavailable(f"its disk has no room for the {size} bytes of the log that it lacks")

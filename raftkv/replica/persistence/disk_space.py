@@ -244,7 +244,7 @@ class DiskSpace:
         return not missing
 
     def check_reserve(self) -> None:
-        """Measure the disk, and raise OSError if the reserve is in use, as when another program fills it. Blocks."""
+        """Measure, and raise OSError if the reserve is in use, as when another program fills the disk. Blocks."""
         # A member that has just got room for a snapshot must not raise NOSPACE because of an older measurement.
         self.measure()
         if self._volume is not None and self._volume.free_bytes() <= self._reserve_bytes:

@@ -122,7 +122,7 @@ class OutgoingSnapshots:
         """Return whether a transfer to a peer is in progress, or pauses after a failure."""
         return peer in self._sending
 
-    def is_catching_up(self, peer: NodeId) -> bool:
+    def just_installed(self, peer: NodeId) -> bool:
         """Return whether a peer has installed its snapshot, and `holding` still keeps the log for it."""
         return peer in self._sent
 

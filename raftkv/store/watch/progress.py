@@ -9,7 +9,7 @@ from raftkv.store.watch.stream import WatchStream
 EAGER_SECONDS = 0.2
 """Time after a progress request in which a stream gets eager notifications. Kubernetes asks at most every 0.1 s."""
 EAGER_STREAMS = 100
-"""Maximum number of streams in a round. Even for small streams, a longer one would outlast the next request."""
+"""Maximum number of streams in a round. Even with small streams, a longer round would outlast the next request."""
 EAGER_WATCHERS = 256
 """Maximum number of a stream's watchers with `progress_notify`. A larger stream would delay the others too much."""
 

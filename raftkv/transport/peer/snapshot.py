@@ -51,7 +51,7 @@ MIN_READ_BYTES = 256
 RECONNECT_SECONDS = (0.01, 1.0)
 """Pause after a call that has made progress, and longest pause after calls that have not."""
 BURST_SECONDS = 1.0
-"""Time for which unused rate is saved. Parts that compress well leave most of it unused."""
+"""Maximum seconds of unused rate that a transfer may use later. Parts that compress well leave most of it unused."""
 RESPONSE_SECONDS = 600.0
 """Time for the receiver to write a part, or to load a complete store. Pings detect a dead receiver earlier."""
 
