@@ -21,8 +21,14 @@ async def stored(scene: Scene, keys: int, value_bytes: int) -> None:
 
 @step
 async def full_index(scene: Scene) -> None:
-    with pytest.raises(CallFailed, match="database space exceeded"):
-        await put_long_keys(2 * int(scene.metrics().total("raftkv_index_limit_bytes")))(scene)
+    limit = int(scene.metrics().total("raftkv_index_limit_bytes"))
+    try:
+        await put_long_keys(2 * limit)(scene)
+    except CallFailed as error:
+        if "database space exceeded" not in str(error):
+            raise
+    # The member measures its index once per tick, and a fast machine finishes all puts between two ticks.
+    await until(lambda: scene.metrics().total("raftkv_index_bytes") >= limit, "the index is full")
 
 
 @step
