@@ -8,9 +8,10 @@ import pytest
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2 as pb
-from tests.integration.cluster.overload.calls import put_long_keys, watch_long_keys, watch_response
+from tests.integration.cluster.overload.calls import each, put, put_long_keys, watch_long_keys, watch_response
 from tests.integration.cluster.overload.connections import Call, CallFailed, Connection
 from tests.integration.cluster.overload.limited_members import ALL, MIB, fill
+from tests.integration.cluster.overload.outcomes import metric_is
 from tests.integration.cluster.overload.scenes import Scene, Step, step, until
 
 
@@ -22,13 +23,10 @@ async def stored(scene: Scene, keys: int, value_bytes: int) -> None:
 @step
 async def full_index(scene: Scene) -> None:
     limit = int(scene.metrics().total("raftkv_index_limit_bytes"))
-    try:
-        await put_long_keys(2 * limit)(scene)
-    except CallFailed as error:
-        if "database space exceeded" not in str(error):
-            raise
-    # The member measures its index once per tick, and a fast machine finishes all puts between two ticks.
-    await until(lambda: scene.metrics().total("raftkv_index_bytes") >= limit, "the index is full")
+    # A fast machine finishes all puts between two ticks, and the member measures its index only at a tick.
+    measured = metric_is("raftkv_index_bytes", at_least=3 * limit // 2)
+    with pytest.raises(CallFailed, match="database space exceeded"):
+        await each(put_long_keys(2 * limit), measured, put())(scene)
 
 
 @step
