@@ -11,11 +11,12 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from raftkv.system.processes import output_of
+from raftkv.system.processes import is_stopped, output_of
 from raftkv.system.signals import SIGCONT, SIGKILL, SIGSTOP
 
 if sys.platform == "win32":
@@ -24,6 +25,8 @@ if sys.platform == "win32":
 _PR_SET_CHILD_SUBREAPER = 36
 _MAX_SCANS = 20
 """Maximum searches for new processes before a signal. A process of another user cannot be stopped from forking."""
+_STOP_SECONDS = 1.0
+"""Maximum wait for processes to stop. One that hangs in the kernel, or waits in vfork(2) for its child, does not."""
 
 
 class _Process(NamedTuple):
@@ -97,7 +100,7 @@ class ProcessTree:
             for _ in range(_MAX_SCANS):
                 if not (new := [pid for pid in self._search() if pid not in stopped]):
                     break
-                _send(new, SIGSTOP)
+                _stop(new)
                 stopped |= dict.fromkeys(new)
             _send(stopped, number)
             # Continue children before their parents, so that a shell with job control sees no stopped job.
@@ -122,10 +125,23 @@ class ProcessTree:
         return self._known
 
 
-def _send(pids: Iterable[int], number: int) -> None:
+def _send(pids: Iterable[int], number: int) -> list[int]:
+    """Send a signal, and return the IDs of the processes that have received it."""
+    reached = []
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
+            reached.append(pid)
+    return reached
+
+
+def _stop(pids: Iterable[int]) -> None:
+    """Send SIGSTOP, and wait for its effect, because a process first completes a fork that it has begun."""
+    reached = _send(pids, SIGSTOP)
+    deadline = time.monotonic() + _STOP_SECONDS
+    for pid in reached:
+        while time.monotonic() < deadline and not is_stopped(pid):
+            time.sleep(0.001)
 
 
 @functools.cache

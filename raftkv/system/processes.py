@@ -166,20 +166,20 @@ def lacks_proc() -> bool:
 
 
 def is_stopped(pid: int) -> bool:
-    """Return whether all threads of a process are stopped by a signal. Linux without /proc knows only children."""
+    """Return whether each thread of a process is stopped or has ended. Linux without /proc knows only children."""
     if sys.platform == "linux":
         try:
             if lacks_proc():
                 return os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None
             for thread in os.listdir(f"/proc/{pid}/task"):
                 with open(f"/proc/{pid}/task/{thread}/status", "rb") as status:
-                    if b"state:\tt" not in status.read().lower():
+                    if status.read().partition(b"\nState:\t")[2][:1] not in b"TtZX":
                         return False
         except OSError:
-            return False
+            return not process_exists(pid)
         return True
     else:
-        return output_of("ps", "-o", "state=", "-p", str(pid)).strip().startswith("T")
+        return output_of("ps", "-o", "state=", "-p", str(pid)).strip()[:1] in ("T", "Z", "")
 
 
 def cpu_mark(pid: int) -> str:

@@ -32,6 +32,29 @@ sh -c 'echo ready; exec sleep 600' & wait
 
 Its child announces itself, because between fork and exec it would lose a signal to the inherited trap.
 """
+SLOW_FORKS = """
+import mmap, os
+
+for pid in (0, os.getppid()):
+    os.sched_setaffinity(pid, {min(os.sched_getaffinity(0))})
+mappings = [mmap.mmap(-1, 1) for _ in range(30_000)]
+for number in range(50):
+    if not os.fork():
+        os.execlp("sleep", "sleep", "600")
+    if number == 1:
+        print("ready", flush=True)
+os.wait()
+"""
+"""A program that is almost always inside fork(2), which must copy its many mappings.
+
+It shares a core with raftctl, because SIGTERM would abort the fork of a process that is running on another core.
+"""
+BLOCKED_SPAWN = """
+import os
+
+os.posix_spawnp("true", ["true"], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, fifo, os.O_RDONLY, 0) for fifo in "ab"])
+"""
+"""A program that SIGSTOP cannot stop: it waits in vfork(2) until someone has opened the FIFOs `a` and `b`."""
 
 
 @pytest.fixture(scope="module")
@@ -94,6 +117,25 @@ def test_a_job_that_keeps_forking_is_ended_completely(shell: Shell) -> None:
     with shell(f"exec ctl lock job -- sh -c '{job}'") as script:
         script.until("ready")
         script.process.terminate()
+        assert script.end()[0] == -signal.SIGTERM
+
+
+def test_a_fork_in_progress_does_not_escape_the_end_of_a_job(shell: Shell, tmp_path: Path) -> None:
+    (tmp_path / "job").write_text(SLOW_FORKS)
+    with shell(f"exec ctl lock job {sys.executable} job") as script:
+        script.until("ready")
+        script.process.terminate()
+        assert script.end()[0] == -signal.SIGTERM
+
+
+def test_a_process_that_cannot_stop_does_not_keep_sigterm_from_the_others(shell: Shell, tmp_path: Path) -> None:
+    (tmp_path / "job").write_text(BLOCKED_SPAWN)
+    job = f"{sys.executable} job & true >a; sh worker"
+    with shell(f"mkfifo a b; exec ctl lock job -- sh -c '{job}'") as script:
+        script.until("ready")
+        script.process.terminate()
+        script.until("stopping")
+        (tmp_path / "b").write_text("")
         assert script.end()[0] == -signal.SIGTERM
 
 
