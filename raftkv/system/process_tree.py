@@ -26,7 +26,7 @@ _PR_SET_CHILD_SUBREAPER = 36
 _MAX_SCANS = 20
 """Maximum searches for new processes before a signal. A process of another user cannot be stopped from forking."""
 _STOP_SECONDS = 1.0
-"""Maximum wait for processes to stop. One that hangs in the kernel, or waits in vfork(2) for its child, does not."""
+"""Maximum wait for one generation of processes to stop. A process cannot stop while it is blocked in the kernel."""
 
 
 class _Process(NamedTuple):
@@ -98,16 +98,22 @@ class ProcessTree:
             # Stop the processes first, because one that is forked after the search would miss the signal.
             stopped: dict[int, None] = {}
             for _ in range(_MAX_SCANS):
-                if not (new := [pid for pid in self._search() if pid not in stopped]):
+                before = len(stopped)
+                # Parents go first: a shell must not see a stopped job, and vfork(2) would wait for a stopped child.
+                for generation in self._search():
+                    reached = _send([pid for pid in generation if pid not in stopped], SIGSTOP)
+                    stopped |= dict.fromkeys(generation)
+                    # A process completes a fork in progress before it stops. Only SIGKILL always aborts the fork.
+                    if sys.platform == "linux" and number != SIGKILL:
+                        _wait_until_stopped(reached)
+                if len(stopped) == before:
                     break
-                _stop(new)
-                stopped |= dict.fromkeys(new)
             _send(stopped, number)
-            # Continue children before their parents, so that a shell with job control sees no stopped job.
+            # Continue children before their parents, again so that a shell sees no stopped job.
             _send(reversed(stopped), SIGCONT)
 
-    def _search(self) -> list[int]:
-        """Return the IDs of the processes, parents first."""
+    def _search(self) -> list[list[int]]:
+        """Return the IDs of the processes by generation, parents first."""
         table = _all_processes()
         if self._first is not None:
             # Older children are not the command's: an earlier command or the caller of `exec` has left them.
@@ -119,10 +125,12 @@ class ProcessTree:
         children = defaultdict(list)
         for one in table:
             children[one.parent].append(one.pid)
-        for pid in found:
-            found += children.pop(pid, ())
-        self._known = list(dict.fromkeys(found))
-        return self._known
+        generations = []
+        while found:
+            generations.append(found)
+            found = [child for pid in found for child in children.pop(pid, ())]
+        self._known = list(dict.fromkeys(pid for generation in generations for pid in generation))
+        return generations
 
 
 def _send(pids: Iterable[int], number: int) -> list[int]:
@@ -135,11 +143,9 @@ def _send(pids: Iterable[int], number: int) -> list[int]:
     return reached
 
 
-def _stop(pids: Iterable[int]) -> None:
-    """Send SIGSTOP, and wait for its effect, because a process first completes a fork that it has begun."""
-    reached = _send(pids, SIGSTOP)
+def _wait_until_stopped(pids: Iterable[int]) -> None:
     deadline = time.monotonic() + _STOP_SECONDS
-    for pid in reached:
+    for pid in pids:
         while time.monotonic() < deadline and not is_stopped(pid):
             time.sleep(0.001)
 

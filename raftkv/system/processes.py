@@ -173,7 +173,7 @@ def is_stopped(pid: int) -> bool:
                 return os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None
             for thread in os.listdir(f"/proc/{pid}/task"):
                 with open(f"/proc/{pid}/task/{thread}/status", "rb") as status:
-                    if status.read().partition(b"\nState:\t")[2][:1] not in b"TtZX":
+                    if not status.read().partition(b"\nState:\t")[2].startswith((b"T", b"t", b"Z", b"X")):
                         return False
         except OSError:
             return not process_exists(pid)

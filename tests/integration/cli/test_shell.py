@@ -47,7 +47,7 @@ os.wait()
 """
 """A program that is almost always inside fork(2), which must copy its many mappings.
 
-It shares a core with raftctl, because SIGTERM would abort the fork of a process that is running on another core.
+It shares a core with raftctl. If it were running on another core, SIGTERM would abort the fork and hide the race.
 """
 BLOCKED_SPAWN = """
 import os
@@ -130,7 +130,7 @@ def test_a_fork_in_progress_does_not_escape_the_end_of_a_job(shell: Shell, tmp_p
 
 def test_a_process_that_cannot_stop_does_not_keep_sigterm_from_the_others(shell: Shell, tmp_path: Path) -> None:
     (tmp_path / "job").write_text(BLOCKED_SPAWN)
-    job = f"{sys.executable} job & true >a; sh worker"
+    job = f"{sys.executable} job & true >a; sh worker; echo done"
     with shell(f"mkfifo a b; exec ctl lock job -- sh -c '{job}'") as script:
         script.until("ready")
         script.process.terminate()
