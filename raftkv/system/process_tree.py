@@ -26,7 +26,7 @@ _PR_SET_CHILD_SUBREAPER = 36
 _MAX_SCANS = 20
 """Maximum searches for new processes before a signal. A process of another user cannot be stopped from forking."""
 _STOP_SECONDS = 1.0
-"""Maximum wait for one generation of processes to stop. A process cannot stop while it is blocked in the kernel."""
+"""Maximum wait for all processes to stop. A process cannot stop while it is blocked in the kernel."""
 
 
 class _Process(NamedTuple):
@@ -74,7 +74,7 @@ class ProcessTree:
         self._signal_all(signal.SIGTERM)
 
     def kill(self) -> None:
-        """Send SIGKILL to all processes."""
+        """Send SIGKILL to all processes. One that is being forked can escape, so repeat the call while any remains."""
         self._signal_all(SIGKILL)
 
     def remains(self) -> bool:
@@ -97,15 +97,16 @@ class ProcessTree:
         else:
             # Stop the processes first, because one that is forked after the search would miss the signal.
             stopped: dict[int, None] = {}
+            deadline = time.monotonic() + _STOP_SECONDS
             for _ in range(_MAX_SCANS):
                 before = len(stopped)
                 # Parents go first: a shell must not see a stopped job, and vfork(2) would wait for a stopped child.
                 for generation in self._search():
                     reached = _send([pid for pid in generation if pid not in stopped], SIGSTOP)
                     stopped |= dict.fromkeys(generation)
-                    # A process completes a fork in progress before it stops. Only SIGKILL always aborts the fork.
+                    # A process completes a fork in progress before it stops. SIGKILL is repeated instead.
                     if sys.platform == "linux" and number != SIGKILL:
-                        _wait_until_stopped(reached)
+                        _wait_until_stopped(reached, deadline)
                 if len(stopped) == before:
                     break
             _send(stopped, number)
@@ -143,8 +144,7 @@ def _send(pids: Iterable[int], number: int) -> list[int]:
     return reached
 
 
-def _wait_until_stopped(pids: Iterable[int]) -> None:
-    deadline = time.monotonic() + _STOP_SECONDS
+def _wait_until_stopped(pids: Iterable[int], deadline: float) -> None:
     for pid in pids:
         while time.monotonic() < deadline and not is_stopped(pid):
             time.sleep(0.001)
