@@ -104,13 +104,13 @@ class ProcessTree:
                 for generation in self._search():
                     reached = _send([pid for pid in generation if pid not in stopped], SIGSTOP)
                     stopped |= dict.fromkeys(generation)
-                    # A process completes a fork in progress before it stops. SIGKILL is repeated instead.
+                    # A fork in progress completes before its process stops. The caller of `kill` retries instead.
                     if sys.platform == "linux" and number != SIGKILL:
                         _wait_until_stopped(reached, deadline)
                 if len(stopped) == before:
                     break
             _send(stopped, number)
-            # Continue children before their parents, again so that a shell sees no stopped job.
+            # Continue children first, so that a shell with job control sees no stopped job.
             _send(reversed(stopped), SIGCONT)
 
     def _search(self) -> list[list[int]]:

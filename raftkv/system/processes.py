@@ -179,7 +179,8 @@ def is_stopped(pid: int) -> bool:
             return not process_exists(pid)
         return True
     else:
-        return output_of("ps", "-o", "state=", "-p", str(pid)).strip()[:1] in ("T", "Z", "")
+        state = output_of("ps", "-o", "state=", "-p", str(pid)).strip()
+        return state.startswith(("T", "Z")) if state else not process_exists(pid)
 
 
 def cpu_mark(pid: int) -> str:
