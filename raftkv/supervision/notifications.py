@@ -6,6 +6,7 @@ authoritative. So a process without a connection still works, by polling.
 """
 
 import contextlib
+import os
 import selectors
 import socket
 import threading
@@ -27,9 +28,8 @@ class Subscribers:
         self._path = path
         self._connections: set[socket.socket] = set()
         self._selector = selectors.DefaultSelector()
-        self._signals, self._signals_writer = socket.socketpair()
-        self._selector.register(self._signals, selectors.EVENT_READ, self._signals)
-        signals.wake_through(self._signals_writer)
+        self._signals = signals.open_wakeup_pipe()
+        self._selector.register(self._signals, selectors.EVENT_READ)
         self._listener = socket.socket(sockets.unix_family())
         self._listener.setblocking(False)
         with contextlib.suppress(OSError), ShortPath(str(path)) as short:
@@ -44,8 +44,8 @@ class Subscribers:
     def wait(self, seconds: float) -> None:
         """Wait until a process connects or disconnects, a child exits or a signal arrives, but at most `seconds`."""
         for key, _ in self._selector.select(seconds):
-            if key.data is self._signals:
-                self._signals.recv(_READ_BYTES)
+            if key.fd == self._signals:
+                os.read(self._signals, _READ_BYTES)
             elif key.data is self._listener:
                 self._accept()
             else:

@@ -11,7 +11,6 @@ from raftkv.system.terminal import has_terminal
 
 if TYPE_CHECKING:
     import asyncio
-    import socket
 
 
 if sys.platform == "win32":
@@ -61,12 +60,17 @@ def ignore_hang_up() -> None:
     signal.signal(_HANG_UP, signal.SIG_IGN)
 
 
-def wake_through(writer: "socket.socket") -> None:
-    """Send a byte whenever a child exits, or a signal with a handler arrives. Call it in the main thread."""
-    writer.setblocking(False)
-    signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
+def open_wakeup_pipe() -> int:
+    """Return the read end of a pipe that becomes readable when a child exits, or a signal with a handler arrives.
+
+    Call it once, in the main thread. Never close the pipe: handlers write to it even while the interpreter exits.
+    """
+    reader, writer = os.pipe()
     if sys.platform != "win32":
+        os.set_blocking(writer, False)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
+    return reader
 
 
 @contextlib.contextmanager

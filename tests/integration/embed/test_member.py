@@ -331,6 +331,27 @@ with EmbeddedMember("a", "data", grace=0), socket.create_server(("127.0.0.1", 0)
     assert '"stopped"' in RunDirectory.of(root / "data").log.read_text().splitlines()[-1]
 
 
+def test_a_signal_that_reaches_the_exiting_supervisor_logs_no_error(root, tmp_path, monkeypatch):
+    """On a busy machine, the member's SIGCHLD may arrive that late.
+
+    An exiting Python frees the handlers in numerical order. That of SIGTERM (15) owns the supervisor's objects, so the
+    next one can raise SIGCHLD (17) when those are gone.
+    """
+    code = """
+import signal
+class Handler:
+    def __call__(self, *_): pass
+    def __del__(self): signal.raise_signal(signal.SIGCHLD)
+signal.signal(signal.SIGTERM + 1, Handler())
+"""
+    (tmp_path / "sitecustomize.py").write_text(code)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    with member(root / "data"):
+        pid = supervisor_pid(root / "data")
+    until(lambda: not is_alive(pid), "the supervisor has exited")
+    assert '"stopped"' in RunDirectory.of(root / "data").log.read_text().splitlines()[-1]
+
+
 def test_the_member_compacts_its_history(root):
     def is_compacted():
         try:
