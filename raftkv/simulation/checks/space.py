@@ -98,12 +98,7 @@ class SpaceTrial(StallTrial):
         for machine in machines:
             machine.disk.leave_free(needed + FILLED_RESERVES * reserve)
         failures = [len(machine.disk.failures) for machine in machines]
-        count, expendable_bytes = 0, self._expendable_bytes()
-
-        def is_explained() -> bool:
-            # A member that can delete quarantined files delays its alarm, and may then have room again.
-            return self._alarmed() or self._expendable_bytes() < expendable_bytes
-
+        count = 0
         while not self._alarmed():
             count += 1
             key = b"filler%d" % (rng.randrange(count) if rng.random() < updates else count)
@@ -111,8 +106,7 @@ class SpaceTrial(StallTrial):
                 key=key.ljust(key_bytes), value=bytes(value_bytes), lease=rng.choice(leases or [0])
             )
             if self._call(PUT, put) is None:
-                self._expect(is_explained, "a put fails although there is no alarm")
-                expendable_bytes = self._expendable_bytes()
+                self._expect(self._alarmed, "a put fails although there is no alarm")
             # A quarter of a real reserve in each tick would be 80 to 320 MiB/s.
             cluster.run_for(self._tick)
         for lease in leases:
@@ -133,10 +127,6 @@ class SpaceTrial(StallTrial):
             if machine.disk.failures[before:]:
                 raise Violation(f"I43 small disks: the reserve of member {machine.number} is too small")
             machine.disk.size_bytes = None
-
-    def _expendable_bytes(self) -> int:
-        machines = [self._cluster.machines[one] for one in self.voters()]
-        return sum(Quarantine(machine.disk, machine.data_dir.path).expendable_bytes() for machine in machines)
 
     def _fill(self, rng: random.Random, total_bytes: int) -> None:
         size = min(self._reserve_bytes, self._cluster.options.pending_bytes // 2)
