@@ -39,12 +39,9 @@ RUN ln -s /opt/raftkv/bin/raftkv /opt/raftkv/bin/raftctl /usr/local/bin/ \
 # Importing the modules once saves half a second at each start.
 RUN env -u PYTHONDONTWRITEBYTECODE /opt/raftkv/bin/python -c 'import raftkv.main, raftkv.serve, prometheus_client, uvloop' \
  && env -u PYTHONDONTWRITEBYTECODE raftctl endpoint health --help > /dev/null
-# Defaults for containers. Flags and variables take precedence over this file.
+# Flags and variables take precedence over this file. As in etcd's image, the ports are local unless they name others.
 RUN printf '%s\n' \
     'data-dir: /data' \
-    'listen-client-urls: http://0.0.0.0:2379' \
-    'advertise-client-urls: http://localhost:2379' \
-    'listen-peer-urls: http://0.0.0.0:2380' \
     > /etc/raftkv.yaml
 WORKDIR /data
 VOLUME /data

@@ -48,8 +48,14 @@ x-compaction: &compaction
   RAFTKV_AUTO_COMPACTION_MODE: periodic
   RAFTKV_AUTO_COMPACTION_RETENTION: 1h
 
+# Without these, a member is reachable only inside its container. These ports have no TLS, so the services publish the
+# client port only on this machine's loopback address, and the peer port not at all.
+x-listen: &listen
+  RAFTKV_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
+  RAFTKV_LISTEN_PEER_URLS: http://0.0.0.0:2380
+
 x-three: &three
-  <<: *compaction
+  <<: [*compaction, *listen]
   RAFTKV_INITIAL_CLUSTER: a=http://a:2380,b=http://b:2380,c=http://c:2380
   RAFTKV_INITIAL_CLUSTER_TOKEN: compose-three
   RAFTKV_BACKUP_URL: ${RAFTKV_BACKUP_URL:-}
@@ -74,7 +80,7 @@ x-tls-member: &tls-member
     test: ["CMD", "python3", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:2381/health')"]
 
 x-five: &five
-  <<: *compaction
+  <<: [*compaction, *listen]
   RAFTKV_INITIAL_CLUSTER: five-a=http://five-a:2380,five-b=http://five-b:2380,five-c=http://five-c:2380,five-d=http://five-d:2380,five-e=http://five-e:2380
   RAFTKV_INITIAL_CLUSTER_TOKEN: compose-five
 

@@ -81,6 +81,9 @@ def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
         raise pytest.fail.Exception(f"fixture {request.fixturename}: {error}", pytrace=False) from None
     for name, value in started.environment.items():
         monkeypatch.setenv(name, value)
+    # etcdctl prefers a domain to endpoints.
+    for name in ("ETCDCTL_DISCOVERY_SRV", "RAFTCTL_DISCOVERY_SRV"):
+        monkeypatch.delenv(name, raising=False)
     # This is not undone: work that outlives the test must fail, rather than reach the developer's own store.
     defaults.redirect(started.environment["ETCD_ENDPOINTS"])
     return started

@@ -25,7 +25,7 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
-        with: {persist-credentials: false}
+        with: {persist-credentials: false, fetch-depth: 0} # The upgrade tests run the last release.
       # A runner promises only 14 GB of free disk. These toolkits of its image are not needed.
       - run: find /unused -mindepth 2 -delete
       - uses: mamba-org/setup-micromamba@v2

@@ -79,12 +79,24 @@ SETTINGS = {
     "max-request-bytes": Setting("0", "N", ""),
 }
 
+_FOLDER = ("endpoints", "cacert", "cert", "key")
+"""The settings that --credentials stands for."""
+_ROUTE = ("endpoints", "discovery-srv", "discovery-srv-name", "insecure-discovery", "tls-server-name")
+_TRUST = ("credentials", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify")
+_LOGIN = ("user", "password", "auth-jwt-token")
+_CLUSTER = (*_ROUTE, *_TRUST, *_LOGIN)
+"""The settings that belong to one cluster."""
+
 
 class _Found(NamedTuple):
     """The text of a setting, and the flag or variable that it comes from."""
 
     text: str
     source: str
+
+    @property
+    def is_variable(self) -> bool:
+        return not self.source.startswith("--")
 
 
 def ask_password(prompt: str) -> str:
@@ -105,6 +117,7 @@ class Session:
         """Start with the flag values in `given`. The flags of a second cluster have a `prefix`, such as "dest-"."""
         self._given = dict(given or {})
         self._prefix = prefix
+        self._is_confined = False
 
     def other(self, prefix: str, given: Mapping[str, str]) -> "Session":
         """Return a session for a second cluster, whose flags begin with `prefix`.
@@ -119,35 +132,85 @@ class Session:
         """Store a flag's value. Only --endpoints accumulates."""
         self._given[name] = f"{self._given[name]},{value}" if name == "endpoints" and name in self._given else value
 
+    def confine(self, folder: Path) -> None:
+        """Take all certificates from a folder, and ignore the variables that belong to a cluster. Call it first."""
+        self._given = {name: text for name, text in self._given.items() if name not in _TRUST}
+        self._given["credentials"] = str(folder)
+        self._is_confined = True
+
+    @property
+    def overrides_environment(self) -> bool:
+        """Whether flags name the cluster, although variables do too. A command without those flags follows them."""
+        names = ("endpoints", "credentials", "discovery-srv")
+        return any(map(self.is_given, names)) and any(Session()._find_own(name).is_variable for name in names)
+
+    def command(self, line: str) -> str:
+        """Return a suggested `raftctl …` with the flags that it needs to reach this cluster, apart from a login."""
+        words = line.split()
+        names = (*_TRUST, *(("tls-server-name",) if "--endpoints" in words else _ROUTE))
+        flags = shlex.join(f"--{name}={self._given[name]}" for name in names if name in self._given)
+        return line.replace("raftctl", f"raftctl {flags}", 1) if flags and words[0] == "raftctl" else line
+
     def _find(self, name: str) -> _Found:
         """Return the text of a setting, and the flag or variable that it comes from."""
-        if name in ("endpoints", "cacert", "cert", "key") and name not in self._given and self.is_set("credentials"):
-            # A folder overrides variables only if a flag names it.
-            applies = "credentials" in self._given or self._find_own(name).source.startswith("--")
-            if applies and self._folder[name]:
-                return _Found(self._folder[name], self._find_own("credentials").source)
-        return self._find_own(name)
+        found = self._find_own(name)
+        in_folder = name in _FOLDER and name not in self._given and self.is_set("credentials") and self._folder[name]
+        # A folder overrides variables only if a flag names it.
+        if in_folder and ("credentials" in self._given or not found.is_variable):
+            return _Found(self._folder[name], self._find_own("credentials").source)
+        if name == "discovery-srv" and found.is_variable and self._endpoints_override(found.source):
+            return _Found("", "--discovery-srv")
+        return found
+
+    def _endpoints_override(self, variable: str) -> bool:
+        """Return whether the endpoints come from a source with precedence over a variable."""
+        if "endpoints" in self._given or ("credentials" in self._given and self._folder["endpoints"]):
+            return True
+        return variable.startswith("ETCDCTL_") and self._find_own("endpoints").source.startswith("RAFTCTL_")
 
     @cached_property
     def _folder(self) -> dict[str, str]:
-        """The settings that --credentials stands for."""
+        """The settings that --credentials stands for.
+
+        Raises:
+            Failure: the folder cannot be used, or variables of another cluster would take effect beside it.
+        """
         from raftkv.client._core.credentials import read_credentials
+        from raftkv.client._core.settings import FIXTURE_VARIABLE
+        from raftkv.client._core.variables import naming_variables
 
         folder, source = self._find_own("credentials")
         try:
             endpoints, tls = read_credentials(folder)
         except (OSError, ValueError) as error:
             raise Failure(f"{source}: {error}", BAD_ARGUMENTS) from error
+        in_effect = ("credentials", *_LOGIN, *(() if endpoints else ("endpoints",)))
+        if not self._is_confined and (members := os.environ.get(FIXTURE_VARIABLE)):
+            endpoints = members
+        elif any(self._find_own(name).is_variable for name in in_effect):
+            self._check_same_cluster(naming_variables([name.upper() for name in self._given]))
         return {"endpoints": endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+
+    def _check_same_cluster(self, variables: Mapping[str, str]) -> None:
+        from raftkv.client._core.variables import check_same_cluster
+
+        try:
+            check_same_cluster(*self._find_own("credentials"), variables)
+        except (OSError, ValueError) as error:
+            raise Failure(str(error), BAD_ARGUMENTS) from error
 
     def _find_own(self, name: str) -> _Found:
         """Like `_find`, but ignore --credentials."""
         variable = name.upper().replace("-", "_")
-        if name not in self._given and not self._prefix:
+        if name not in self._given and not self._prefix and not (self._is_confined and name in _CLUSTER):
             for source in (f"RAFTCTL_{variable}", f"ETCDCTL_{variable}"):
                 if text := os.environ.get(source):
                     return _Found(text, source)
         return _Found(self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}")
+
+    def is_given(self, name: str) -> bool:
+        """Return whether a setting comes from its flag."""
+        return name in self._given
 
     def is_set(self, name: str) -> bool:
         """Return whether a setting comes from a flag or a variable, and not from its default."""
@@ -175,19 +238,22 @@ class Session:
         """The endpoints as the user wrote them, or those in the SRV records of --discovery-srv.
 
         Raises:
-            Failure: one contains credentials.
+            Failure: one contains credentials, or variables name another cluster than --credentials.
         """
-        written = self._written_endpoints()
-        if self["discovery-srv"]:
-            from raftctl.discovery import discover
+        domain = self._find("discovery-srv")
+        if not domain.text:
+            return self._written_endpoints()
+        from raftctl.discovery import discover
 
-            return discover(
-                self["discovery-srv"],
-                self["discovery-srv-name"],
-                secure=not self["insecure-discovery"],
-                seconds=self["dial-timeout"] if self["dial-timeout"] > 0 else self["command-timeout"],
-            )
-        return written
+        found = discover(
+            domain.text,
+            self["discovery-srv-name"],
+            secure=not self["insecure-discovery"],
+            seconds=self["dial-timeout"] if self["dial-timeout"] > 0 else self["command-timeout"],
+        )
+        if domain.is_variable and self.is_set("credentials"):
+            self._check_same_cluster({domain.source: ",".join(found)})
+        return found
 
     def _written_endpoints(self) -> list[str]:
         """Return --endpoints, which is safe to print once this has checked it."""

@@ -48,17 +48,21 @@ def _has_socket(member: Member) -> bool:
     return any(url.startswith("unix:") for url in member.client_urls)
 
 
-def advertised_endpoint(client: AsyncClient, member: Member) -> str:
-    """Return the advertised endpoint at which to ask a member; empty if none is usable.
+def protected_urls(client: AsyncClient, member: Member) -> list[str]:
+    """Return the advertised URLs of a member to which the client may send its password or token.
 
-    If all given endpoints use TLS, this one must too, so that the auth token is never sent unencrypted.
+    If all given endpoints use TLS, these must too.
     """
+    uses_tls = all(endpoint.startswith(endpoints.HTTPS) for endpoint in client.endpoints)
+    return [url for url in member.client_urls if url.lower().startswith(endpoints.HTTPS) or not uses_tls]
+
+
+def advertised_endpoint(client: AsyncClient, member: Member) -> str:
+    """Return the endpoint among its `protected_urls` at which to ask a member; empty if none is usable."""
     given, usable = client.endpoints, []
-    for url in member.client_urls:
+    for url in protected_urls(client, member):
         with contextlib.suppress(ValueError):
             usable.append(endpoints.target(url))
-    if all(endpoint.startswith(endpoints.HTTPS) for endpoint in given):
-        usable = [endpoint for endpoint in usable if endpoint.startswith(endpoints.HTTPS)]
     return min(usable, key=lambda endpoint: endpoint not in given, default="")
 
 

@@ -15,7 +15,16 @@ from concurrent.futures import Future
 from pathlib import Path
 
 from raftkv.client._process import forks, threads, uwsgi
-from raftkv.embed._changes import ListedUrls, cut_off, dropped, keep_peers, unapplied
+from raftkv.embed._changes import (
+    ListedUrls,
+    as_flags,
+    cut_off,
+    dropped,
+    keep_peers,
+    kept_safeguards,
+    unapplied,
+    with_settings,
+)
 from raftkv.embed._log import LogRelay, logger, reasons_for_waiting
 from raftkv.embed._settings import IDENTITY, NAME, peer_urls
 from raftkv.supervision import daemon
@@ -38,7 +47,8 @@ _RETRY_SECONDS = 1.0
 """Minimum time between two starts of a supervisor by one process."""
 _REMINDER_SECONDS = 5.0
 """Time after which a wait for a quorum is logged."""
-_LACKS_QUORUM = (RunDirectory.TIMEOUT, "etcdserver: ", "this member has not started")
+_NOT_STARTED = (RunDirectory.TIMEOUT, "this member has not started")
+_LACKS_QUORUM = (*_NOT_STARTED, "etcdserver: ")
 """Beginnings of the reasons that a member gives while it waits for the others, without saying so."""
 _NOT_APPLIED = "the member keeps its settings, because this process states none; pass `flags` to apply this change"
 
@@ -89,6 +99,10 @@ class Attachment:
         """The launch that was last seen in the directory, in case that is lost."""
         self._working: Launch | None = None
         """Likewise, the last launch that has worked."""
+        self._superseded = directory.launch.with_name("superseded.json")
+        """The launch that has made way for one with another name or token, until that is recorded."""
+        self._kept: dict[str, str] = {}
+        """The settings that this process omits, and that the member keeps from an earlier one."""
         self._log = LogRelay(directory)
         self._subscription = Subscription(directory.notifications)
         self._lock: int | None = None
@@ -159,6 +173,9 @@ class Attachment:
             while not self._try_to_attach():
                 self._pause(deadline, f"{late}: its previous run has not ended")
             self._wait_for("/readyz" if quorum else "/version", deadline, late)
+            if not quorum and self._recorded is not None and len(peer_urls(self._recorded)) == 1:
+                # A sole member waits for no peer, but its archive may keep it from starting at all.
+                self._wait_for("/readyz/non_learner", deadline, late, _NOT_STARTED)
         except Exception as error:
             self.ready.set_exception(error)
             return False
@@ -177,7 +194,12 @@ class Attachment:
             self._take_lock()
         for warning in warnings:
             logger.warning("%s", warning)
+        if self._kept:
+            logger.info("%s", self._describe_kept())
         return True
+
+    def _describe_kept(self) -> str:
+        return f"the member keeps {as_flags(self._kept)} from an earlier process: to change one, state it in `flags`"
 
     def _not_running(self) -> EmbedError:
         owner = self._directory.other_owner()
@@ -208,7 +230,7 @@ class Attachment:
                     "pass the same, stop that process first, or choose another data_dir"
                 )
             # Without a launch, a supervisor in its grace period ends at once.
-            directory.launch.unlink()
+            directory.launch.replace(self._superseded)
             recorded = None
         if recorded is None and is_running and not is_used:
             return False
@@ -225,6 +247,7 @@ class Attachment:
             launch = self._choose(launch, recorded, warnings, is_running=is_running and not goes_back)
         if launch != recorded or not is_running:
             launch.write(directory.launch)
+            self._superseded.unlink(missing_ok=True)
             _written[path] = launch
             if launch.is_plain:
                 _written_plain.add(path)
@@ -238,6 +261,10 @@ class Attachment:
         working = Launch.read(directory.working) or Launch.read(directory.previous)
         # Without data, the member may be meant to found another cluster. With data, it ignores the token.
         has_data = (data_dir / "member").exists()
+        # The newest launch counts here, even if the member has yet to restart with it.
+        if (newest := recorded or Launch.read(self._superseded) or working) and (has_data or working or is_running):
+            self._kept = kept_safeguards(launch, newest)
+            launch = with_settings(launch, self._kept)
         if working is not None and working.differences(launch, NAME if has_data else IDENTITY):
             working = None
         # Prefer a launch that has worked, or a list of peers that fails could never be taken back.
@@ -257,7 +284,8 @@ class Attachment:
             ]
         return launch
 
-    def _wait_for(self, page: str, deadline: float, late: str) -> None:
+    def _wait_for(self, page: str, deadline: float, late: str, awaited: tuple[str, ...] = ("",)) -> None:
+        """Wait while a page of the member fails with a reason that begins with one of `awaited`."""
         remind_at, reminder = real_monotonic() + _REMINDER_SECONDS, ""
         while True:
             self._directory.note_use()
@@ -265,10 +293,11 @@ class Attachment:
                 self._ensure_supervisor()
             except OSError as error:
                 raise EmbedError(f"cannot start the member's supervisor: {error}") from error
-            if not (problem := self._directory.problem(page)):
+            if not (problem := self._directory.problem(page)) or not problem.startswith(awaited):
                 return
             with contextlib.suppress(FileNotFoundError):
                 cause = self._directory.failure.read_text(encoding="utf-8")
+                cause += f" ({self._describe_kept()})" if self._kept else ""
                 raise EmbedError(f"the member in {self._directory.path.parent} cannot start: {cause}")
             with contextlib.suppress(OSError):
                 self._relay()

@@ -1,10 +1,13 @@
 """What the launch that a process wants would change about an earlier one (docs/decisions/0038)."""
 
-from collections.abc import Callable, Iterable
+import os
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from urllib.parse import urlsplit
 
 from raftkv.embed._settings import peer_urls
+from raftkv.server.config import flag_types
+from raftkv.server.config.flags import FLAGS
 from raftkv.supervision.run_directory import Launch
 
 _PEER_SETTINGS = (
@@ -15,6 +18,9 @@ _PEER_SETTINGS = (
     "--peer-",
 )
 """Prefixes of the settings with which a member reaches the others."""
+_SAFEGUARDS = ("--backup-", "--audit-log", "--auto-compaction-", "--quota-backend-bytes")
+"""Prefixes of the settings that last until a process states another value."""
+_RETENTION, _MODE = "--auto-compaction-retention", "--auto-compaction-mode"
 
 ListedUrls = Callable[[], list[str] | None]
 """Asks the member for its peer URLs in the cluster. Empty: it has no other member. None: it does not respond."""
@@ -31,6 +37,47 @@ def keep_peers(launch: Launch, recorded: Launch) -> Launch:
     words = [f"{name}={value}" for name, value in kept.items() if launch.settings.get(name, value) != value]
     stated = sorted({*launch.stated, *kept.keys() & recorded.stated})
     return replace(launch, arguments=[*launch.arguments, *words], settings=launch.settings | kept, stated=stated)
+
+
+def kept_safeguards(launch: Launch, earlier: Launch) -> dict[str, str]:
+    """Return the settings of an earlier launch for backup, audit log, retention and quota that a later one omits."""
+    ended: tuple[str, ...] = ()
+    if "--backup-url" in launch.stated and launch.settings["--backup-url"] in ("", "none"):
+        ended += ("--backup-",)
+    # The writes to a copy would continue the archive and the audit log of its original.
+    if _is_copy(launch, earlier):
+        ended += ("--backup-", "--audit-log")
+    # A retention means something else in the other mode.
+    if _RETENTION in launch.stated or (_MODE in launch.stated and earlier.differences(launch, [_MODE])):
+        ended += (_RETENTION, _MODE)
+    omitted = (name for name in earlier.stated if name not in launch.stated and name in launch.settings)
+    return {
+        name: earlier.settings[name] for name in omitted if name.startswith(_SAFEGUARDS) and not name.startswith(ended)
+    }
+
+
+def _is_copy(launch: Launch, earlier: Launch) -> bool:
+    """Return whether the earlier launch was for another data directory, which still has its data."""
+    own, original = (
+        next((word.partition("=")[2] for word in one.arguments if word.startswith("--data-dir=")), "")
+        for one in (launch, earlier)
+    )
+    return own != original and os.path.isdir(f"{original}/member") and not os.path.samefile(own, original)
+
+
+def with_settings(launch: Launch, settings: Mapping[str, str]) -> Launch:
+    """Return a launch that also states these settings of another launch."""
+    return replace(
+        launch,
+        arguments=[*launch.arguments, *as_flags(settings)],
+        settings={**launch.settings, **settings},
+        stated=sorted({*launch.stated, *settings}),
+    )
+
+
+def as_flags(settings: Mapping[str, str]) -> list[str]:
+    """Return the flags for settings of a launch, which records durations as numbers of seconds."""
+    return [f"{name}={value}{'s' * (FLAGS[name[2:]] is flag_types.DURATION)}" for name, value in settings.items()]
 
 
 def dropped(earlier: Launch, launch: Launch) -> list[str]:

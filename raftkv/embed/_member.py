@@ -66,7 +66,8 @@ class EmbeddedMember:
 
         A process without `tls`, `client_port`, `remote_clients` and `flags` leaves the settings of a running member as
         they are, including its `grace`. Any other process, and any that starts the member, states all settings. Each
-        one that it drops is logged as a warning.
+        one that it drops is logged as a warning. Backup, audit log, retention and quota are never dropped: they last
+        until `flags` states another value, such as `--backup-url=none`.
 
         Args:
             name: the name of this member in `peers`.
@@ -77,8 +78,8 @@ class EmbeddedMember:
             insecure_peers: allow peers outside loopback without `tls`. Anyone who reaches them has full access.
             client_port: also serve clients on this port of 127.0.0.1, which is open to all users of the machine.
             remote_clients: also serve other machines, with mutual TLS.
-            flags: additional arguments of `raftkv`. `--auto-compaction-retention` is `1h` unless it is given here.
-                An empty list drops the last settings of a running member.
+            flags: additional arguments of `raftkv`. `--auto-compaction-retention` is `1h` until it is given here.
+                An empty list drops the last settings of a running member, apart from those that are never dropped.
             grace: the seconds for which the member outlives the last attached process. With 0, that process waits at
                 the end of its block until the member has stopped.
             attach_only: use a member that runs, with the settings that it has. Otherwise raise `EmbedError`. This is

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from raftkv import __version__
 from raftkv.server.config import Config, ConfigError, flag_types
 from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, named_flags, parse
+from raftkv.server.config.generated import local_file
 from raftkv.server.config.settings import check_first_start
 from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.system import processes
@@ -29,6 +30,11 @@ NAME = ("--name",)
 """The part of `IDENTITY` that every process states."""
 IDENTITY = (*NAME, "--initial-cluster-token")
 """Settings that say which member is meant."""
+_PROTECTIONS = (
+    *("backup-", "audit-log", "auto-compaction-", "quota-"),
+    *("client-cert-allowed-", "peer-cert-allowed-", "tls-", "cipher-", "auth-"),
+)
+"""Prefixes of the settings that protect data, and that a folder does not give to an embedded member."""
 _NO_ADDRESS = "127.0.0.1:0"
 """Address of a member without `peers`. No copy that is added later can have it."""
 
@@ -67,9 +73,16 @@ def read_folder(
     The folder's token is left out, because the cluster may be older than the folder. Its CA keeps other clusters away.
 
     Raises:
-        ValueError: its configuration file is missing or invalid.
+        ValueError: its configuration file is missing or invalid, or its local file has one of `_PROTECTIONS`.
     """
-    config = _parse([f"--config-file={Path(folder, 'raftkv.yaml')}"])
+    path = str(Path(folder, "raftkv.yaml"))
+    config, local = _parse([f"--config-file={path}"]), local_file(path)
+    own = {flag for flag, source in config.sources.items() if source.startswith(f"--config-file {local},")}
+    if unread := sorted(flag for flag in own if flag.startswith(_PROTECTIONS)):
+        raise ValueError(
+            f"{local} sets {', '.join(unread)}, which an embedded member does not take from a folder: remove that "
+            "from the file, and pass it in `flags` or as an argument"
+        )
     tls = PeerTls(ca=config.peer_trusted_ca_file, certificate=config.peer_cert_file, key=config.peer_key_file)
     if not tls.ca:
         raise ValueError(f"raftkv.yaml in {folder} has no peer-trusted-ca-file: use a folder from `raftctl cluster`")

@@ -155,7 +155,7 @@ class Batch(_message.Message):
     def __init__(self, proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ...) -> None: ...
 
 class ConfChange(_message.Message):
-    __slots__ = ("id", "add", "remove", "promote", "update", "sole", "replace", "history")
+    __slots__ = ("id", "add", "remove", "promote", "update", "sole", "replace", "force", "history")
     ID_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
     REMOVE_FIELD_NUMBER: _ClassVar[int]
@@ -163,6 +163,7 @@ class ConfChange(_message.Message):
     UPDATE_FIELD_NUMBER: _ClassVar[int]
     SOLE_FIELD_NUMBER: _ClassVar[int]
     REPLACE_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     id: int
     add: _rpc_pb2.Member
@@ -171,8 +172,17 @@ class ConfChange(_message.Message):
     update: _rpc_pb2.Member
     sole: _rpc_pb2.Member
     replace: Replacement
+    force: ForcedStart
     history: str
-    def __init__(self, id: _Optional[int] = ..., add: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., remove: _Optional[int] = ..., promote: _Optional[int] = ..., update: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., sole: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., replace: _Optional[_Union[Replacement, _Mapping]] = ..., history: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., add: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., remove: _Optional[int] = ..., promote: _Optional[int] = ..., update: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., sole: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., replace: _Optional[_Union[Replacement, _Mapping]] = ..., force: _Optional[_Union[ForcedStart, _Mapping]] = ..., history: _Optional[str] = ...) -> None: ...
+
+class ForcedStart(_message.Message):
+    __slots__ = ("member", "skipped_revisions")
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    member: _rpc_pb2.Member
+    skipped_revisions: int
+    def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., skipped_revisions: _Optional[int] = ...) -> None: ...
 
 class Replacement(_message.Message):
     __slots__ = ("old", "new", "name")

@@ -9,6 +9,22 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class VouchRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class Voucher(_message.Message):
+    __slots__ = ("certificates", "caller", "members", "changed_at")
+    CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    CALLER_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
+    certificates: _containers.RepeatedScalarFieldContainer[bytes]
+    caller: bytes
+    members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
+    changed_at: int
+    def __init__(self, certificates: _Optional[_Iterable[bytes]] = ..., caller: _Optional[bytes] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ...) -> None: ...
+
 class RestoreOffer(_message.Message):
     __slots__ = ("name", "flags", "stage", "nonce", "state", "start_revision", "growing", "cluster_token")
     class Stage(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
@@ -163,7 +179,15 @@ class Successor(_message.Message):
     def __init__(self, history: _Optional[str] = ..., url: _Optional[int] = ..., listed_at: _Optional[int] = ...) -> None: ...
 
 class Description(_message.Message):
-    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "successor", "rejects_caller")
+    __slots__ = ("identity", "empty", "known_peers", "unsure", "known", "restore", "successor", "rejects_caller", "archive")
+    class Archive(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        NO_OBSTACLE: _ClassVar[Description.Archive]
+        NOT_LISTED: _ClassVar[Description.Archive]
+        HAS_TIMELINE: _ClassVar[Description.Archive]
+    NO_OBSTACLE: Description.Archive
+    NOT_LISTED: Description.Archive
+    HAS_TIMELINE: Description.Archive
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     EMPTY_FIELD_NUMBER: _ClassVar[int]
     KNOWN_PEERS_FIELD_NUMBER: _ClassVar[int]
@@ -172,6 +196,7 @@ class Description(_message.Message):
     RESTORE_FIELD_NUMBER: _ClassVar[int]
     SUCCESSOR_FIELD_NUMBER: _ClassVar[int]
     REJECTS_CALLER_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVE_FIELD_NUMBER: _ClassVar[int]
     identity: _log_pb2.Identity
     empty: bool
     known_peers: _containers.RepeatedScalarFieldContainer[int]
@@ -180,7 +205,8 @@ class Description(_message.Message):
     restore: RestoreOffer
     successor: Successor
     rejects_caller: bool
-    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., successor: _Optional[_Union[Successor, _Mapping]] = ..., rejects_caller: bool = ...) -> None: ...
+    archive: Description.Archive
+    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., successor: _Optional[_Union[Successor, _Mapping]] = ..., rejects_caller: bool = ..., archive: _Optional[_Union[Description.Archive, str]] = ...) -> None: ...
 
 class KnownMembers(_message.Message):
     __slots__ = ("changed_at", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")

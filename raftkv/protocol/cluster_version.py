@@ -13,7 +13,9 @@ UNNAMED_VERSION: Final = 1
 """Cluster version of a peer that names none. Development builds had it, and their states differ from each other."""
 BASE_VERSION: Final = 2
 """Cluster version of every new cluster. It is implied when a log entry or a store names no version."""
-SUPPORTED_VERSION = 2
+GAPS_VERSION: Final = 3
+"""Cluster version of a store with gaps. Earlier releases would answer reads and watches of the skipped revisions."""
+SUPPORTED_VERSION = 3
 """Highest cluster version of this release, which supports all from `BASE_VERSION` on."""
 
 _BASE_OPERATIONS = (
@@ -22,7 +24,7 @@ _BASE_OPERATIONS = (
     "role_add role_delete role_grant_permission role_revoke_permission "
     "member_attributes cluster_version_confirmation state_check timeline_marker add remove promote update sole replace"
 )
-OPERATION_VERSIONS: Final = dict.fromkeys(_BASE_OPERATIONS.split(), BASE_VERSION)
+OPERATION_VERSIONS: Final = dict.fromkeys(_BASE_OPERATIONS.split(), BASE_VERSION) | {"force": GAPS_VERSION}
 """Cluster version that each operation of `raftkvpb.Proposal` and each change of `raftkvpb.ConfChange` needs."""
 
 META_KEY: Final = b"cluster_version"

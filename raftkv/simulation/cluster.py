@@ -1,5 +1,6 @@
 """A whole cluster in virtual time: its machines, the network between them, and the checks after every event."""
 
+import contextlib
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -15,6 +16,7 @@ from raftkv.server.datadir import known_peers
 from raftkv.server.datadir.identity import DataLost, member_id
 from raftkv.server.member.starter import Refused
 from raftkv.server.member.states import State
+from raftkv.server.start.cases import Case
 from raftkv.simulation.invariants.copies import lost_change
 from raftkv.simulation.invariants.repairs import RepairChecks
 from raftkv.simulation.invariants.replacements import ReplacementCheck
@@ -22,12 +24,14 @@ from raftkv.simulation.invariants.safety import VOTES, Invariants
 from raftkv.simulation.options import BACKUP, REJOINS, Options
 from raftkv.simulation.world.archivers import Archivers
 from raftkv.simulation.world.calls import SimulatedCaller
+from raftkv.simulation.world.disk import PowerCut
 from raftkv.simulation.world.machine import LOSSES, Machine, Process
 from raftkv.simulation.world.network import SimulatedNetwork
 from raftkv.simulation.world.scheduler import SECOND, ProcessLoop, Scheduler
 from raftkv.simulation.world.sockets import Server
 from raftkv.simulation.world.transport import SimulatedTransport
 from raftkv.simulation.world.trigger import Trigger
+from raftkv.store.wal import RefusedLog, Wal
 from raftkv.testing.checkers.violation import Violation
 
 CLIENTS = 1000
@@ -359,6 +363,8 @@ class SimulatedCluster:
             # --auto-rejoin, as the error advises the operator.
             machine.config = replace(machine.config, auto_rejoin=True)
             self.scheduler.after(RESTART_SECONDS, self.start, number)
+        elif isinstance(error, Refused) and error.case is Case.LOST_WRITES and self.lost_tails and not machine.flipped:
+            self.scheduler.after(RESTART_SECONDS, self._accept_loss, machine)
         elif not machine.explains(error) and not self._allows_another_repair(machine, error):
             self.fail(f"I24: member {number} stopped by itself: {reason}")
         elif machine.running is not None and not (machine.running.booting and machine.explains(error)):
@@ -366,6 +372,15 @@ class SimulatedCluster:
             self.scheduler.after(RESTART_SECONDS, self.start, number)
         self.stops += 1
         self.kill(number, power=False)
+
+    def _accept_loss(self, machine: Machine) -> None:
+        """Drop the lost end of a sole voter's log, and start the member, as its operator would."""
+        if machine.running is None:
+            with contextlib.suppress(PowerCut, RefusedLog, OSError):
+                wal, _ = Wal.open(machine.disk, machine.data_dir.wal)
+                wal.repair()
+            machine.disk.kill()
+            self.start(machine.number)
 
     def has_lost_a_known_peers_file(self) -> bool:
         """Return whether a fault has ever made the file `known-peers` of a machine unreadable."""

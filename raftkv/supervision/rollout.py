@@ -1,6 +1,7 @@
 """Keeps an embedded member running with the newest launch that works (docs/decisions/0038)."""
 
 import contextlib
+import json
 import logging
 import signal
 import subprocess
@@ -10,7 +11,7 @@ from pathlib import Path
 from raftkv.supervision.process import ServerProcess, read_lines
 from raftkv.supervision.run_directory import Launch, RunDirectory, replace_text
 from raftkv.supervision.supervisor import Supervisor
-from raftkv.system import processes
+from raftkv.system import files, processes
 from raftkv.system.backoff import Backoff
 from raftkv.system.signals import SIGUSR1
 from raftkv.system.timeouts import STOP_SECONDS
@@ -29,6 +30,8 @@ _PROBE_INTERVAL_SECONDS = 2.0
 _FIRST_RESTART_SECONDS, _MAX_RESTART_SECONDS = 0.1, 10.0
 _CAUSE_BYTES = 16 << 10
 """Size of the end of the log in which the cause of a failure is looked for."""
+_ARCHIVED = "no cluster is founded, because the --backup-url"
+"""Beginning of the reason that a member logs while it waits beside a timeline."""
 
 
 class Rollout:
@@ -46,6 +49,8 @@ class Rollout:
         """Whether the member was ready when it was asked. If not, a lack of readiness says nothing about `wanted`."""
         self._ready_pid = 0
         """The latest process that has become ready."""
+        self._held_pid = 0
+        """The latest process that has waited beside a timeline in its archive."""
         self._probe_at, self._silent_probes, self._cpu_mark = 0.0, 0, ""
         self._start(wanted)
 
@@ -66,6 +71,8 @@ class Rollout:
             self._record_success()
         elif self._is_on_trial() and self._was_ready and self._is_overdue():
             self._roll_back(f"it is not ready after {TRIAL_SECONDS:g} s")
+        else:
+            self._report_archive()
 
     def steady_seconds(self) -> float | None:
         """Return the time until `check` is due, unless the member exits or the launch changes before.
@@ -105,6 +112,22 @@ class Rollout:
             if self._was_ready:
                 self._record_success()
             self.member.signal(SIGUSR1)
+
+    def _report_archive(self) -> None:
+        """Let attaching processes fail while the member waits beside a timeline, which only an operator can end.
+
+        The member keeps running, because its peers need its answer to find the same reason.
+        """
+        failure = self._directory.failure
+        if self._held_pid != self.member.pid:
+            if reason := _reason_beside_archive(self._directory.log):
+                with contextlib.suppress(OSError):
+                    replace_text(failure, reason)
+                    self._held_pid = self.member.pid
+        elif not failure.exists():
+            # Another process has attached. The data may be back, and only a new member reads the directory again.
+            self.stop()
+            self._start(self.wanted)
 
     def _after_exit(self) -> None:
         if self._is_stopping:
@@ -173,6 +196,20 @@ class Rollout:
 
 def _report(text: str) -> None:
     logger.warning("member %s", text)
+
+
+def _reason_beside_archive(log: Path) -> str:
+    """Return the reason that the current run of a member has logged for waiting beside a timeline; empty if none."""
+    _, size, _ = files.stamp(log) or (0, 0, 0)
+    lines, _ = read_lines(log, max(0, size - _CAUSE_BYTES))
+    for line in reversed(lines):
+        if " with PID " in line:
+            break
+        if _ARCHIVED in line:
+            # The first line may be incomplete.
+            with contextlib.suppress(ValueError):
+                return _ARCHIVED + str(json.loads(line)["msg"]).partition(_ARCHIVED)[2]
+    return ""
 
 
 def last_words(log: Path) -> str:

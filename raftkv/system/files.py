@@ -57,6 +57,18 @@ def rename(source: str, target: "str | os.PathLike[str]") -> None:
     return os.replace(source, target)
 
 
+def _rename_to_new(source: str, target: "str | os.PathLike[str]") -> None:
+    """Rename a file, or raise FileExistsError if `target` exists, even as a symbolic link to nothing."""
+    try:
+        os.link(source, target)
+    except OSError:
+        # FAT and many mounts of cloud storage have no hard links. This reserves the name, or raises the error again.
+        os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        rename(source, target)
+    else:
+        os.remove(source)
+
+
 def path_of_url(url: str) -> str:
     """Return the path in `file:///dir`, or on Windows in `file:///C:/dir`, taken literally. Other text is unchanged."""
     has_drive = sys.platform == "win32" and url.startswith("file:///") and url[9:10] == ":"
@@ -104,11 +116,25 @@ def sync_name(path: "str | os.PathLike[str]") -> None:
 
 
 @contextlib.contextmanager
-def replacing(path: "str | os.PathLike[str]", prefix: str = "", *, keep_access: bool = False) -> Iterator[BinaryIO]:
+def replacing(
+    path: "str | os.PathLike[str]",
+    prefix: str = "",
+    *,
+    keep_access: bool = False,
+    may_replace: Callable[[], bool] = lambda: True,
+) -> Iterator[BinaryIO]:
     """Yield a private temporary file that replaces `path` at the end of the block, atomically and durably.
 
-    An error removes the temporary file. Its name begins with `prefix`, or by default with the name of `path`. With
-    `keep_access`, it gets the owner and the mode of the file that it replaces.
+    An error removes the temporary file.
+
+    Args:
+        path: the file to create or replace.
+        prefix: the beginning of the temporary file's name; by default, the name of `path`.
+        keep_access: whether the file gets the owner and the mode of the one that it replaces.
+        may_replace: called at the end of the block, because the answer may depend on what was written.
+
+    Raises:
+        FileExistsError: `path` exists, and `may_replace` returns False.
     """
     import tempfile
 
@@ -122,7 +148,7 @@ def replacing(path: "str | os.PathLike[str]", prefix: str = "", *, keep_access: 
             yield file
             file.flush()
             sync(fd)
-        rename(unfinished, path)
+        (rename if may_replace() else _rename_to_new)(unfinished, path)
     except BaseException:
         # Not OSError, which includes the TimeoutError of an application's signal handler.
         with contextlib.suppress(FileNotFoundError):

@@ -5,6 +5,7 @@ from abc import ABC, abstractmethod
 from typing import Any, Self
 
 from raftkv.client import AsyncClient, Client
+from raftkv.client._core.settings import FIXTURE_VARIABLE
 from raftkv.client._core.tls import ClientTls
 
 
@@ -30,7 +31,7 @@ class Endpoints(ABC):
         """Environment variables with the URLs of all members, for etcdctl, raftctl and other programs."""
         scheme = "https" if self._tls else "http"
         urls = ",".join(f"{scheme}://{endpoint}" for endpoint in self.endpoints.split(","))
-        return dict.fromkeys(("ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS", "RAFTCTL_ENDPOINTS"), urls)
+        return dict.fromkeys(("ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS", "RAFTCTL_ENDPOINTS", FIXTURE_VARIABLE), urls)
 
     def client(self, **options: Any) -> Client:
         """Return a client of all members, with the options of `Client`. `close()` also closes this client."""

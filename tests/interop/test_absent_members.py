@@ -20,7 +20,7 @@ from tests.support.load.steady_puts import STEADY, steady_puts
 from tests.support.load.tls import certificates, member_flags
 from tests.support.programs.balancers import balancer, needs
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
-from tests.support.remedies import KEY, VALUE, attempt, follower, quoted, run, write
+from tests.support.remedies import KEY, VALUE, attempt, follower, quoted, run, save_unconfirmed, write
 
 REASONS = {"waiting": "is waiting to be added", "superseded": "is superseded"}
 """A part of the errors of each state."""
@@ -170,7 +170,7 @@ def test_the_operator_learns_the_reason_and_saves_the_data(tmp_path: Path, state
         until(lambda: REASONS[state] in error_of("doctor"), "so does the doctor")
         if state == "superseded":
             run(running, f"raftctl endpoint status {at}")
-            run(running, f"raftctl snapshot save {file} {at}")
+            save_unconfirmed(running, f"raftctl snapshot save {file} {at}")
         else:
             until(lambda: REASONS[state] in error_of("endpoint status"), "the status gives the reason")
             error = until(lambda: re.findall(f".*{REASONS[state]}.*", error_of(f"snapshot save {file}")), "a refusal")

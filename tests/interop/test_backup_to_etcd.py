@@ -87,7 +87,8 @@ def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path, unstarte
         add_users(first.endpoint)
         expected = content(client, first.endpoint, compacted)
         run("etcdctl", "--endpoints", first.endpoint, "snapshot", "save", tmp_path / "first.db")
-    with restored(tmp_path / "raftkv", 1, tmp_path / "first.db") as running, running.client() as client:
+    same_revision = tmp_path / "first.db", "--bump-revision", "0"
+    with restored(tmp_path / "raftkv", 1, *same_revision) as running, running.client() as client:
         assert content(client, running.endpoints, compacted) == expected
         # The revoked lease is granted again, and keys are attached to it.
         client.lease(5_000, lease_id=REVOKED)

@@ -1,5 +1,6 @@
 """docker-compose.yml and the image, with a Docker engine. Only soak tests use the compiled image."""
 
+import errno
 import re
 import shlex
 import subprocess
@@ -160,5 +161,9 @@ def test_the_image_runs_without_settings(plain: dict[str, str]) -> None:
         raftctl = ("docker", "exec", container, "raftctl", *LONG_TIMEOUTS)
         assert run(*raftctl, "put", "a", "1", env=plain) == "OK\n"
         assert "/data/member" in run("docker", "exec", container, "sh", "-c", "ls -d /data/member/wal", env=plain)
+        # Like any address but localhost, this one reaches only a port that is bound to all addresses.
+        probe = "import socket; print(*(socket.socket().connect_ex(('127.0.0.2', port)) for port in (2379, 2380)))"
+        answers = run("docker", "exec", container, "python3", "-c", probe, env=plain)
+        assert answers.split() == [str(errno.ECONNREFUSED)] * 2
     finally:
         run("docker", "rm", "--force", "--volumes", container, env=plain)

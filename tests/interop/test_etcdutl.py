@@ -4,21 +4,23 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import sys
 import tempfile
 from pathlib import Path
 
 import pytest
 
-from raftkv import ETCD_API_VERSION
+from raftkv import ETCD_API_VERSION, errors
 from raftkv.client import Client
 from raftkv.client.rpcs import HASH_KV
 from raftkv.pb import rpc_pb2
 from raftkv.server.datadir.offline import hash_offline
 from raftkv.store.mvcc import Store
+from raftkv.testing import Program
 from tests.support.builders.restoring import all_keys, restore_flags, restored
 from tests.support.builders.store_steps import open_backend
-from tests.support.programs.etcd_programs import required, run, serving
+from tests.support.programs.etcd_programs import find, required, run, serving
 from tests.support.programs.processes import Cluster, cluster
 from tests.support.programs.raftctl import run as run_program
 from tests.support.programs.zygote import raftctl
@@ -111,6 +113,50 @@ def test_bumped_revisions_give_the_same_hashes_and_backups_as_in_etcd(backup: Pa
         source = following
 
 
+@required
+@pytest.mark.parametrize("writes", [0, 2])
+def test_a_gap_keeps_etcds_hash_and_survives_a_stay_in_etcd(backup: Path, tmp_path: Path, writes: int) -> None:
+    end, etcd = 100 + 10**9, Cluster(tmp_path, 1)
+    before = int(run("etcdutl", "hashkv", shutil.copy(backup, tmp_path / "copy.db")).split(b",")[0])
+    with restored(tmp_path / "first", 1, backup) as running, running.client() as client:
+        assert client.admin.hash_keys().hash == client.admin.hash_keys(revision=100).hash == before
+        for number in range(writes):
+            client.put("new", str(number))
+        keys, hashed = all_keys(client), client.admin.hash_keys().hash
+        run("etcdutl", "snapshot", "restore", save(client, tmp_path / "gap.db"), *restore_flags(etcd, 0))
+    with etcd, serving(etcd.members[0]), etcd.members[0].client() as client:
+        assert (all_keys(client), client.admin.status().revision) == (keys, end + writes)
+        assert client.admin.hash_keys(revision=end + writes if writes else 100).hash == hashed
+        assert client.put("new", "in etcd") == end + writes + 1
+        keys, back = all_keys(client), save(client, tmp_path / "back.db")
+    with restored(tmp_path / "second", 1, back, "--bump-revision", "0") as running, running.client() as client:
+        assert all_keys(client) == keys
+        with pytest.raises(errors.Compacted):
+            all_keys(client, 101)
+
+
+@pytest.mark.parametrize("program", [pytest.param(find("etcd"), marks=required), shutil.which("etcd")])
+def test_the_database_of_a_crashed_etcd_is_refused_until_it_has_all_writes(tmp_path: Path, program: str | None) -> None:
+    if program is None:
+        pytest.skip("etcd is not installed")
+    with Cluster(tmp_path / "etcd", 1, "--backend-batch-interval=1h", program=Program([program])) as etcd:
+        (member,), new = etcd.members, tmp_path / "new"
+        database = member.data / "member/snap/db"
+        etcd.start()
+        with member.client() as client:
+            for number in range(30):
+                client.put(str(number), "v" * number)
+        member.kill()
+        done = raftctl("snapshot", "restore", str(database), "--skip-hash-check", "--data-dir", str(new))
+        assert (done.status, "lacks writes that only etcd's log has" in done.stderr, new.exists()) == (1, True, False)
+        ours("snapshot", "restore", shutil.copy(database, tmp_path), "--skip-hash-check", "--data-dir", new)
+        etcd.start()
+        member.signal(signal.SIGTERM)
+        member.wait()
+    with restored(tmp_path, 1, database, "--skip-hash-check") as running, running.client() as client:
+        assert client.count() == 30
+
+
 def test_a_stopped_member_is_defragmented_and_hashed(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as running:
         member = running.members[0]
@@ -161,12 +207,6 @@ def test_a_snapshot_is_hashed_in_a_temporary_directory(
     assert full.status == 1
     assert "no space left on device: set TMPDIR" in full.stderr
     assert list(tmp_path.iterdir()) == []
-
-
-def test_a_restore_explains_what_it_takes_instead_of_a_directory(tmp_path: Path) -> None:
-    done = raftctl("snapshot", "restore", str(tmp_path), "--data-dir", str(tmp_path / "new"))
-    assert (done.status, "the directory member/store" in done.stderr) == (1, True), done.stderr
-    assert not (tmp_path / "new").exists()
 
 
 def test_other_directories_are_not_defragmented(tmp_path: Path) -> None:

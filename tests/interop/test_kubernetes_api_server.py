@@ -285,20 +285,20 @@ def changes(server: ApiServer, path: str, version: int) -> list[Change]:
 
 
 def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_path: Path) -> None:
-    """The steps of docs/guides/kubernetes.md. The API servers are not even restarted."""
+    """A restore without flags. The API servers are not even restarted."""
     widgets, cluster = WIDGETS.format("restored"), kubernetes.cluster
     assert kubernetes.cached.call("POST", widgets, widget("saved"))[0] == 201
     backup = tmp_path / "backup.db"
     with cluster.client() as client:
         client.admin.save_snapshot(backup)
     _, lost = kubernetes.cached.call("POST", widgets, widget("lost"))
+    assert kubernetes.cached.call("DELETE", f"{widgets}/saved")[0] == 200
 
-    bump = ("--bump-revision", str(time.time_ns() // 1000), "--mark-compacted")
     for place, member in enumerate(cluster.members):
         member.kill()
         # The cluster outlives this test and its `tmp_path`.
         member.set_flag("--data-dir", f"{member.data}-restored")
-        done = raftctl("snapshot", "restore", str(backup), *restore_flags(cluster, place), *bump)
+        done = raftctl("snapshot", "restore", str(backup), *restore_flags(cluster, place))
         assert done.returncode == 0, done.stderr
     cluster.start()
     for server in kubernetes.servers:

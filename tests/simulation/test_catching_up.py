@@ -18,6 +18,7 @@ from raftkv.server.assembly import publish
 from raftkv.server.interceptors.access import RULES
 from raftkv.server.interceptors.drain import HOLD_AFTER_SECONDS, KEEP_ALIVE, WATCH
 from raftkv.server.member import lifecycle
+from raftkv.server.member.gate import SNAPSHOT
 from raftkv.server.member.states import State
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REPAIRS, Options
@@ -34,7 +35,7 @@ OLD_READ = pb.RangeRequest(key=b"key", serializable=True)
 NEW_WATCH = pb.WatchRequest(create_request={"key": b"key"})
 GO = (("user-agent", "grpc-go/1.83.2"), ("client-api-version", "3.7"))
 OWN = (("user-agent", USER_AGENT),)
-FOR_OPERATORS: tuple[str, ...] = ("/Status", "/MemberList", "/Snapshot", "/Relay", "/Top")
+FOR_OPERATORS: tuple[str, ...] = ("/Status", "/MemberList", "/Relay", "/Top")
 FOR_OPERATORS += ("Health/Check", "Health/List", "Health/Watch")
 
 
@@ -91,9 +92,29 @@ def test_without_a_quorum_only_the_calls_of_operators_are_answered(cluster: Simu
     calls = {(path, more): Call(cluster, path, None, more) for path in paths for more in ((), (("hasleader", "true"),))}
     cluster.run_for(LONG_SECONDS)
     assert {path for (path, _), one in calls.items() if not one.waits} == {
-        path for path in paths if path.endswith(FOR_OPERATORS)
+        path for path in paths if path.endswith((*FOR_OPERATORS, "/Snapshot"))
     }
+    assert not calls[SNAPSHOT, ()].responses
+    with pytest.raises(StatusError, match="has not caught up"):
+        calls[SNAPSHOT, ()].result(pb.SnapshotResponse)
     assert all(calls[path, ()].responses for path in paths if path.endswith(FOR_OPERATORS))
+
+
+@pytest.mark.parametrize("auth", [False, True])
+def test_a_snapshot_waits_for_a_member_that_catches_up_soon(cluster: SimulatedCluster, auth: bool) -> None:
+    stop(cluster)
+    if auth:
+        enable_auth(cluster)
+    applier = start_without_applying(cluster)
+    snapshot = Call(cluster, SNAPSHOT, None)
+    cluster.run_for(1.0)
+    assert snapshot.waits
+    applier.resume()
+    if auth:
+        with pytest.raises(StatusError, match=errors.UserEmpty.TEXT):
+            snapshot.result(pb.SnapshotResponse)
+    else:
+        assert not snapshot.result(pb.SnapshotResponse).HasField("header")
 
 
 @pytest.mark.parametrize("obstacle", ["no leader", "nothing is applied", "a repair", "a repair in between"])

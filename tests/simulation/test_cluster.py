@@ -13,6 +13,7 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
 from raftkv.testing.checkers.violation import Violation
 from tests.simulation.calls import PUT, RANGE, begin, get, put, wait_serving
+from tests.support.builders.founders import start_as_founder
 from tests.support.paths import PYTHONPATH
 
 
@@ -77,7 +78,7 @@ def test_split_votes_are_rare_although_ticks_are_in_phase() -> None:
         try:
             # The member with the lowest ID would hold the first election without a timeout.
             for member in sorted(cluster.members)[1:]:
-                cluster.start(cluster.members[member])
+                start_as_founder(cluster.machines[cluster.members[member]])
             assert cluster.run_until(lambda: cluster.invariants.elections > 0, 20.0)  # noqa: B023
             ties += cluster.processes()[0].replica.node.term > 1
         finally:

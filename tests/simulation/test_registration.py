@@ -10,6 +10,7 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
 from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from tests.simulation.calls import put
+from tests.support.builders.founders import start_as_founder
 
 
 @pytest.fixture
@@ -17,8 +18,8 @@ def five() -> Iterator[SimulatedCluster]:
     """Five initial members, of which the first has not started yet. It has the highest ID, so it does not campaign
     early."""
     with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=5, faults=frozenset()))) as cluster:
-        for number in range(1, 5):
-            cluster.start(number)
+        for machine in cluster.machines[1:]:
+            start_as_founder(machine)
         assert cluster.run_until(lambda: cluster.leader() is not None, 20.0)
         put(cluster, 1, b"key", b"value")
         yield cluster

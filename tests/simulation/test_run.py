@@ -16,6 +16,7 @@ from raftkv.simulation.run import Simulation
 from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.simulation.world.scheduler import SECOND, ProcessLoop, Scheduler
 from tests.simulation.calls import PUT, begin, call, get, put
+from tests.support.builders.founders import start_as_founder
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
 MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"
@@ -121,9 +122,7 @@ def test_a_member_that_is_moved_before_its_first_start_gets_its_new_url() -> Non
     cluster = SimulatedCluster(Options(seed=1, faults=frozenset({"lost-volume", "address-changes"})))
     member = next(one for one, number in cluster.members.items() if number == 2)
     for machine in cluster.machines[:2]:
-        # Without this, a new cluster would wait for all its members.
-        machine.config = replace(machine.config, auto_rejoin=False)
-        machine.start()
+        start_as_founder(machine)
     put(cluster, 0, b"a", b"1")
     update = rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=["http://moved:2380"])
     call(cluster, 0, "/etcdserverpb.Cluster/MemberUpdate", update.SerializeToString())

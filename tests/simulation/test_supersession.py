@@ -1,23 +1,21 @@
 """When a history is superseded and when it is not, and what stands still meanwhile. Time is virtual."""
 
 import fnmatch
-import os
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
-from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.raft import Role
 from raftkv.server.config import Config
 from raftkv.server.datadir import markers
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.states import State
-from raftkv.server.restore.new_data_dir import Plan, write_member
 from raftkv.simulation.deployment.datacenter import Datacenter
 from raftkv.simulation.deployment.profiles import PROFILES
-from raftkv.simulation.deployment.runbooks import Deployment, configure, force, return_to
+from raftkv.simulation.deployment.runbooks import Deployment, configure, force, restore_snapshot, return_to, snapshot_of
 from raftkv.simulation.deployment.service import Service, serves
 from raftkv.simulation.options import Options
 from raftkv.simulation.world.machine import Machine
@@ -128,6 +126,16 @@ def test_ancestors_are_known_to_members_that_join_later(site: Deployment) -> Non
     assert datacenter.run_until(lambda: superseded(old), 1)
 
 
+def found_again(site: Deployment, lost: list[Machine], unmounted: Machine) -> list[Machine]:
+    """Found the cluster on empty volumes. Stop the member in the place of `unmounted`, and return the others."""
+    empty = [site.emptied(one) for one in (*lost, unmounted)]
+    site.datacenter.start(*empty)
+    site.datacenter.require(lambda: all(map(serves, empty)), "the empty members do not found a cluster")
+    site.datacenter.stop(empty.pop())
+    site.datacenter.require(lambda: any(one.process.replica.node.role is Role.LEADER for one in empty), "no leader")
+    return empty
+
+
 @pytest.mark.parametrize("order", ["forced first", "founded first"])
 def test_an_empty_cluster_never_supersedes_the_only_member_with_data(site: Deployment, order: str) -> None:
     datacenter, (survivor, *lost) = site.datacenter, site.machines
@@ -135,9 +143,7 @@ def test_an_empty_cluster_never_supersedes_the_only_member_with_data(site: Deplo
     if order == "forced first":
         force(datacenter, survivor)
         datacenter.stop(survivor)
-    empty = [site.emptied(one) for one in lost]
-    datacenter.start(*empty)
-    datacenter.require(lambda: all(map(serves, empty)), "the empty members do not found a cluster")
+    empty = found_again(site, lost, survivor)
     if order == "forced first":
         datacenter.start(survivor)
     else:
@@ -155,10 +161,7 @@ def test_an_empty_cluster_is_superseded_through_a_follower_of_the_forced_history
     if (leader := site.leader()) is forced:
         target = site.machines[1].process.identity.member_id
         site.service.call("/etcdserverpb.Maintenance/MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=target), leader)
-    datacenter.stop(forced)
-    empty = [site.emptied(one) for one in lost]
-    datacenter.start(*empty)
-    datacenter.require(lambda: all(map(serves, empty)), "the empty members do not found a cluster")
+    empty = found_again(site, lost, forced)
     datacenter.start(forced)
     assert datacenter.run_until(lambda: superseded(*empty), 5)
     assert site.leader() is not forced
@@ -167,10 +170,7 @@ def test_an_empty_cluster_is_superseded_through_a_follower_of_the_forced_history
 def restored(site: Deployment, machine: Machine, source: Machine, config: Config) -> Machine:
     """Return a stopped machine with the name and URL of `machine`, restored from the stopped `source`."""
     created = site.emptied(machine, config)
-    for path, data in source.disk.synced_files(source.data_dir.store).items():
-        created.disk.create(f"/saved/{os.path.basename(path)}", 0).write(0, data)
-    plan = Plan(path="/saved", segment_bytes=created.options.segment_bytes)
-    write_member(created.disk, plan, created.config, None, no_progress)
+    restore_snapshot(created, snapshot_of(source))
     return created
 
 
@@ -291,7 +291,10 @@ def test_a_lagging_member_does_not_stop_its_cluster_for_a_removed_one(site: Depl
     )
     datacenter.run_for(1)
     site.service.machines.remove(removed)
-    force(datacenter, removed)
+    # A start without the flag could learn of the removal.
+    configure([removed], force_new_cluster=True)
+    datacenter.start(removed)
+    datacenter.require(lambda: serves(removed), "the forced member does not serve")
     datacenter.start(lagging)
     datacenter.run_for(5)
     assert State.SUPERSEDED in lagging.states

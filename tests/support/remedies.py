@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from raftctl.failure import INCOMPLETE
 from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client, ClientError
 from raftkv.testing import MemberGroup, MemberProcess, Program, until
@@ -74,6 +75,12 @@ def run(running: MemberGroup, command: str) -> str:
         return done
 
     return until(succeeded, f"`{command}` is accepted", pause=0.2).stdout.decode()
+
+
+def save_unconfirmed(running: MemberGroup, command: str) -> None:
+    """Run a printed `raftctl snapshot save` at a member that has no quorum, or is superseded."""
+    done = attempt(running, command)
+    assert (done.status, "may lack acknowledged writes" in done.stderr) == (INCOMPLETE, True), done.stderr
 
 
 def quoted(line: str, start: str) -> str:

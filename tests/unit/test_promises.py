@@ -50,6 +50,16 @@ def test_the_default_addresses_are_local() -> None:
     assert shown_default("listen-metrics-urls") == "none"
 
 
+def test_the_image_keeps_the_default_addresses_and_compose_names_its_own() -> None:
+    assert not re.search(r"(?i)listen.\w+.urls", (ROOT / "Dockerfile").read_text())
+    for service in yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"].values():
+        assert all(port.startswith("127.0.0.1:") for port in service["ports"])
+        # The settings of the profile `tls` are generated.
+        if service["profiles"] != ["tls"]:
+            assert service["environment"]["RAFTKV_LISTEN_CLIENT_URLS"] == "http://0.0.0.0:2379"
+            assert service["environment"]["RAFTKV_LISTEN_PEER_URLS"] == "http://0.0.0.0:2380"
+
+
 def test_no_container_has_privileges() -> None:
     services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
     assert services

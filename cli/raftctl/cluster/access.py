@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from raftctl.cluster.inventory import ROOT
 from raftctl.failure import Failure, warn
+from raftctl.session import session
 from raftkv import errors
 from raftkv.client import Client, Permission
 from raftkv.client._core.endpoints import HTTPS
@@ -37,10 +38,11 @@ def require_authentication(client: Client, *, fails_closed: bool) -> bool:
         )
     if client.count():
         if not fails_closed:
+            add, enable = map(session().command, ("raftctl user add root --no-password", "raftctl auth enable"))
             raise Failure(
                 "authentication is off, so these credentials would have full access. The cluster has keys, and "
-                "enabling it locks out every client without a user. When they all have one, run `raftctl user add root "
-                "--no-password` and `raftctl auth enable`, and repeat this command"
+                f"enabling it locks out every client without a user. When they all have one, run `{add}` and "
+                f"`{enable}`, and repeat this command"
             )
         warn("clients on a private socket, or with a member's certificate, now need a user and a password")
     grant(client, ROOT, ROOT, ())
@@ -85,7 +87,8 @@ def other_access(client: Client, user: str, role: str, permissions: Sequence[Per
             keys = f"the keys from {one.key!r} to {one.end!r}" if one.end else f"the key {one.key!r}"
             span = ["--from-key", "--", one.key] if one.end == "\0" else ["--", one.key, *filter(None, [one.end])]
             found[f"has {one.access} access to {keys}"] = ["role", "revoke-permission", role, *span]
-    return [f"{user} also {right}. To end that, run `raftctl {shlex.join(words)}`" for right, words in found.items()]
+    commands = {right: session().command(f"raftctl {shlex.join(words)}") for right, words in found.items()}
+    return [f"{user} also {right}. To end that, run `{command}`" for right, command in commands.items()]
 
 
 def grant(client: Client, user: str, role: str, permissions: Sequence[Permission]) -> None:

@@ -14,6 +14,7 @@ from raftctl.cluster.inventory import MEMBER_PREFIX
 from raftctl.cluster.members import Address
 from raftctl.cluster.survey import Survey
 from raftctl.failure import Failure, warn
+from raftctl.session import session
 from raftkv.admin.doctor.tls_reports import Answer
 from raftkv.client import Member
 from raftkv.protocol.tls_report import CertificateInfo, PortReport, TlsReport
@@ -193,7 +194,8 @@ def follow_members(directory: Directory, members: list[Member]) -> None:
 def _follow(directory: Directory, name: str, member: Member) -> None:
     inventory = directory.inventory
     if name not in inventory.members and (not name or inventory.was_revoked(MEMBER_PREFIX + name)):
-        remedy = f"remove it with `raftctl member remove {member.id:x}`, or give it one with `raftctl cluster add`"
+        remove = session().command(f"raftctl member remove {member.id:x}")
+        remedy = f"remove it with `{remove}`, or give it one with `{directory.command('add')}`"
         raise Failure(f"it has no folder, so {remedy}")
     address = Address.of_peer_url(member.peer_urls[0])
     if address == inventory.moving.get(name):

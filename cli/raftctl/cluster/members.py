@@ -2,7 +2,7 @@
 
 import itertools
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Self
@@ -69,10 +69,19 @@ class Address:
         return f"https://[{self.host}]:{port}" if ":" in self.host else f"https://{self.host}:{port}"
 
 
-def parse_members(text: str, known: Mapping[str, Address], *, moving: bool = False) -> dict[str, Address]:
-    """Parse NAME=HOST[:PORT],… for a cluster that has the members `known`, which the text may repeat.
+def parse_members(
+    text: str,
+    known: Mapping[str, Address],
+    *,
+    moving: bool = False,
+    command: Callable[[str], str] = "raftctl cluster {}".format,
+) -> dict[str, Address]:
+    """Parse NAME=HOST[:PORT],… for a cluster that may have members already.
 
-    With `moving`, it may give them other addresses.
+    Args:
+        text, known: the list, and the present members, which it may repeat.
+        moving: whether it may give them other addresses.
+        command: completes a suggested command for their directory.
 
     Raises:
         Failure: the text is malformed, or a name or a port is taken.
@@ -93,7 +102,7 @@ def parse_members(text: str, known: Mapping[str, Address], *, moving: bool = Fal
         if name in found:
             raise Failure(f"there is already a member {name}: choose another name", BAD_ARGUMENTS)
         if not moving and known.get(name, address) != address:
-            remedy = f"choose another name, or move it with `raftctl cluster move {item.strip()}`"
+            remedy = f"choose another name, or move it with `{command(f'move {item.strip()}')}`"
             raise Failure(f"there is already a member {name}: {remedy}", BAD_ARGUMENTS)
         found[name] = address
     return found

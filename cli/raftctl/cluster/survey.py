@@ -9,7 +9,7 @@ from cryptography import x509
 
 from raftctl.cluster.directory import Directory
 from raftctl.cluster.inventory import MEMBER_PREFIX
-from raftctl.failure import Failure
+from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.session import session
 from raftkv.admin.doctor import pages
 from raftkv.admin.doctor.tls_reports import Answer, ask
@@ -126,8 +126,9 @@ class _Surveyor:
 
 
 def _given_endpoints() -> list[str]:
-    # The environment may name a folder of credentials that this command is about to write.
-    with contextlib.suppress(Failure, ValueError):
-        if session().is_set("endpoints"):
-            return [with_scheme(target(one, tls=True)) for one in session().endpoints]
-    return []
+    if not (session().is_given("endpoints") or session().is_given("discovery-srv")):
+        return []
+    try:
+        return [with_scheme(target(one, tls=True)) for one in session().endpoints]
+    except ValueError as error:
+        raise Failure(f"--endpoints: {error}", BAD_ARGUMENTS) from error

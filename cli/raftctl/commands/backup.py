@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftctl import golang
-from raftctl.failure import BAD_ARGUMENTS, Failure
+from raftctl.failure import BAD_ARGUMENTS, INCOMPLETE, Failure
 from raftctl.flags import UINT, CommandGroup, GoType, switch
 from raftctl.progress import waiting
 from raftctl.reading.archives import byte_progress, make_decoder, opened_archive, print_notes
@@ -196,6 +196,7 @@ def export_snapshot(
 
     The snapshot has etcd's format, so raftkv and etcd both restore it.
     FILE is created when it is complete. Until then, its directory also needs space for a member's data.
+    If a verification of that part of the archive has failed, FILE is never replaced, and a new one gets exit status 8.
 
     \b
     Examples:
@@ -216,7 +217,7 @@ def export_snapshot(
         raise Failure(f"{path} exists: choose another name, or replace it with --force")
     target = Target(revision=rev, time_us=time, timeline=timeline)
     with opened_archive(url) as bucket, _working() as progress:
-        done = export(bucket, make_decoder(identity), target, path, progress=progress)
+        done = export(bucket, make_decoder(identity), target, path, replace=force, progress=progress)
     print_notes(done.notes)
     if not done.keys:
         print(
@@ -233,10 +234,13 @@ def export_snapshot(
         restoring = {"bumpRevision": done.bump_revision, "restoreCommand": command}
         printer.table((), (), record | sizes | restoring)
         print(advice, file=sys.stderr)
-        return
-    print(f"Exported {done.point} of timeline {done.timeline}")
-    print(f"Snapshot saved at {path}: {plural(done.keys, 'key')}, {golang.humanize(done.size_bytes)}")
-    print(f"\n{advice}")
+    else:
+        print(f"Exported {done.point} of timeline {done.timeline}")
+        print(f"Snapshot saved at {path}: {plural(done.keys, 'key')}, {golang.humanize(done.size_bytes)}")
+        print(f"\n{advice}")
+    if done.suspect:
+        sys.stdout.flush()
+        raise Failure(f"{path} was written, but may be wrong: run `raftctl backup verify` first", INCOMPLETE)
 
 
 def _restore_command(path: str, done: "Exported") -> str:

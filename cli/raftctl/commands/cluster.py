@@ -3,8 +3,10 @@
 import contextlib
 import os
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import wraps
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -17,22 +19,26 @@ from raftctl.commands.reconcile import change_members, time_limit
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftctl.flags import CommandGroup, switch
 from raftctl.session import session
-from raftkv.client import Client
 from raftkv.client._core.credentials import KEY
 from raftkv.pb.members_pb2 import ReconcileRequest
 from raftkv.transport.http.certificates import in_days
 
 _COPY_ALL = "Copy the folders of all members and users to their machines. Members need no restart."
 
-_directory = click.option(
-    "--dir",
-    "path",
-    type=click.Path(file_okay=False, path_type=Path),
-    default=DEFAULT_PATH,
-    show_default=True,
-    metavar="DIR",
-    help="Directory with the CAs and all folders.",
-)
+
+def _directory(command: Callable[..., None]) -> Callable[..., None]:
+    """Add --dir, and make the session act as root of that cluster. The environment may name another one."""
+
+    @wraps(command)
+    def confined(*words: str, **flags: Any) -> None:
+        session().confine(flags["path"] / "users" / ROOT)
+        command(*words, **flags)
+
+    kind, text = click.Path(file_okay=False, path_type=Path), "Directory with the CAs and all folders."
+    option = click.option("--dir", "path", type=kind, default=DEFAULT_PATH, show_default=True, metavar="DIR", help=text)
+    return option(confined)
+
+
 _skip = click.option(
     "--skip",
     metavar="NAME,…",
@@ -47,6 +53,9 @@ cluster = CommandGroup(
 
     These commands write folders, which you copy to the machines of the members and applications. The keys of the CAs
     stay in DIR/ca. Each command first compares DIR with the members that answer, and refuses an older copy of it.
+
+    DIR alone names the cluster. Other certificates, and the variables for endpoints and logins, are ignored.
+    --endpoints may name forwarded ports.
 
     \b
     Examples:
@@ -107,7 +116,7 @@ def add(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
     """
     with _compared(path) as (directory, _):
         directory.check_can_certify_members()
-        new = parse_members(listed, directory.inventory.members)
+        new = parse_members(listed, directory.inventory.members, command=directory.command)
         directory.inventory.add_members(new)
         _write(directory)
     _print_start(directory, list(new))
@@ -147,7 +156,7 @@ def _place(directory: Directory, members: dict[str, Address], *, folder_only: bo
     print("Also copy the folders of the other members, which need the new list for a restore, and those of the users.")
     if folder_only:
         return
-    with _as_root(directory) as client:
+    with session().client() as client:
         present = client.admin.members(linearizable=True)
     urls = {address.peer_url for address in members.values()}
     request = ReconcileRequest()
@@ -191,7 +200,7 @@ def grant(name: str, *, path: Path, prefixes: tuple[str, ...], read_only: bool, 
             _write(directory)
         if is_new := name not in directory.inventory.users:
             directory.inventory.add_user(name)
-        with _as_root(directory) as client:
+        with session().client() as client:
             if is_new:
                 access.check_no_other_access(client, name, role, permissions)
             fails_closed = bool(found.reports) and all(one.fail_closed for one in found.reports.values())
@@ -266,11 +275,10 @@ def revoke(*, name: str, path: Path, replace: bool, skip: list[str]) -> None:
             f"this covers the certificates that other copies of {path} have renewed, but not those that they have "
             f"issued after revoking {name} themselves. Run `{directory.command('sync')}` when a member answers"
         )
-    if lax := [one for one, report in found.reports.items() if not report.fail_closed]:
-        warn(f"without --fail-closed, {', '.join(lax)} cannot refuse certificates that other copies have renewed")
     for member in found.members or ():
         if member.name == name and not replace:
-            warn(f"{name} is still a member: remove it with `raftctl member remove {member.id:x}`")
+            remove = session().command(f"raftctl member remove {member.id:x}")
+            warn(f"{name} is still a member: remove it with `{remove}`")
     if replace:
         print(f"The new keys of {name} are in {directory.folder(name)}.")
     print(f"Copy the folders of all members to their machines. Until then, they accept the old certificates of {name}.")
@@ -383,7 +391,7 @@ def recover(folder: str, *, path: Path) -> None:
     for name, data_dir in directory.inventory.data_dirs.items():
         print(f"  {name}: {data_dir}")
     print("Copy each member's folder over its old one, and delete nothing there. Members need no restart.")
-    print("Run `raftctl cluster grant` again for each application, and copy its folder.")
+    print(f"Run `{directory.command('grant')}` again for each application, and copy its folder.")
     print(f"Only then run `{directory.command('rotate-ca switch')}`.")
 
 
@@ -438,7 +446,7 @@ def _warn_of_users_without_folders(directory: Directory, found: Survey) -> None:
     if names := [name for name in found.users if name not in inventory.users and not inventory.was_revoked(name)]:
         warn(
             f"these users have no folder here: {', '.join(names)}. For those that use a certificate, run "
-            "`raftctl cluster grant` again, and copy their folders"
+            f"`{directory.command('grant')}` again, and copy their folders"
         )
 
 
@@ -447,12 +455,6 @@ def _rotation_steps(inventory: Inventory) -> tuple[str, str]:
     if len(inventory.trusted) == 1:
         return "finish", "start"
     return ("switch", "finish") if inventory.signing == inventory.trusted[-1] else ("start", "switch")
-
-
-def _as_root(directory: Directory) -> Client:
-    """Make the session use root's credentials in the directory. Those in the environment may be another cluster's."""
-    session().give("credentials", str(directory.folder(ROOT)))
-    return session().client()
 
 
 def _print_start(directory: Directory, names: list[str]) -> None:

@@ -62,6 +62,9 @@ def doctor(*, observe: float, hash_all: bool, objects: str | None) -> None:
         from raftctl.doctor_objects import examine_objects
 
         report = examine_objects(raw(objects))
+    if session().overrides_environment:
+        for finding in report.findings:
+            finding.commands[:] = map(session().command, finding.commands)
     click.echo(json.dumps(dataclasses.asdict(report)) if session().form == "json" else _text(report))
     raise click.exceptions.Exit(_STATUSES[report.health])
 

@@ -15,7 +15,7 @@ from raftctl.flags import INT, CommandGroup, switch
 from raftctl.printers import Row
 from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
-from raftkv.admin.relays import list_members, relayed_endpoints
+from raftkv.admin.relays import list_members, protected_urls, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
 from raftkv.client._core.endpoints import split_relayed
 from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
@@ -68,8 +68,18 @@ async def _member_targets() -> list[Target]:
         except ClientError as error:
             raise Failure(f"--cluster: could not list the members: {text(error)}") from error
         relayed = await relayed_endpoints(client, members)
-    urls = [(one.id, [relayed[one.id]] if one.id in relayed else one.client_urls) for one in members]
-    return [Target(url, member) for member, own in urls for url in own]
+    has_secret = session().logs_in or session()["auth-jwt-token"]
+    targets = []
+    for member in members:
+        own = protected_urls(client, member) if has_secret else member.client_urls
+        urls = [relayed[member.id]] if member.id in relayed else own
+        if member.client_urls and not urls:
+            raise Failure(
+                f"--cluster: member {member.id:x} advertises no https URL, so your login would not be "
+                "encrypted: name the members in --endpoints instead, or add https to its --advertise-client-urls"
+            )
+        targets += [Target(url, member.id) for url in urls]
+    return targets
 
 
 def direct(endpoints: Iterable[str]) -> list[str]:

@@ -8,16 +8,16 @@ import click
 
 from raftctl import golang
 from raftctl.client_errors import failing, text
-from raftctl.failure import BAD_ARGUMENTS, ERROR, INCOMPLETE, NOT_SAVED, Failure
+from raftctl.failure import BAD_ARGUMENTS, ERROR, INCOMPLETE, NOT_SAVED, Failure, warn
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, skip_hash_check, switch
-from raftctl.reading.current_member import current_endpoint
+from raftctl.reading.current_member import best_members
 from raftctl.reading.files import refusals
 from raftctl.session import TABLE_FORMATS, session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
 from raftkv.admin.wording import plural
 from raftkv.backup.snapshot import examine
-from raftkv.client import ClientError
+from raftkv.client import ClientError, Unavailable
 from raftkv.system.progress_bars import progress_bars
 
 if TYPE_CHECKING:
@@ -40,11 +40,14 @@ def save(path: str) -> None:
     """Save a snapshot of a member to FILE.
 
     The snapshot contains all keys and their history at one revision, in etcd's format. FILE is created after the
-    snapshot has been verified and synced to disk. --command-timeout does not limit the transfer. A member of raftkv
-    without a quorum sends what it has, and a warning is printed. Of several endpoints, the command picks a member that
-    is up to date, and names it.
+    snapshot has been verified and synced to disk. --command-timeout does not limit the transfer. Of several
+    endpoints, the command picks a member that is up to date, and names it.
 
-    If FILE is -, the snapshot is written to standard output, and is complete only if the exit status is 0.
+    If a member of raftkv has lost its quorum or is superseded, its snapshot is unconfirmed, and may lack acknowledged
+    writes. Such a snapshot never replaces an existing FILE. Otherwise it is written, and the exit status is 8. A member
+    that has not caught up since its start refuses: stop it, and use `raftctl snapshot salvage`.
+
+    If FILE is -, the snapshot is written to standard output, and is complete only if the exit status is 0 or 8.
 
     \b
     Examples:
@@ -55,7 +58,7 @@ def save(path: str) -> None:
         raise Failure("standard output is a terminal: redirect it to a file or a pipe, or give FILE", BAD_ARGUMENTS)
     try:
         with failing(NOT_SAVED):
-            version = _save(path)
+            endpoint, saved = _save_from_best(path)
     except Failure as error:
         # In etcdctl, all errors except invalid arguments have this status.
         if error.status == ERROR:
@@ -63,30 +66,45 @@ def save(path: str) -> None:
         raise
     report = sys.stderr if path == "-" else sys.stdout
     print("Snapshot written to standard output" if path == "-" else f"Snapshot saved at {path}", file=report)
-    if version:
-        print(f"Server version {version}", file=report)
+    # Older servers do not report their version.
+    if saved.storage_version:
+        print(f"Server version {saved.storage_version}", file=report)
+    if saved.may_be_stale:
+        report.flush()
+        raise Failure(
+            f"the snapshot was written, but may lack acknowledged writes, because {endpoint} has no quorum or is "
+            "superseded. Prefer one from a member that serves. If the quorum is lost for good, this member's log may "
+            "hold later writes: stop it, and run `raftctl snapshot salvage DATA_DIR FILE --assume-committed`",
+            INCOMPLETE,
+        )
 
 
-def _save(path: str) -> str:
-    """Save a snapshot, and return the version of the server; older ones do not report it."""
+def _save_from_best(path: str) -> tuple[str, "Snapshot"]:
+    """Save the snapshot of the best member that sends one, and return its endpoint too."""
     endpoints = session().endpoints
-    if len(endpoints) > 1:
-        endpoints = [when_ready(current_endpoint)]
+    if len(endpoints) == 1:
+        return endpoints[0], _save(endpoints[0], path)
+    members = list(when_ready(best_members).items())
+    while True:
+        endpoint, name = members.pop(0)
+        print(f"Using the member {name} at {endpoint}", file=sys.stderr)
+        try:
+            return endpoint, _save(endpoint, path)
+        except Unavailable as error:
+            if not members:
+                raise
+            warn(f"{name} sent no snapshot: {text(error)}")
+
+
+def _save(endpoint: str, path: str) -> "Snapshot":
     try:
-        with session().client(endpoints) as client, progress_bars() as bars:
+        with session().client([endpoint]) as client, progress_bars() as bars:
             receiving = bars.counter("receiving", golang.humanize)
-            saved = when_ready(lambda: _receive(client, path, receiving))
+            return when_ready(lambda: _receive(client, path, receiving))
+    except FileExistsError as error:
+        raise Failure(f"did not replace {path} from {endpoint}: {error.strerror}") from error
     except OSError as error:
         raise Failure(f"could not write {path}: {(error.strerror or str(error)).lower()}") from error
-    if saved.may_be_stale:
-        path = "the snapshot" if path == "-" else path
-        print(
-            f"Warning: {endpoints[0]} could not confirm with a quorum that it is up to date, so {path} may lack "
-            "acknowledged writes. If other members are running, save their snapshots too, and keep the one with the "
-            "highest revision.",
-            file=sys.stderr,
-        )
-    return saved.storage_version
 
 
 def _receive(client: "Client", path: str, progress: Callable[[int, int], None]) -> "Snapshot":
@@ -147,25 +165,26 @@ def status(path: str, *, skip_hash_check: bool) -> None:
 @click.option("--initial-memory-map-size", type=UINT, hidden=True, expose_value=False)
 @lock_timeout
 @skip_hash_check
-@click.option("--bump-revision", type=UINT, default=0, metavar="N", help="Increase the revision by N.")
-@switch("--mark-compacted", help="Compact to the increased revision, which cancels old watches.")
+@click.option(
+    "--bump-revision", type=UINT, metavar="N", help="Skip N revisions; 0 keeps the revision.  [default: 1000000000]"
+)
+@switch("--mark-compacted", help="Compact to the increased revision, which discards the history.")
 def restore(
     path: str,
     *,
     wal_dir: str,
     skip_hash_check: bool,
-    bump_revision: int,
+    bump_revision: int | None,
     mark_compacted: bool,
     **flags: str | None,
 ) -> None:
     """Create the data directory of a new member from a snapshot of raftkv or etcd 3.x.
 
     Run it once for each member of the new cluster, with the same FILE, --initial-cluster and token, and start the
-    members with the same flags. Keys, history, revisions and leases are restored. If clients of the old cluster
-    cached its revisions, use --bump-revision and --mark-compacted.
+    members with the same flags. Keys, history, revisions and leases are restored.
 
-    Without a snapshot, FILE can be the directory member/store of a stopped member of raftkv. If that member crashed,
-    its latest writes are only in its WAL, and are not restored.
+    The revision then skips ahead, so that none is used twice. A client that has seen later writes of the old cluster
+    gets "compacted", and reads its keys again. Without a snapshot, make one with `raftctl snapshot salvage`.
 
     \b
     Examples:
@@ -177,24 +196,21 @@ def restore(
     """
     if wal_dir:
         print("Note: --wal-dir has no effect: the WAL is in the data directory", file=sys.stderr)
-    if mark_compacted != bool(bump_revision):
-        raise Failure("--bump-revision and --mark-compacted must be used together", BAD_ARGUMENTS)
+    if mark_compacted and bump_revision == 0:
+        raise Failure("--mark-compacted needs a --bump-revision above 0: remove one of the two flags", BAD_ARGUMENTS)
     # Imported here because it is slow, and only this command needs it.
-    from raftkv.server.restore.new_data_dir import Plan, restore
+    from raftkv.server.restore.new_data_dir import Plan, Skip, restore
 
     plan = Plan(
         path=path,
         flags=[f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value is not None],
         skip_hash_check=skip_hash_check,
-        bump_revision=bump_revision,
+        skip=Skip(compact=mark_compacted) if bump_revision is None else Skip(bump_revision, mark_compacted),
     )
     with refusals(), progress_bars() as bars:
         checking, writing = bars.counter("checking", golang.humanize), bars.counter("writing", golang.humanize)
         done = restore(plan, checking=checking, writing=writing)
-    repeated = (
-        "if you repeat a restore while members of the earlier one may return, use another --initial-cluster-token"
-    )
-    for note in (*done.notes, repeated):
+    for note in done.notes:
         print(f"Note: {note}", file=sys.stderr)
     member = f"member {done.member_id:x} of cluster {done.cluster_id:x}"
     print(f"Restored {plural(done.keys, 'key')} at revision {done.revision} to {done.data_dir}: {member}")
@@ -204,11 +220,11 @@ def restore(
 @switch("--assume-committed", help="Count every entry of the log as committed, as --force-new-cluster does.")
 @switch("--accept-loss", help="If log entries are lost, save the older state before them instead of refusing.")
 def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool) -> None:
-    """Save what is intact in the damaged data directory of a stopped member to FILE.
+    """Save what is intact in the data directory of a stopped member to a new FILE.
 
-    Use this if no other member can repair the damaged one. FILE has the keys of the store and of the committed log
-    entries, with leases, users and roles, and `raftctl snapshot restore` accepts it. DATA_DIR is only read. The
-    directory of FILE needs room for three times the size of the store.
+    Use this if the member's quorum is lost for good, or no other member can repair its damage. FILE has the keys of
+    the store and of the committed log entries, with leases, users and roles, and `raftctl snapshot restore` accepts it.
+    DATA_DIR is only read. The directory of FILE needs room for three times the size of the store.
 
     DATA_DIR may also hold quarantined files, like member/quarantine/0001-lost, even while the member runs.
 
@@ -242,7 +258,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
         raise Failure(
             f"salvaged {saved}, but not everything: check the listed findings before you restore it", INCOMPLETE
         )
-    print(f"Salvaged {saved}. Nothing is missing.", file=sys.stderr)
+    print(f"Salvaged {saved}. Nothing is missing from what this member had.", file=sys.stderr)
 
 
 def _findings(report: "SalvageReport") -> Iterator[tuple[str, str, str]]:
@@ -284,6 +300,7 @@ def hashkv(path: str, *, rev: int) -> None:
     PATH is a snapshot, the file member/snap/db of a stopped etcd, or the data directory of a stopped member of raftkv.
     The hash is that of `raftctl endpoint hashkv`. It is followed by its revision and the compacted revision.
     A file is converted in $TMPDIR first, which needs about as much free space as the file's size.
+    If a member's log has entries that its store lacks, as after a crash, --rev must name a revision of the store.
 
     \b
     Example:

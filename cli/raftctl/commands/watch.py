@@ -64,7 +64,7 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
     RAFTCTL_WATCH_KEY and RAFTCTL_WATCH_RANGE_END.
 
     Changes that the reader or COMMAND has not taken yet wait in a temporary file of up to 1 GiB, so a compaction does
-    not lose them. ETCD_WATCH_REVISION is the revision of the store, which can be later than that of the change.
+    not lose them. ETCD_WATCH_REVISION is the revision of the change.
 
     \b
     Examples:
@@ -147,7 +147,7 @@ def _show(
                     printer.progress(response.header.revision)
                 printer.keys(response)
                 for event in response.events if command else ():
-                    _run(supervisor, command or (), stdin, response, event)
+                    _run(supervisor, command or (), stdin, event)
     except Closed:
         return
     except Refused as error:
@@ -161,15 +161,10 @@ def _print_cancellation(error: ClientError, printer: Printer) -> None:
         printer.keys(compacted_response(error))
 
 
-def _run(
-    supervisor: Supervisor,
-    command: Sequence[str],
-    stdin: int | None,
-    response: rpc_pb2.WatchResponse,
-    event: kv_pb2.Event,
-) -> None:
+def _run(supervisor: Supervisor, command: Sequence[str], stdin: int | None, event: kv_pb2.Event) -> None:
     variables = {
-        "ETCD_WATCH_REVISION": str(response.header.revision),
+        # etcdctl gives the header's revision, which can be later. A script that resumed from it would skip changes.
+        "ETCD_WATCH_REVISION": str(event.kv.mod_revision),
         "ETCD_WATCH_EVENT_TYPE": golang.quote(enum_name(kv_pb2.Event.EventType.DESCRIPTOR, event.type).encode()),
         "ETCD_WATCH_KEY": golang.quote(event.kv.key),
         "ETCD_WATCH_VALUE": golang.quote(event.kv.value),

@@ -1,6 +1,5 @@
-"""Chooses one of several endpoints, for a command that reads the whole store of one member."""
+"""Ranks several endpoints, for a command that reads the whole store of one member."""
 
-import sys
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from raftctl.session import session
@@ -8,10 +7,11 @@ from raftkv.client import Client, ClientError, Status, rpcs
 from raftkv.pb.rpc_pb2 import MemberListRequest
 
 
-def current_endpoint() -> str:
-    """Return the endpoint of a member that is up to date, and print its name to stderr.
+def best_members() -> dict[str, str]:
+    """Return the names of the members to read from, by endpoint, the best one first.
 
-    That is the first member to serve a linearizable read. Without a quorum, it is the one that has applied the most.
+    The first member to serve a linearizable read is the only one. Without a quorum, all that respond are ranked by
+    how much they have applied.
 
     Raises:
         ClientError: no member responds.
@@ -31,11 +31,10 @@ def current_endpoint() -> str:
         if not statuses:
             # This raises the first endpoint's error.
             next(iter(calls)).result()
-        endpoint = max(statuses, key=lambda one: statuses[one].raft_applied_index)
-        print(
-            f"Using the member {_name(client, endpoint, statuses[endpoint].member_id)} at {endpoint}", file=sys.stderr
-        )
-    return endpoint
+        ranked = sorted(statuses, key=lambda one: -statuses[one].raft_applied_index)
+        members = client.call(rpcs.MEMBER_LIST, MemberListRequest(), endpoint=ranked[0]).members
+    names = {one.ID: one.name for one in members}
+    return {one: names.get(statuses[one].member_id) or f"{statuses[one].member_id:x}" for one in ranked}
 
 
 def _examine(client: Client, endpoint: str) -> tuple[Status, bool]:
@@ -46,8 +45,3 @@ def _examine(client: Client, endpoint: str) -> tuple[Status, bool]:
     except ClientError:
         return status, False
     return status, True
-
-
-def _name(client: Client, endpoint: str, member_id: int) -> str:
-    members = client.call(rpcs.MEMBER_LIST, MemberListRequest(), endpoint=endpoint).members
-    return next((one.name for one in members if member_id == one.ID and one.name), f"{member_id:x}")

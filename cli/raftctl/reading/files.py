@@ -106,6 +106,12 @@ class Snapshot:
             oldest, newest = keys.revisions[0], keys.revisions[-1]
             problem = f"{self._file.path} has revisions {oldest} to {newest}, but not {request.revision}"
             raise Failure(f"{problem}: use --rev {min(max(request.revision, oldest), newest)}, or another backup")
+        for before, after in self._file.gaps:
+            if before < request.revision < after:
+                raise Failure(
+                    f"{self._file.path} lacks revision {request.revision}, because a restore or a forced start skipped "
+                    f"from {before} to {after}: use --rev {before}, or a backup from before that"
+                )
         return keys
 
     def sizes(self) -> Iterator[tuple[int, bytes, int | None]]:

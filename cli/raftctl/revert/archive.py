@@ -16,7 +16,7 @@ from raftctl.reading.archives import byte_progress, make_decoder, opened_archive
 from raftctl.reading.files import Snapshot, opened
 from raftctl.signals import unwinding_on_signals
 from raftkv.backup.archive import Bucket, Catalog, Exported, Target, export
-from raftkv.backup.archive.exporting import scratch_directory
+from raftkv.backup.archive.exporting import USE_ANYWAY, scratch_directory
 from raftkv.backup.archive.manifests import describe_writer, read_manifests
 from raftkv.backup.archive.targets import candidates, describe_choices
 from raftkv.client import Client
@@ -61,6 +61,8 @@ def from_archive(client: Client, url: str, target: Target, *, identity: str | No
             target = replace(target, timeline=_own_timeline(bucket, catalog, _ask(client)), ancestors=True)
         with progress_bars(transient=True) as bars:
             done = export(bucket, make_decoder(identity), target, path, progress=byte_progress(bars))
+        if done.mismatch:
+            raise Failure(f"{done.mismatch}. {USE_ANYWAY}")
         # Ask again, because an export can take minutes.
         cluster = _ask(client)
         if (warning := _doubt(bucket, catalog, cluster, done)) is not None and not named:

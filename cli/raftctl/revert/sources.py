@@ -1,6 +1,5 @@
 """Reads the selected keys from a cluster or a snapshot file, sorted by key."""
 
-import bisect
 import contextlib
 from collections.abc import Callable, Iterator
 
@@ -8,7 +7,7 @@ from raftctl.failure import Failure
 from raftctl.reading.ranges import Range, read
 from raftctl.revert.plan import Selection
 from raftkv import errors
-from raftkv.client import Client
+from raftkv.client import Client, WatchCompacted
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
@@ -82,21 +81,23 @@ def from_cluster(
             newest = current_revision(client, selection)
             raise Failure(f"--rev {revision} is in the future: the cluster is at revision {newest}") from error
         except errors.Compacted as error:
-            oldest = _oldest_revision(client, selection)
+            if revision >= (oldest := _oldest_revision(client, selection)):
+                raise Failure(f"a restore or a forced start has skipped revision {revision}: {remedy}") from error
             raise Failure(f"revision {revision} is compacted, and the oldest one left is {oldest}: {remedy}") from error
         yield Fetched(found, selection, revision)
 
 
 def _oldest_revision(client: Client, selection: Selection) -> int:
-    def is_readable(revision: int) -> bool:
+    """Return the oldest revision that can be read. Range does not report it, but a watch that starts too early does."""
+    try:
+        _probe(client, selection, 1)
+    except errors.Compacted:
         try:
-            _probe(client, selection, revision)
-        except errors.Compacted:
-            return False
-        return True
-
-    # Find the compacted revision by bisection: Range does not report it, and HashKV would read the whole store.
-    return bisect.bisect_left(range(current_revision(client, selection)), True, lo=1, key=is_readable)
+            with client.watch(_first(selection), start_revision=1) as watch:
+                watch.next_batch()
+        except WatchCompacted as error:
+            return error.compact_revision
+    return 1
 
 
 def from_file(read: Callable[[RangeRequest], Range], selection: Selection, revision: int) -> Fetched:

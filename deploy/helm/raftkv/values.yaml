@@ -48,7 +48,7 @@ tls:
     # With perPod, as for the folders of `raftctl cluster`, members also get --fail-closed. To turn that off for other
     # certificates, put --fail-closed=false into extraArgs.
     requireCertificates: true
-    # Refuse the certificates that the key crl.pem lists.
+    # Refuse the certificates that the key crl.pem lists, or has ever listed.
     revocationList: false
   peer:
     # Members always require certificates from each other.

@@ -9,7 +9,7 @@ from raftkv.admin.console.site import Json
 from raftkv.admin.doctor import backups, pages
 from raftkv.admin.doctor.certificates import is_due
 from raftkv.admin.doctor.facts import published_release
-from raftkv.admin.relays import list_members, relayed_endpoints
+from raftkv.admin.relays import list_members, protected_urls, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
 
 PROBE_SECONDS = 2.0
@@ -51,7 +51,10 @@ class Overview:
             identity = {"id": f"{member.id:x}", "name": member.name, "learner": member.is_learner}
             if not member.client_urls:
                 return identity | {"problem": "not started", "endpoint": ""}
-            probe = by_id.get(identity["id"]) or await self._probe(relayed.get(member.id, member.client_urls[0]))
+            urls = [relayed[member.id]] if member.id in relayed else protected_urls(self._client, member)
+            if identity["id"] not in by_id and not urls:
+                return identity | {"problem": "it advertises no URL with TLS", "endpoint": member.client_urls[0]}
+            probe = by_id.get(identity["id"]) or await self._probe(urls[0])
             if probe.get("id") not in (None, identity["id"]):
                 probe = {"endpoint": probe["endpoint"], "problem": "another member responds at this URL"}
             return probe | identity

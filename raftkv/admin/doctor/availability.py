@@ -72,16 +72,21 @@ def quorum(facts: Facts) -> Iterator[Finding]:
     if absent := [one.name for one in voters(facts) if one.seen.absent]:
         evidence.append(f"Running without data: {listed(absent)}.")
     bring_back = Remedy.BRING_BACK_DATA if lacks_data_for_quorum(facts) else Remedy.BRING_BACK_QUORUM
-    indexes = {one.seen.endpoint: one.seen.status.raft_applied_index for one in facts.members if one.seen.status}
-    newest = max(indexes, key=indexes.__getitem__, default="ENDPOINT")
+    indexes = [(one.seen.status.raft_applied_index, one) for one in facts.members if one.seen.status]
+    _, newest = max(indexes, key=lambda pair: pair[0], default=(0, None))
+    restore = Remedy.RESTORE_NEWEST
+    save = f"raftctl snapshot save rescue.db --endpoints {newest.seen.endpoint if newest else 'ENDPOINT'}"
+    if newest and newest.seen.catching_up:
+        evidence.append(f"{newest.name} has applied the most, but sends no snapshot, because it has restarted.")
+        restore, save = Remedy.SALVAGE_NEWEST, "raftctl snapshot salvage DATA_DIR rescue.db --assume-committed"
     yield Finding(
         "critical",
         "no-quorum",
         [],
         "The cluster has no quorum: writes and linearizable reads fail.",
         evidence,
-        advise(bring_back, Remedy.RESTORE_NEWEST),
-        [f"raftctl snapshot save rescue.db --endpoints {newest}", "raftctl snapshot restore --help"],
+        advise(bring_back, restore),
+        [save, "raftctl snapshot restore --help"],
     )
 
 

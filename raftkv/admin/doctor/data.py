@@ -53,8 +53,19 @@ def _alarmed(facts: Facts, kind: str) -> set[int]:
     return {member for one in asked for member, found in one.seen.alarms if found == kind}
 
 
-def _compact(status: Status) -> str:
-    return f"raftctl compaction {status.revision - min(KEPT_REVISIONS, status.revision // 10)}"
+def _compacted(seen: Observation) -> int:
+    return max(0, int(seen.after.total("etcd_debugging_mvcc_compact_revision")))
+
+
+def _retained(seen: Observation, status: Status) -> int:
+    """Return the number of revisions since the last compaction. Only raftkv can have skipped some of them."""
+    if "raftkv_retained_revisions" in seen.after:
+        return int(seen.after.total("raftkv_retained_revisions"))
+    return max(0, status.revision - _compacted(seen))
+
+
+def _compact(seen: Observation, status: Status) -> str:
+    return f"raftctl compaction {status.revision - min(KEPT_REVISIONS, _retained(seen, status) // 10)}"
 
 
 def space(facts: Facts) -> Iterator[Finding]:
@@ -67,7 +78,7 @@ def space(facts: Facts) -> Iterator[Finding]:
         used, quota = size_bytes(seen), quota_bytes(seen)
         if status is None or used is None:
             continue
-        defragment = f"raftctl defrag --endpoints {seen.endpoint}"
+        compact, defragment = _compact(seen, status), f"raftctl defrag --endpoints {seen.endpoint}"
         usage = f"{name} uses {size(used)}" + (f", {used / quota:.0%} of its quota of {size(quota)}." if quota else ".")
         near = quota is not None and used >= NEARLY_FULL * quota
         if "flush" in seen.missing_bytes:
@@ -75,10 +86,13 @@ def space(facts: Facts) -> Iterator[Finding]:
             yield _unwritable(one)
         elif one.member.id in alarmed:
             alarmed.remove(one.member.id)
-            yield _full(one, usage, near=near, commands=["raftctl du", _compact(status), defragment])
+            yield _full(one, usage, near=near, commands=["raftctl du", compact, defragment])
         elif near:
             nearly_full.append((name, usage))
-            commands = [*(commands or ["raftctl du", _compact(status)]), *([] if seen.is_raftkv else [defragment])]
+            commands = [
+                *(commands or ["raftctl du", compact]),
+                *([] if seen.is_raftkv else [defragment]),
+            ]
         elif (unused := status.db_size - status.db_size_in_use) > max(FREE_BYTES, status.db_size_in_use):
             evidence = [f"{size(unused)} of its {size(status.db_size)} are unused."]
             advice = advise(Remedy.DEFRAGMENT)
@@ -181,8 +195,8 @@ def compaction(facts: Facts) -> Iterator[Finding]:
     seen = facts.leader.seen if facts.leader else None
     if seen is None or seen.status is None or "etcd_debugging_mvcc_compact_revision" not in seen.after:
         return
-    compacted = max(0, int(seen.after.total("etcd_debugging_mvcc_compact_revision")))
-    keys, retained = seen.after.total("etcd_debugging_mvcc_keys_total"), seen.status.revision - compacted
+    compacted, retained = _compacted(seen), _retained(seen, seen.status)
+    keys = seen.after.total("etcd_debugging_mvcc_keys_total")
     # Also require two revisions per key, because a compaction cannot remove those that only created keys.
     if retained >= max(NOT_COMPACTED if compacted else NEVER_COMPACTED, 2 * keys):
         yield Finding(
@@ -192,7 +206,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
             "The history is rarely compacted." if compacted else "The history has never been compacted.",
             [f"The store retains {plural(retained, 'revision')} for {plural(keys, 'key')}."],
             advise(Remedy.COMPACT_REGULARLY),
-            [_compact(seen.status)],
+            [_compact(seen, seen.status)],
         )
 
 

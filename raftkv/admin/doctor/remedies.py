@@ -27,6 +27,10 @@ class Remedy(Enum):
         "Only if a majority is lost for good, restore a new cluster from the most advanced member. Writes that it has "
         "not received are then lost."
     )
+    SALVAGE_NEWEST = (
+        "Only if a majority is lost for good, stop the most advanced member, salvage its data, and restore a new "
+        "cluster from that file. Writes that it has not received are then lost."
+    )
     START_ADDED = "Start it with --initial-cluster-state existing."
     REMOVE_ADDED = "If it is not wanted, remove it."
     OPEN_CLIENT_URL = "Check its --advertise-client-urls, its certificate and the firewall."

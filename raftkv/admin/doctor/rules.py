@@ -13,7 +13,10 @@ def shared_ca(facts: Facts) -> Iterator[Finding]:
     """Report members whose peer port accepts the certificates of users."""
     if names := [one.name for one in facts.members if one.seen.after.total("raftkv_shared_ca")]:
         summary = f"Every user with a certificate can bypass all permissions at the peer port of {listed(names)}."
-        evidence = ["Authentication is enabled, but the peer port trusts the CA of the clients, and allows all names."]
+        evidence = [
+            "The peer port trusts the CA of the clients, and allows all names.",
+            "Another member cannot name its certificate: it runs an older release, or a proxy replaces certificates.",
+        ]
         yield Finding("warning", "shared-ca", names, summary, evidence, advise(Remedy.NAME_PEERS))
 
 

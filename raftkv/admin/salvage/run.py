@@ -37,6 +37,7 @@ from raftkv.system.disk import OsDisk
 
 Progress = Callable[[str, int, int], None]
 """Called with the current activity, the bytes that it has processed, and their total."""
+_EXISTS = "{} exists, and may be a better backup: choose another FILE"
 
 
 def salvage(
@@ -76,7 +77,10 @@ def salvage(
             backend = stack.enter_context(contextlib.closing(Backend(scratch)))
             report = SalvageReport(notes=[*others])
             store = _recover(data_dir, backend, report, assume_committed, accept_loss, progress)
-            write_snapshot(store.view(), path, partial(progress, "writing the snapshot"))
+            try:
+                write_snapshot(store.view(), path, partial(progress, "writing the snapshot"), replace=False)
+            except FileExistsError as error:
+                raise OfflineError(_EXISTS.format(path)) from error
             return report
     except (OfflineError, StartError, UnsupportedFormat, UnsupportedLog) as error:
         raise OfflineError(". ".join([str(error), *others])) from error
@@ -98,7 +102,7 @@ def _check_paths(data_dir: DataDir, path: str) -> None:
             "of the directories in its member/quarantine"
         )
     if os.path.lexists(path):
-        raise OfflineError(f"{path} exists, and may be a better backup: choose another FILE")
+        raise OfflineError(_EXISTS.format(path))
     for inside in map(os.path.realpath, (data_dir.root, data_dir.path)):
         if os.path.commonpath([inside, os.path.realpath(path)]) == inside:
             raise OfflineError(f"{path} is inside the data directory, which must stay unchanged: choose another FILE")

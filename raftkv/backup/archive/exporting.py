@@ -26,6 +26,8 @@ from raftkv.store.engine import StoreDamaged, View
 from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 
+USE_ANYWAY = "To use the wrong state anyway, save it with `raftctl backup export`, and give that file instead"
+"""The second remedy for a `mismatch`."""
 _INVALID_METADATA = (
     "the restored store has leases, users or other metadata that raftkv did not write; "
     "an earlier restore point may be intact"
@@ -50,6 +52,10 @@ class Exported(NamedTuple):
     """The `--bump-revision` that raises the file's revision to `start_revision`; 0 if that would be too high."""
     notes: list[str]
     """Remarks and warnings for the operator."""
+    suspect: bool
+    """Whether the state may be wrong, because a verification has failed."""
+    mismatch: str
+    """How the state has differed from a hash that the cluster recorded; empty if it has not."""
 
 
 @contextlib.contextmanager
@@ -83,7 +89,13 @@ def scratch_directory(parent: str | None) -> Iterator[str]:
 
 
 def export(
-    bucket: Bucket, decoder: BlockDecoder, target: Target, path: str, *, progress: Progress = no_progress
+    bucket: Bucket,
+    decoder: BlockDecoder,
+    target: Target,
+    path: str,
+    *,
+    replace: bool = True,
+    progress: Progress = no_progress,
 ) -> Exported:
     """Export a restore point as a snapshot file. Blocks, and needs room for a store beside the file.
 
@@ -91,7 +103,8 @@ def export(
         bucket: the storage of the archive.
         decoder: decompresses and decrypts blocks.
         target: the requested restore point.
-        path: the file to write, which is replaced if it exists.
+        path: the file to write.
+        replace: whether to replace that file if it exists. A suspect state never does.
         progress: called with the current stage, its processed bytes and its total bytes.
 
     Raises:
@@ -105,7 +118,7 @@ def export(
         started = time.perf_counter()
         with contextlib.closing(restore(bucket, decoder, target, disk, directory, progress, catalog=catalog)) as replay:
             seconds, keys = time.perf_counter() - started, replay.store.count(ALL_KEYS)
-            size_bytes = _write_snapshot(replay.store.view(), path, progress)
+            size_bytes = _write_snapshot(replay.store.view(), path, progress, replace=replace and not replay.suspect)
     point, notes = replay.point, replay.notes
     if others := [one for one in catalog.timelines if one != replay.timeline and target.timeline is None]:
         notes.append(f"this is timeline {replay.timeline}; the archive also has {', '.join(others)} (--timeline)")
@@ -125,12 +138,16 @@ def export(
         replay_seconds=seconds,
         bump_revision=bump_revision,
         notes=notes,
+        suspect=replay.suspect,
+        mismatch=replay.mismatch,
     )
 
 
-def _write_snapshot(view: View, path: str, progress: Progress) -> int:
+def _write_snapshot(view: View, path: str, progress: Progress, *, replace: bool) -> int:
     """Write a database and its SHA-256 durably, and return their size."""
     try:
-        return write_snapshot(view, path, partial(progress, "writing the snapshot"))
+        return write_snapshot(view, path, partial(progress, "writing the snapshot"), replace=replace)
+    except FileExistsError as error:
+        raise ArchiveError(f"{path} exists, and may be a better backup: choose another name") from error
     except ValueError as error:
         raise ArchiveError(_INVALID_METADATA) from error

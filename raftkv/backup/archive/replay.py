@@ -90,6 +90,10 @@ class Replay:
         """The last restore point whose state has matched a recorded hash."""
         self.notes: list[str] = []
         """Remarks and warnings for the operator."""
+        self.suspect = False
+        """Whether the state may be wrong, because a verification has failed. One of the `notes` says so."""
+        self.mismatch = ""
+        """How a `suspect` state has differed from a recorded hash on its way; empty if it has not."""
         self.store = self._unpack(base, Unpacker(disk, directory, 1))
         self._importer = Importer(self.store.backend, self.store.index)
         self._term = applied_position(self.store.backend).term
@@ -223,10 +227,10 @@ class Replay:
                     continue
                 if not self._repeat(entry, target):
                     return True
-                if strict and entry.hashed:
+                if (strict or self.suspect) and entry.hashed:
                     self._own_hashes[entry.index] = self.point, self.hash()
             for recorded in block.hashes:
-                self._check_hash(recorded)
+                self._check_hash(recorded, strict)
 
     def _compare(self, changes: ArchiveSegment, entry: archive_pb2.ArchivedEntry) -> None:
         # Leave out times and metadata, which can differ between the members that uploaded the entry.
@@ -239,15 +243,18 @@ class Replay:
                 f"this timeline; {nearest(self.base.point)}"
             )
 
-    def _check_hash(self, recorded: archive_pb2.ArchivedHash) -> None:
+    def _check_hash(self, recorded: archive_pb2.ArchivedHash, strict: bool) -> None:
         if recorded.index not in self._own_hashes or recorded.version != HASH_VERSION:
             return
         point, own = self._own_hashes.pop(recorded.index)
         if own.digest != recorded.digest:
-            raise Damaged(
+            self.mismatch = self.mismatch or (
                 f"the restored state after entry {recorded.index} differs from the hash that the cluster recorded; "
                 + nearest(self.base.point)
             )
+            if strict:
+                raise Damaged(self.mismatch)
+            return
         self.hashes += 1
         self.matched = max(point, self.matched or point)
 
@@ -364,11 +371,12 @@ def restore(
             continue
         try:
             replay.notes += [f"an earlier base backup was used, because {problem}" for problem in problems]
+            replay.suspect = _is_suspect(timeline, base)
             replay.advance(timeline, target, target.index or span.last.index)
             if replay.point.revision > last_revision:
                 raise not_in_history(asked, span.timeline, last_revision)
             replay.settle()
-            if _is_suspect(timeline, base):
+            if replay.suspect:
                 replay.notes.append(
                     "this state may be wrong, because a verification of the objects around it has failed: "
                     "`raftctl backup verify` shows why"

@@ -10,10 +10,8 @@ from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.backup.archive.manifests import Manifests, root_of
 from raftkv.backup.archive.names import PrunedRevision
+from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.mvcc.records import REVISION_LIMIT
-
-REVISION_MARGIN = 10**9
-"""Allowance for revisions that were never archived: more than a day of 10,000 writes per second."""
 
 
 def related_timelines(timeline: str, timelines: Iterable[str], manifests: Manifests) -> set[str]:
@@ -29,7 +27,7 @@ def highest_revision(catalog: Catalog, related: Collection[str] = (), *, without
     They are only left out if they would prevent a restore. The timelines in `without` never count.
     """
     ends = {one.id: one.end.revision for one in catalog.timelines.values() if one.id not in without}
-    revisions = [end for one, end in ends.items() if one in related or end + REVISION_MARGIN < REVISION_LIMIT]
+    revisions = [end for one, end in ends.items() if one in related or end + SKIPPED_REVISIONS < REVISION_LIMIT]
     return max([catalog.pruned_revision, *revisions, *(one.start_revision for one in catalog.restores)])
 
 
@@ -39,12 +37,12 @@ def start_revision(highest: int) -> int:
     Raises:
         ArchiveError: it would reach `REVISION_LIMIT`.
     """
-    if highest + REVISION_MARGIN >= REVISION_LIMIT:
+    if highest + SKIPPED_REVISIONS >= REVISION_LIMIT:
         raise ArchiveError(
             f"revision {highest} has been used, so a restore would start at 10^14 or above, where Lua clients round "
             "revisions: restore an exported file with `raftctl snapshot restore`, and restart all clients"
         )
-    return highest + REVISION_MARGIN
+    return highest + SKIPPED_REVISIONS
 
 
 def preserve_highest_revision(bucket: Bucket, catalog: Catalog, pruned: Collection[str]) -> None:

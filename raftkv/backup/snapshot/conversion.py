@@ -1,7 +1,7 @@
 """Converting the history in an etcd snapshot to a raftkv store.
 
-Revisions, versions, leases, users, roles and the compacted revision are preserved. Members and alarms are not, because
-they belong to the cluster that was backed up.
+Revisions, gaps, versions, leases, users, roles and the compacted revision are preserved. Members and alarms are not,
+because they belong to the cluster that was backed up.
 """
 
 from collections.abc import Iterable
@@ -9,9 +9,10 @@ from collections.abc import Iterable
 from raftkv.backup.snapshot.etcd_file import EtcdFile, EtcdRecord
 from raftkv.backup.snapshot.snapshot_file import Progress, Summary, no_progress
 from raftkv.store.auth import import_auth
-from raftkv.store.engine import Backend
+from raftkv.store.engine import META, Backend
 from raftkv.store.lease import write_leases
 from raftkv.store.mvcc import Importer, Store, write_bump, write_revision
+from raftkv.store.mvcc.gaps import GAPS, encode_gaps
 from raftkv.store.mvcc.interval import Interval
 
 ALL_KEYS: Interval = (b"", None)
@@ -49,6 +50,9 @@ def convert(
     write_leases(backend, file.leases)
     if file.auth_enabled or file.users or file.roles:
         import_auth(backend, enabled=file.auth_enabled, revision=file.auth_revision, users=file.users, roles=file.roles)
+    if file.gaps:
+        backend.put(META, GAPS, encode_gaps(file.gaps))
+        revision = max(revision, file.gaps[-1].after)
     write_revision(backend, revision, file.compacted_revision)
     backend.flush()
     progress(file.size_bytes, file.size_bytes)

@@ -2,7 +2,8 @@
 
     key      main u64 · `_` · sub u64, big endian, and `t` for a deletion -> mvccpb.KeyValue (then the key alone)
     lease    id i64, big endian -> leasepb.Lease
-    meta     scheduledCompactRev, finishedCompactRev -> main u64 · `_` · sub u64; storageVersion -> text
+    meta     scheduledCompactRev, finishedCompactRev -> main u64 · `_` · sub u64; storageVersion -> text;
+             raftkvRevisionGaps -> `encode_gaps`, which etcd keeps and ignores
     auth     authEnabled -> 1 byte, authRevision -> u64
     authUsers, authRoles  name -> authpb.User, authpb.Role
     members  id in hexadecimal -> JSON
@@ -32,9 +33,11 @@ from raftkv.pb import auth_pb2, kv_pb2
 from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import VARINT, decode_varint, split_tag
 from raftkv.store.lease import MAX_TTL_SECONDS
+from raftkv.store.mvcc.gaps import Gap, decode_gaps
 
 LEASE_ID, LEASE_TTL, LEASE_REMAINING_TTL = 1, 2, 3
 """Field numbers of etcd's `leasepb.Lease`, which is not part of its API and has no descriptor here."""
+META_GAPS = b"raftkvRevisionGaps"
 
 N = TypeVar("N", auth_pb2.User, auth_pb2.Role)
 
@@ -92,6 +95,10 @@ class EtcdFile:
         compacted = [_revision(meta[name]) for name in _COMPACTIONS if name in meta]
         self.compacted_revision = max((main for main, _ in compacted), default=-1)
         """Oldest revision with a history; -1: nothing was compacted."""
+        self.gaps = _gaps(meta.get(META_GAPS, b""))
+        """The revisions that restores and forced starts have skipped."""
+        self.applied_index = int.from_bytes(meta.get(b"consistent_index", b""), "big")
+        """Index of the last log entry whose effects the file has."""
         self._version = meta.get(b"storageVersion", b"").decode("ascii", "replace")
         self.leases = [_lease(key, value) for key, value in self._small(_LEASE).items()]
         """The leases, ordered by ID with positive IDs first."""
@@ -155,7 +162,7 @@ class EtcdFile:
     def summary(self) -> Summary:
         """Return what `etcdutl snapshot status` prints. The hash is a CRC-32C over all buckets.
 
-        As in etcdutl, the empty record of a bumped revision counts as a key.
+        As in etcdutl, the empty record of a bumped revision counts as a key. The one at the end of a gap does not.
         """
         crc = revision = 0
         keys: set[bytes] = set()
@@ -166,7 +173,8 @@ class EtcdFile:
                     crc = crc32c(value, crc32c(key, crc))
                     if name == _KEY:
                         revision, _, deleted, kv = _record(key, value)
-                        (keys.discard if deleted else keys.add)(kv.key)
+                        if kv.key or all(revision != gap.after for gap in self.gaps):
+                            (keys.discard if deleted else keys.add)(kv.key)
         return Summary(crc, revision, len(keys), self.size_bytes, self._version)
 
 
@@ -177,6 +185,15 @@ def _revision(packed: bytes) -> tuple[int, int]:
     if separator != b"_" or not 0 < main <= _INT64_MAX or sub > _SUB_MAX:
         raise DamagedFile(f"{packed!r} is not a revision")
     return main, sub
+
+
+def _gaps(encoded: bytes) -> list[Gap]:
+    with contextlib.suppress(struct.error):
+        gaps = decode_gaps(encoded)
+        bounds = [1, *(revision for gap in gaps for revision in gap)]
+        if bounds == sorted(bounds):
+            return gaps
+    raise DamagedFile("the list of skipped revisions is malformed")
 
 
 def _record(packed: bytes, encoded: bytes) -> EtcdRecord:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
 from raftkv.backup.snapshot import bbolt
-from raftkv.backup.snapshot.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL
+from raftkv.backup.snapshot.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL, META_GAPS
 from raftkv.backup.snapshot.snapshot_file import Progress
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import VARINT, int_field, tag
@@ -28,6 +28,7 @@ from raftkv.store.auth import stored_auth
 from raftkv.store.engine import Tables, View
 from raftkv.store.lease import stored_clock, stored_leases
 from raftkv.store.mvcc import etcd_history, etcd_history_sizes, stored_compaction
+from raftkv.store.mvcc.gaps import encode_gaps, stored_gaps
 from raftkv.system import files
 
 Items = Iterator[tuple[bytes, bytes]]
@@ -45,16 +46,23 @@ def etcd_database(view: View) -> tuple[int, Iterator[bytes]]:
     return layout.size_bytes, bbolt.encode(_buckets(view, etcd_history(view)), layout)
 
 
-def write_snapshot(view: View, path: str, progress: Progress) -> int:
+def write_snapshot(view: View, path: str, progress: Progress, *, replace: bool = True) -> int:
     """Write a store and its SHA-256 to a file, atomically and durably, and return the size of both (bytes). Blocks.
 
+    Args:
+        view: the store.
+        path: the file to write.
+        progress: called with the bytes written so far, and their total.
+        replace: whether to replace the file if it exists.
+
     Raises:
+        FileExistsError: the file exists, and `replace` is False.
         OSError: the file cannot be written.
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
     size_bytes, pages = etcd_database(view)
     digest = hashlib.sha256()
-    with files.replacing(path) as file:
+    with files.replacing(path, may_replace=lambda: replace) as file:
         for data in pages:
             file.write(data)
             digest.update(data)
@@ -102,6 +110,8 @@ def _meta(tables: Tables) -> dict[bytes, bytes]:
     compacted = stored_compaction(tables)
     if compacted > 0:
         meta[b"scheduledCompactRev"] = meta[b"finishedCompactRev"] = b"%s_%s" % (_number(compacted), bytes(8))
+    if gaps := stored_gaps(tables):
+        meta[META_GAPS] = encode_gaps(gaps)
     return meta
 
 

@@ -64,8 +64,8 @@ class Keyspace:
         self._file = file
         stubs = _stubs(file, functools.partial(contains, interval(key, range_end)), progress)
         self._store = convert(file, Backend(), stubs)
-        self.revisions = range(max(file.compacted_revision, 1), self._store.revision + 1)
-        """The revisions that can be read."""
+        self.revisions = range(self._store.next_readable(1), self._store.revision + 1)
+        """The revisions that can be read, unless a gap has skipped them."""
 
     def range(self, request: RangeRequest) -> RangeResponse:
         """Return the response, with stubs. Its header has only the revision.

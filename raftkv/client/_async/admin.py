@@ -1,6 +1,7 @@
 """Members and maintenance: etcd's services Cluster and Maintenance, and compaction."""
 
 import contextlib
+import errno
 import hashlib
 import math
 import os
@@ -20,6 +21,11 @@ from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.system import files
+
+_KEPT = (
+    "the member could not confirm that its snapshot has every acknowledged write, so the existing file was kept. "
+    "Save the snapshot from another member, or under a new name"
+)
 
 
 class AsyncAdmin:
@@ -306,6 +312,9 @@ class AsyncAdmin:
     ) -> Snapshot:
         """Save the store of a member. The file is replaced only after the snapshot has been verified and synced.
 
+        A member of raftkv marks its snapshot as unconfirmed if it has no quorum, or its history is superseded. Such a
+        snapshot never replaces a file. It is saved under a new name or to an open file, with `may_be_stale` set.
+
         etcd RPC: `Maintenance.Snapshot`.
 
         Args:
@@ -315,7 +324,8 @@ class AsyncAdmin:
             timeout: the time limit of the transfer in seconds; None: no limit.
 
         Raises:
-            Unavailable: the transfer broke off, or the snapshot does not match its checksum.
+            Unavailable: the member has not caught up, the transfer broke off, or the checksum does not match.
+            FileExistsError: the snapshot is unconfirmed, and `path` exists. That file is unchanged.
             OSError: the file cannot be written.
 
         Example:
@@ -324,10 +334,13 @@ class AsyncAdmin:
         """
         if not isinstance(path, str | os.PathLike):
             return await self._receive(path, endpoint, progress, timeout)
-        with contextlib.ExitStack() as stack:
-            file = stack.enter_context(files.replacing(path))
-            snapshot = await self._receive(file, endpoint, progress, timeout)
-            await run_blocking(stack.close)
+        try:
+            with contextlib.ExitStack() as stack:
+                file = stack.enter_context(files.replacing(path, may_replace=lambda: not snapshot.may_be_stale))
+                snapshot: Snapshot = await self._receive(file, endpoint, progress, timeout)
+                await run_blocking(stack.close)
+        except FileExistsError:
+            raise FileExistsError(errno.EEXIST, _KEPT, os.fspath(path)) from None
         return snapshot
 
     async def _receive(

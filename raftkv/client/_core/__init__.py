@@ -1,6 +1,6 @@
 """The logic that the asynchronous and the blocking client share.
 
-- `settings`, `endpoints`, `tls`, `credentials`: the configuration of a client.
+- `settings`, `endpoints`, `tls`, `credentials`, `variables`: the configuration of a client.
 - `failover`, `deadline`: where a request goes, how long it may take, and whether it is sent again.
 - `channels`, `causes`: grpcio's options, and the meaning of its errors.
 - `scope`: the prefix and the codec of a namespace.

@@ -111,7 +111,7 @@ class Snapshot:
     storage_version: str
     """Version of the format; empty: the server did not report it."""
     may_be_stale: bool
-    """Whether a member of raftkv reported that it had no quorum, so that acknowledged writes may be missing."""
+    """Whether a member of raftkv marked it as unconfirmed, so that acknowledged writes may be missing."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,13 +2,15 @@
 
 import math
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
 from raftkv.client._core.endpoints import targets
 from raftkv.client._core.tls import ClientTls, File
 
 DEFAULT_ENDPOINT = "localhost:2379"
+FIXTURE_VARIABLE = "RAFTCTL_FIXTURE_ENDPOINTS"
+"""Variable with the members of a test, which replace the endpoints in any folder of credentials."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +26,7 @@ class Settings:
     tls: ClientTls | None
     follow_members: bool
     from_environment: bool = False
-    """Whether the program has left the choice of the endpoints to the environment."""
+    """Whether the program has left the choice of the endpoints to the environment, or to a folder."""
     max_response_bytes: int = -1
     """Size above which a response is refused with RESOURCE_EXHAUSTED; -1: no limit."""
 
@@ -75,6 +77,8 @@ def configure(
         follow_members: whether to also use the endpoints that the members advertise.
         credentials: a folder with TLS files, and with the endpoints to use unless others are given.
     """
+    from_environment = endpoints is None
+    overridden = () if tls is None else ("CACERT", "CERT")
     if credentials is not None:
         if tls is not None:
             raise ValueError("give either `credentials` or `tls`")
@@ -82,10 +86,14 @@ def configure(
         if endpoints is None and listed:
             endpoints = listed
     # Explicit endpoints may be another cluster, which must not receive the password from the environment.
-    from_environment = endpoints is None
     if endpoints is None:
         folder = _variable("CREDENTIALS")
         listed, defaults = _read_folder(folder) if folder else ("", ClientTls())
+        if credentials is not None:
+            _check_variables(credentials, "`credentials`", overridden)
+        elif folder:
+            source = "RAFTCTL_CREDENTIALS" if os.environ.get("RAFTCTL_CREDENTIALS") else "ETCDCTL_CREDENTIALS"
+            _check_variables(folder, source, overridden)
         endpoints = _variable("ENDPOINTS") or listed or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
         tls = tls or _tls_from_environment(defaults)
         if not token:
@@ -116,7 +124,15 @@ def _read_folder(folder: File) -> tuple[str, ClientTls]:
     # Import it only now, because most starts of raftctl do without it and pathlib.
     from raftkv.client._core.credentials import read_credentials
 
-    return read_credentials(folder)
+    listed, tls = read_credentials(folder)
+    return os.environ.get(FIXTURE_VARIABLE) or listed, tls
+
+
+def _check_variables(folder: File, source: str, overridden: Collection[str]) -> None:
+    from raftkv.client._core.variables import check_same_cluster, naming_variables
+
+    if not os.environ.get(FIXTURE_VARIABLE):
+        check_same_cluster(folder, source, naming_variables(overridden))
 
 
 def _variable(name: str) -> str:

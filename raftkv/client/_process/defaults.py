@@ -1,4 +1,4 @@
-"""The clients that took their endpoints from the environment, so that a test fixture can move them to its members.
+"""The clients that were created without endpoints, so that a test fixture can move them to its members.
 
 An application often creates its client when it is imported, before any fixture has set the environment. That client
 would reach localhost:2379, which may be the developer's own store.

@@ -2,6 +2,7 @@
 """Members and maintenance: etcd's services Cluster and Maintenance, and compaction."""
 
 import contextlib
+import errno
 import hashlib
 import math
 import os
@@ -21,6 +22,11 @@ from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.system import files
+
+_KEPT = (
+    "the member could not confirm that its snapshot has every acknowledged write, so the existing file was kept. "
+    "Save the snapshot from another member, or under a new name"
+)
 
 
 class Admin:
@@ -303,6 +309,9 @@ class Admin:
     ) -> Snapshot:
         """Save the store of a member. The file is replaced only after the snapshot has been verified and synced.
 
+        A member of raftkv marks its snapshot as unconfirmed if it has no quorum, or its history is superseded. Such a
+        snapshot never replaces a file. It is saved under a new name or to an open file, with `may_be_stale` set.
+
         etcd RPC: `Maintenance.Snapshot`.
 
         Args:
@@ -312,7 +321,8 @@ class Admin:
             timeout: the time limit of the transfer in seconds; None: no limit.
 
         Raises:
-            Unavailable: the transfer broke off, or the snapshot does not match its checksum.
+            Unavailable: the member has not caught up, the transfer broke off, or the checksum does not match.
+            FileExistsError: the snapshot is unconfirmed, and `path` exists. That file is unchanged.
             OSError: the file cannot be written.
 
         Example:
@@ -321,10 +331,13 @@ class Admin:
         """
         if not isinstance(path, str | os.PathLike):
             return self._receive(path, endpoint, progress, timeout)
-        with contextlib.ExitStack() as stack:
-            file = stack.enter_context(files.replacing(path))
-            snapshot = self._receive(file, endpoint, progress, timeout)
-            run_blocking(stack.close)
+        try:
+            with contextlib.ExitStack() as stack:
+                file = stack.enter_context(files.replacing(path, may_replace=lambda: not snapshot.may_be_stale))
+                snapshot: Snapshot = self._receive(file, endpoint, progress, timeout)
+                run_blocking(stack.close)
+        except FileExistsError:
+            raise FileExistsError(errno.EEXIST, _KEPT, os.fspath(path)) from None
         return snapshot
 
     def _receive(

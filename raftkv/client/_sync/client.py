@@ -62,7 +62,8 @@ class Client(Namespace[bytes]):
 
         Without endpoints, the client reads the environment variables of raftctl and etcdctl for everything that is not
         given: CREDENTIALS, ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after
-        `RAFTCTL_` or `ETCDCTL_`. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
+        `RAFTCTL_` or `ETCDCTL_`. Then it tries ETCD_ENDPOINTS, and finally localhost:2379. It refuses variables that
+        name another cluster than the folder in CREDENTIALS.
 
         Args:
             endpoints: host:port, or http:// or https:// URLs, separated by commas or as a list.

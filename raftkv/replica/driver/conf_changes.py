@@ -6,7 +6,7 @@ from collections.abc import Callable
 from raftkv.pb import log_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import EntryKind, RaftNode
-from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.membership import Membership, forced_member
 from raftkv.transport.peer.addresses import AddressBook
 
 
@@ -73,7 +73,7 @@ class ConfChanges:
         """Return whether an unapplied entry of --force-new-cluster takes this member's removal back."""
         log = self._node.log
         changes = [one for one in log.slice(log.applied + 1, log.last_index + 1) if one.kind is EntryKind.CONF_CHANGE]
-        return bool(changes) and self._node.id == log_pb2.ConfChange.FromString(changes[-1].data).sole.ID
+        return bool(changes) and self._node.id == forced_member(log_pb2.ConfChange.FromString(changes[-1].data)).ID
 
     def update_addresses(self) -> None:
         """Pass on the addresses of the other members, including those in entries that are not applied yet."""

@@ -21,6 +21,7 @@ from raftkv.replica.runtime.protocols import Proposer, RaftView
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.auth import MEMBER
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.gaps import count_back
 
 logger = logging.getLogger(__name__)
 
@@ -178,8 +179,12 @@ class AutoCompactor:
             self._step_at = self._now() + self._pause
 
     def _sample(self) -> None:
-        self._target = self._samples[0] if self._period else self._store.revision - self._kept_revisions
-        self._samples.append(self._store.revision)
+        store = self._store
+        if self._period:
+            self._target = self._samples[0]
+        else:
+            self._target = count_back(store.gaps, store.revision, self._kept_revisions)
+        self._samples.append(store.revision)
 
     async def _compact(self, revision: int) -> bool:
         """Compact to a revision if this member leads. Return whether that was successful."""

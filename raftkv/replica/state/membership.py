@@ -44,6 +44,11 @@ def added_voter(data: bytes) -> NodeId:
     return change.promote or (0 if change.add.isLearner else change.add.ID)
 
 
+def forced_member(change: log_pb2.ConfChange) -> rpc_pb2.Member:
+    """Return the member that a forced start leaves alone; its ID is 0 for any other change."""
+    return change.force.member if change.HasField("force") else change.sole
+
+
 def stored_conf_state(tables: Tables) -> ConfState:
     """Return the configuration that a store holds."""
     return decode_conf_state(tables.get(META, _CONF_STATE) or b"")
@@ -329,8 +334,8 @@ class Membership:
             return self._promote(change.promote)
         if kind == "update":
             return self._update(change.update)
-        if kind == "sole":
-            return self._stay_alone(change.sole)
+        if kind in ("force", "sole"):
+            return self._stay_alone(forced_member(change))
         if kind == "replace":
             return self._replace(change.replace)
         raise UnknownEntry("a kind of membership change")

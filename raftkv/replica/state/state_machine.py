@@ -17,13 +17,14 @@ from typing import Any, Final, NamedTuple
 from raftkv import errors
 from raftkv.load.tasks import BATCH_ITEMS, OPERATION_COST, Task
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.protocol.cluster_version import GAPS_VERSION
 from raftkv.protocol.status import StatusError
 from raftkv.protocol.wire import field_tag, varint
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.state.alarms import Alarms
 from raftkv.replica.state.changes import EntryChanges
 from raftkv.replica.state.entries import Proposal
-from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.membership import Membership, forced_member
 from raftkv.replica.state.results import ResultListener
 from raftkv.store.auth import AuthStore
 from raftkv.store.auth.authorizer import Authorizer
@@ -347,8 +348,11 @@ class ReplicatedState:
         try:
             self.membership.apply(change, entry.index)
             self.alarms.drop_removed(self.membership.removed)
-            if change.HasField("sole"):
+            if forced_member(change).ID:
                 end_timeline(self.store, forced=True)
+            if change.HasField("force"):
+                self.membership.versions.raise_to(GAPS_VERSION)
+                self.store.leave_gap(change.force.skipped_revisions)
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)

@@ -110,10 +110,15 @@ class Versions:
             return
         if number > cluster_version.SUPPORTED_VERSION:
             raise UnknownEntry(f"a cluster version ({number})")
-        self.in_force = number
-        self._store.set_meta(cluster_version.META_KEY, cluster_version.encode(number))
-        self._start_again()
-        logger.info("cluster version %d is in force: releases that do not support it can no longer be used", number)
+        self.raise_to(number)
+
+    def raise_to(self, number: int) -> None:
+        """Put a cluster version into force that all members are known to support, unless a higher one is."""
+        if number > self.in_force:
+            self.in_force = number
+            self._store.set_meta(cluster_version.META_KEY, cluster_version.encode(number))
+            self._start_again()
+            logger.info("cluster version %d is in force: releases that do not support it can no longer be used", number)
 
     def _start_again(self) -> None:
         self._confirmed, self._term = set(), 0

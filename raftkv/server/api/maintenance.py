@@ -137,8 +137,8 @@ class MaintenanceService:
     async def snapshot(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
         """Send the current store as an etcd database, followed by its SHA-256.
 
-        The store is sent even without a quorum, because a backup is the way to recover from that state. Only then do
-        the responses have a header, which tells raftctl to warn that writes may be missing.
+        The store is also sent without a quorum, and if its history is superseded, because a backup is the way to
+        recover from these states. Only then do the responses have a header, which marks the snapshot as unconfirmed.
 
         Raises:
             Overloaded: other snapshots are being sent, and memory stays short.
@@ -168,7 +168,9 @@ class MaintenanceService:
         replica = self._replica
         maintenance = replica.maintenance
         started = time.perf_counter()
-        header = b"" if await self._catch_up() else replica.status.header()
+        # The quorum of a superseded history knows nothing of the writes that its successor has acknowledged.
+        confirmed = await self._catch_up() and not replica.standing.successor
+        header = b"" if confirmed else replica.status.header()
         view = await maintenance.settled_view()
         left, pages = await maintenance.in_thread(partial(etcd_database, view))
         chunks = in_chunks(pages, READ_BYTES)

@@ -1,7 +1,8 @@
 """Reading the settings of a member from the command line, the environment and a configuration file.
 
 A flag takes precedence over its environment variable (`RAFTKV_…`, then `ETCD_…`), which takes precedence over the
-file. Every error is one line that names the setting, where it comes from, and the remedy.
+file. etcd ignores its variables once it has a file, so those must not contradict a file that the user has named.
+Every error is one line that names the setting, where it comes from, and the remedy.
 """
 
 import os
@@ -83,12 +84,15 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
         VersionRequested: the arguments contain --version.
     """
     arguments = _read_arguments(argv)
-    paths = (arguments.pop("config-file", _Given("")).text, *map(environ.get, _FILE_VARIABLES), SYSTEM_FILE)
-    path = next(filter(None, paths))
+    paths = (arguments.pop("config-file", _Given("")).text, *map(environ.get, _FILE_VARIABLES))
+    path = next(filter(None, paths), SYSTEM_FILE)
     # An empty variable counts as unset, as in etcd.
     variables = {flag: _Given(environ[name], name) for name, flag in _VARIABLES.items() if environ.get(name)}
     settings, warnings = ({}, []) if path == SYSTEM_FILE and not os.path.exists(path) else _read_files(path)
     given = {**settings, **variables, **arguments}
+    if any(paths) and path != os.devnull:
+        _check_agreement(settings, given)
+        _check_same_data(path, settings, given)
     _check_variables(environ, given)
     values = {}
     first_start_problems = []
@@ -118,10 +122,68 @@ def named_flags(argv: Sequence[str]) -> list[str]:
     return list(_read_arguments(argv))
 
 
+def _of_etcd(given: Mapping[str, _Given]) -> dict[str, _Given]:
+    return {flag: one for flag, one in given.items() if one.source.startswith("ETCD_")}
+
+
+def _check_agreement(settings: Mapping[str, _Given], given: Mapping[str, _Given]) -> None:
+    """Refuse variables of etcd that would replace the `settings` of a file with other values."""
+    conflicts = {
+        one.source: f"{_shown(flag, one.text)}, but {settings[flag].source} has {_shown(flag, settings[flag].text)}"
+        for flag, one in _of_etcd(given).items()
+        if flag in settings and _meaning(flag, one.text) != _meaning(flag, settings[flag].text)
+    }
+    if conflicts:
+        raise _contradiction(conflicts)
+
+
+def _check_same_data(path: str, settings: Mapping[str, _Given], given: Mapping[str, _Given]) -> None:
+    """Refuse variables of etcd that lead away from the data that etcd, or the file alone, has in the default place."""
+
+    def data_dir(found: Mapping[str, _Given]) -> str:
+        name = found["name"].text if "name" in found else Config().name
+        return found["data-dir"].text if "data-dir" in found else _default_data_dir(name)
+
+    etcds = _of_etcd(given)
+    others = {flag: one for flag, one in given.items() if flag not in etcds}
+    used, default = data_dir(given), data_dir({**settings, **others})
+    if os.path.isdir(f"{default}/member") and os.path.realpath(used) != os.path.realpath(default):
+        text, variable = etcds.get("data-dir") or etcds["name"]
+        raise _contradiction({variable: f"{text!r}, but --config-file {path} alone selects the data in {default!r}"})
+
+
+def _contradiction(conflicts: Mapping[str, str]) -> ConfigError:
+    found = "; ".join(f"{variable} is {values}" for variable, values in conflicts.items())
+    renamed = ", ".join(variable.replace("ETCD_", "RAFTKV_", 1) for variable in conflicts)
+    return ConfigError(f"{found}: unset {', '.join(conflicts)} to follow the file, or set {renamed} to override it")
+
+
+def _meaning(flag: str, text: str) -> object:
+    """Return a value that is equal for all spellings of a setting."""
+    if _means_default(flag, text):
+        return getattr(Config(), SETTINGS[flag].name) if flag in SETTINGS else None
+    if FLAGS[flag] in (kinds.FILE, kinds.DIRECTORY):
+        return os.path.realpath(text)
+    try:
+        value = FLAGS[flag].parse(text)
+    except ValueError:
+        return text
+    return frozenset(value) if isinstance(value, tuple) else value
+
+
+def _shown(flag: str, text: str) -> str:
+    return "***" if "password" in flag else repr(re.sub("(?<=://).*@", "***@", text))
+
+
 def _check_variables(environ: Mapping[str, str], given: Mapping[str, _Given]) -> None:
     for name, (flag, remedy) in etcd_flags.REFUSED_VARIABLES.items():
         if environ.get(name) and flag not in given:
             raise ConfigError(f"{name} is set, but raftkv would not restrict access because of it: {remedy}")
+    # Without the intended setting, the member could lack its data, its backup or its access rules. Names that resemble
+    # etcd's are only logged, because its images and clients have many of their own.
+    for name, close in _unknown_variables(environ):
+        if close.startswith("RAFTKV_") and environ[name]:
+            raise ConfigError(f"{_suggest('environment variable', name, close)} Rename it, or unset it")
 
 
 def with_sources(problem: str, sources: Mapping[str, str]) -> str:
@@ -153,18 +215,21 @@ def _means_default(flag: str, text: str) -> bool:
 
 def environment_warnings(environ: Mapping[str, str]) -> list[str]:
     """Return a line for each variable that looks like a setting but is not one."""
+    return [f"{_suggest('environment variable', *one)} (ignored)" for one in _unknown_variables(environ)]
+
+
+def _unknown_variables(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield each variable that looks like a setting but is not one, with the one that it resembles, or else ""."""
     known = {*_VARIABLES, *_FILE_VARIABLES, VARIABLE, "RAFTKV_PURE"}
     # Kubernetes sets such variables in every container for services named raftkv or etcd. ETCD_ENDPOINTS
     # is for clients.
     foreign = re.compile(r"(RAFTKV|ETCD)_(\w+_)?(SERVICE_|PORT(_|$))|ETCD_(UNSUPPORTED_ARCH|VERIFY|ENDPOINTS)$")
-    warnings = []
     for name in sorted(environ):
         if name.startswith(("RAFTKV_", "ETCD_")) and name not in known and not foreign.match(name):
             # Compare without the prefix, which would make all names look alike. Clients use it for their settings too.
             prefix, _, rest = name.partition("_")
             close = _closest(rest, [one.partition("_")[2] for one in known if one.startswith(prefix)], _MISSPELT)
-            warnings.append(_suggest("environment variable", name, close and f"{prefix}_{close}") + " (ignored)")
-    return warnings
+            yield name, close and f"{prefix}_{close}"
 
 
 def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
@@ -279,9 +344,7 @@ def _build(given: dict[str, Any]) -> Config:
     if _HTTP_URLS in given:
         given["listen-client-urls"] = given.get("listen-client-urls", defaults.listen_client_urls) + given[_HTTP_URLS]
     name = given.setdefault("name", defaults.name)
-    # With data in etcd's default directory, the member must offer to import it instead of starting empty.
-    only_etcd = os.path.isdir(f"{name}.etcd/member") and not os.path.exists(f"{name}.raftkv")
-    given.setdefault("data-dir", f"{name}.etcd" if only_etcd else f"{name}.raftkv")
+    given.setdefault("data-dir", _default_data_dir(name))
     advertised = given.setdefault("initial-advertise-peer-urls", defaults.initial_advertise_peer_urls)
     given.setdefault("initial-cluster", ((name, advertised),))
     gates = dict(given.get("feature-gates", ()))
@@ -297,6 +360,12 @@ def _build(given: dict[str, Any]) -> Config:
         )
     settings = {SETTINGS[flag].name: value for flag, value in given.items() if flag in SETTINGS}
     return Config(**settings, ignored_flags=ignored, corrections=tuple(corrections))
+
+
+def _default_data_dir(name: str) -> str:
+    # With data in etcd's default directory, the member must offer to import it instead of starting empty.
+    only_etcd = os.path.isdir(f"{name}.etcd/member") and not os.path.exists(f"{name}.raftkv")
+    return f"{name}.etcd" if only_etcd else f"{name}.raftkv"
 
 
 def _unknown(what: str, name: str, known: Sequence[str]) -> str:

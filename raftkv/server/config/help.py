@@ -16,8 +16,8 @@ _TEXT = """\
 Run one member of a raftkv cluster: an etcd v3 key-value store, replicated with Raft.
 
 Flags can also be set in the environment (RAFTKV_NAME or ETCD_NAME for --name) or in a YAML file (name: …). \
-A flag takes precedence over the environment, and the environment over the file. All flags of etcd 3.4 to 3.7 \
-are accepted."""
+A flag takes precedence over the environment, and RAFTKV_ variables over the file, which ETCD_ variables must not \
+contradict. All flags of etcd 3.4 to 3.7 are accepted."""
 _GENERAL = [
     (
         "--config-file FILE",

@@ -120,7 +120,9 @@ class Config:
         "Rejoin with a new ID if the data is lost, and wait to be added while the cluster does not list this member.",
     )
     force_new_cluster: bool = _setting(
-        False, "Recover from the permanent loss of the majority: remove all other members. It works for one start."
+        False,
+        "Recover from the permanent loss of the majority: remove all other members, and skip a billion revisions. It "
+        "works for one start.",
     )
     quota_backend_bytes: int = _setting(
         0,
@@ -209,9 +211,7 @@ class Config:
         group="Security",
     )
     fail_closed: bool = _setting(
-        False,
-        "Never forget a revoked certificate, and serve only root, members and Unix sockets while authentication is "
-        "off. `raftctl cluster` sets this.",
+        False, "Serve only root, members and Unix sockets while authentication is off. `raftctl cluster` sets this."
     )
     auth_token_ttl_seconds: int = _setting(
         300, "Seconds after which an unused simple token expires.", kinds.integer(metavar="SECONDS")
@@ -222,7 +222,9 @@ class Config:
     trusted_ca_file: str = _setting(
         "", "CA bundle (PEM) to verify client certificates; makes them mandatory.", kinds.FILE
     )
-    client_cert_auth: bool = _setting(False, "Require client certificates; the common name identifies the user.")
+    client_cert_auth: bool = _setting(
+        False, "Require client certificates from --trusted-ca-file; the common name identifies the user."
+    )
     client_crl_file: str = _setting("", "Certificate revocation list for clients (PEM or DER).", kinds.FILE)
     client_cert_allowed_cn: tuple[str, ...] = _setting((), "Accepted common names in client certificates.", shown="all")
     client_cert_allowed_hostname: tuple[str, ...] = _setting(
@@ -240,7 +242,7 @@ class Config:
     peer_trusted_ca_file: str = _setting(
         "", "CA bundle (PEM) to verify other members, for incoming and outgoing connections.", kinds.FILE
     )
-    peer_client_cert_auth: bool = _setting(False, "Require certificates from other members.")
+    peer_client_cert_auth: bool = _setting(False, "Require certificates from --peer-trusted-ca-file of other members.")
     peer_crl_file: str = _setting("", "Certificate revocation list for members (PEM or DER).", kinds.FILE)
     peer_cert_allowed_cn: tuple[str, ...] = _setting(
         (), "Accepted common names in the certificates of other members.", shown="all"

@@ -1,4 +1,4 @@
-"""Detects that the peer port accepts the certificates of clients, with which a user can bypass all permissions."""
+"""Detects that the peer port trusts the CA of the clients, so that TLS alone does not keep users out."""
 
 import warnings
 from pathlib import Path
@@ -9,12 +9,6 @@ from raftkv.server.config import Config
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
-SHARED_CA_WARNING = (
-    "authentication is enabled, but the peer port trusts the CA of the clients, so every user with a certificate can "
-    "act as a member: give the members a CA of their own (--peer-trusted-ca-file), or list their names in "
-    "--peer-cert-allowed-cn"
-)
-
 
 def clients_pass_as_members(config: Config) -> bool:
     """Return whether the peer port trusts a CA of the client port, or its issuer, and allows all names."""
@@ -22,8 +16,7 @@ def clients_pass_as_members(config: Config) -> bool:
         return False
     files = config.trusted_ca_file, config.peer_trusted_ca_file
     if not all(files):
-        # Without a file, a port trusts the CAs of the system.
-        return not any(files) and config.client_cert_auth and config.peer_client_cert_auth
+        return False
     from cryptography import x509
 
     try:

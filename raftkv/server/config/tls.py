@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from raftkv.server.config import Config
 from raftkv.server.config.tls_settings import PREFIXES, Port, certificate_of, is_https, listen_urls, openssl_ciphers
+from raftkv.transport.http.revocations import Revocations
 from raftkv.transport.http.tls import DialTls, ListenerTls, Tls
 
 logger = logging.getLogger(__name__)
@@ -38,7 +39,6 @@ def listener_tls(config: Config, port: Port, url: str) -> Tls | None:
             certificate=Path(config.cert_file or own_certificate),
             key=Path(config.key_file or own_key),
             client_ca=_path(config.trusted_ca_file),
-            client_certificates=config.client_cert_auth,
             revoked=_path(config.client_crl_file),
             allowed_names=config.client_cert_allowed_cn,
             allowed_hosts=config.client_cert_allowed_hostname,
@@ -49,7 +49,6 @@ def listener_tls(config: Config, port: Port, url: str) -> Tls | None:
         certificate=Path(config.peer_cert_file or own_certificate),
         key=Path(config.peer_key_file or own_key),
         client_ca=_path(config.peer_trusted_ca_file),
-        client_certificates=config.peer_client_cert_auth,
         revoked=_path(config.peer_crl_file),
         allowed_names=config.peer_cert_allowed_cn,
         allowed_hosts=config.peer_cert_allowed_hostname,
@@ -68,6 +67,8 @@ def check_files(config: Config) -> None:
                 ListenerTls(rules)
         if config.peer_cert_file or config.peer_client_cert_file or config.peer_trusted_ca_file:
             dial_tls(config).context()
+        if config.peer_crl_file:
+            Revocations(Path(config.peer_crl_file))
     except ValueError as error:
         files = {name: value for name, value in asdict(config).items() if name.endswith("_file") and value}
         flags = ["--" + name.replace("_", "-") for name, file in files.items() if str(Path(file)) in str(error)]
@@ -98,7 +99,7 @@ def dial_tls(config: Config) -> DialTls:
         certificate=_path(config.peer_client_cert_file or config.peer_cert_file),
         key=_path(config.peer_client_key_file or config.peer_key_file),
         ca=_path(config.peer_trusted_ca_file),
-        revoked=_path(config.peer_crl_file) if any(map(is_https, config.listen_peer_urls)) else None,
+        revoked=_path(config.peer_crl_file),
         verify=not needs_own(config, "peer"),
         **_protocol(config),
     )

@@ -53,21 +53,26 @@ def check_tls(config: Config) -> None:
             )
     for port, prefix in PREFIXES.items():
         names, hosts = getattr(config, f"{port}_cert_allowed_cn"), getattr(config, f"{port}_cert_allowed_hostname")
-        required = _requires_certificate(config, port)
+        asked, authority = _client_authentication(config, port)
         if names and hosts:
             raise ConfigError(f"--{port}-cert-allowed-cn and --{port}-cert-allowed-hostname are mutually exclusive")
         cert_file, _ = certificate_of(config, port)
-        if required and not cert_file:
+        if (asked or authority) and not cert_file:
             raise ConfigError(f"requiring client certificates also requires --{prefix}cert-file and --{prefix}key-file")
+        if asked and not authority:
+            raise ConfigError(
+                f"--{prefix}client-cert-auth has no CA to verify certificates with: set --{prefix}trusted-ca-file to "
+                f"the CA that signs those of your {'clients' if port == 'client' else 'members'}"
+            )
         for flag, value in (
             ("crl-file", getattr(config, f"{port}_crl_file")),
             ("cert-allowed-cn", names),
             ("cert-allowed-hostname", hosts),
         ):
-            if value and not required:
+            if value and not authority:
                 raise ConfigError(
                     f"--{port}-{flag} checks client certificates, but none are required: "
-                    f"also set --{prefix}client-cert-auth"
+                    f"also set --{prefix}client-cert-auth and --{prefix}trusted-ca-file"
                 )
     for family, port, url in listen_urls(config):
         if is_https(url) and not any(certificate_of(config, port)):
@@ -75,12 +80,29 @@ def check_tls(config: Config) -> None:
                 f"TLS key/cert (--{PREFIXES[port]}cert-file, --{PREFIXES[port]}key-file) must be provided for {family} "
                 f"url {url} with HTTPS scheme"
             )
+    # The peer port has no such check: to turn on TLS, every member needs its files while its own URL is still http.
+    if config.trusted_ca_file:
+        _check_clients_need_certificates(config)
 
 
-def _requires_certificate(config: Config, port: Port) -> bool:
+def _client_authentication(config: Config, port: Port) -> tuple[bool, str]:
+    """Return the port's flag `client-cert-auth`, and its CA file."""
     if port == "client":
-        return config.client_cert_auth or bool(config.trusted_ca_file)
-    return config.peer_client_cert_auth or bool(config.peer_trusted_ca_file)
+        return config.client_cert_auth, config.trusted_ca_file
+    return config.peer_client_cert_auth, config.peer_trusted_ca_file
+
+
+def _check_clients_need_certificates(config: Config) -> None:
+    """Raise ConfigError if no URL asks for a certificate. An http URL beside an https one lets clients move over."""
+    urls = config.listen_client_urls
+    flag = "--client-cert-auth" if config.client_cert_auth else "--trusted-ca-file"
+    # A CA file alone may be meant for the metrics port, which has no users.
+    protected = urls if config.client_cert_auth else (*urls, *config.listen_metrics_urls)
+    if not any(map(is_https, protected)):
+        raise ConfigError(
+            f"{flag} requires client certificates, but --listen-client-urls has no https URL, so {','.join(urls)} "
+            "would serve everyone: use https there and in --advertise-client-urls"
+        )
 
 
 def _check_versions(config: Config) -> None:

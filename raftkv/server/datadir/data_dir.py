@@ -191,6 +191,12 @@ class DataDir:
                 f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
                 f"you want to use to {os.path.join(self.root, MEMBER)}, and the rest out of {self.root}"
             )
+        # A member of raftkv has `store`, and one of etcd `snap`.
+        if self.was_empty and "wal" in self._beside and self._beside & {"store", "snap"}:
+            raise StartError(
+                f"{self.root} holds a member's files, which would be ignored, because they belong in {self.path}: "
+                f"move them there. If this is the directory `{MEMBER}`, give its parent as --data-dir instead"
+            )
         if not {"wal", "store"} & names and (others := names - {"known-peers", "quarantine", PREPARED}):
             raise StartError(
                 f"{self.path} holds other files ({min(others)}), but neither a log nor a store: move it away, or "

@@ -25,6 +25,7 @@ from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, RefusedLog, Wal, WalContents, votes
 from raftkv.store.wal.log import SEGMENT_BYTES
 from raftkv.system.disk import Disk, with_retries
@@ -226,7 +227,8 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     """Make a member the only one of its cluster (--force-new-cluster), without asking the others. Blocks.
 
     Every entry of its log counts as committed, because acknowledged writes are among them. One more entry removes all
-    other members for good. The same write begins a new history, which names the old one as its ancestor.
+    other members for good, and skips the revisions that they may have used. The same write begins a new history, which
+    names the old one as its ancestor.
 
     Args:
         config: provides the member's new peer URLs.
@@ -242,7 +244,8 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     term, voted_for, _ = contents.hard_state
     last = contents.entries[-1].index if contents.entries else contents.snapshot.index
     own = rpc_pb2.Member(ID=member, peerURLs=config.initial_advertise_peer_urls)
-    data = log_pb2.ConfChange(sole=own, history=history).SerializeToString()
+    force = log_pb2.ForcedStart(member=own, skipped_revisions=SKIPPED_REVISIONS)
+    data = log_pb2.ConfChange(force=force, history=history).SerializeToString()
     entry = Entry(term, last + 1, EntryKind.CONF_CHANGE, data)
     contents.hard_state = LoggedState(term, voted_for, commit=last + 1)
     contents.entries.append(LoggedEntry(term, last + 1, EntryKind.CONF_CHANGE, data))
@@ -251,8 +254,10 @@ def force_new_cluster(config: Config, wal: Wal, contents: WalContents, rng: rand
     contents.identity += suffix
     wal.write([wal.encode(contents.hard_state, [entry], identity_suffix=suffix)])
     logger.warning(
-        "--force-new-cluster: member %x continues alone after entry %d, as history %s; remove the flag",
+        "--force-new-cluster: member %x continues alone after entry %d, as history %s, and skips %d revisions; remove "
+        "the flag",
         member,
         last,
         history,
+        SKIPPED_REVISIONS,
     )

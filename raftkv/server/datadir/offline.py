@@ -9,6 +9,7 @@ from raftkv.backup.snapshot.conversion import convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.protocol.status import StatusError
+from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.config import StartError
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import check_store_exists, check_store_follows, continue_from_store
@@ -82,14 +83,33 @@ def hash_offline(path: str, revision: int = 0) -> EtcdHash:
     `revision` is the last one to hash; 0: the newest. A file is first converted to a store in a temporary directory.
 
     Raises:
-        OfflineError: the data cannot be read, the temporary directory is full, or the revision is compacted or in the
-            future.
+        OfflineError: the data cannot be read, the temporary directory is full, or the revision is compacted, in the
+            future or only in the log.
     """
     if os.path.isdir(path):
-        with _stopped_member(path) as (_, backend):
-            return _hash(Store(backend), revision)
+        with _stopped_member(path) as (data_dir, backend):
+            store = Store(backend)
+            if not 0 < revision <= store.revision and (problem := _beyond_store(data_dir, backend)):
+                raise OfflineError(
+                    f"the store in {path} ends at revision {store.revision}, but {problem}: use --rev {store.revision}"
+                    ", or hash the file that `raftctl snapshot salvage DATA_DIR FILE --assume-committed` writes"
+                )
+            return _hash(store, revision)
     with EtcdFile(path, skip_hash_check=None) as file, _temporary_store() as backend:
         return _hash(convert(file, backend), revision)
+
+
+def _beyond_store(data_dir: DataDir, backend: Backend) -> str:
+    """Return why a member may have writes that its store lacks; empty if it has none."""
+    try:
+        wal, contents = Wal.open(OsDisk(opens_read_only=True), data_dir.wal)
+    except (RefusedLog, WalError):
+        return "its log cannot be read, and may have later writes"
+    wal.close()
+    index = applied_position(backend).index
+    if contents.snapshot.index > index or any(entry.data for entry in contents.entries if entry.index > index):
+        return "its log has later entries"
+    return ""
 
 
 @contextlib.contextmanager

@@ -2,8 +2,7 @@
 
 import asyncio
 import contextlib
-import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from raftkv import errors
@@ -17,7 +16,6 @@ from raftkv.replica.replica import Replica
 from raftkv.server.api.relay import Receiver
 from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
-from raftkv.server.config.shared_ca import SHARED_CA_WARNING, clients_pass_as_members
 from raftkv.server.gateway.json_gateway import Gateway
 from raftkv.server.gateway.json_paths import gateway_paths
 from raftkv.server.interceptors.call_checks import AUTHENTICATE
@@ -25,6 +23,7 @@ from raftkv.server.interceptors.fail_closed import is_exempt
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.gate import ClientGate, ClientInterceptor, unavailable
 from raftkv.server.member.listeners import Listeners
+from raftkv.server.member.peer_certificates import PeerCertificates
 from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.monitoring.backup_metrics import without_archive_url
@@ -41,8 +40,6 @@ from raftkv.transport.grpc.method import parse_metadata
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.requests import Request
 from raftkv.transport.peer import PeerTransport
-
-logger = logging.getLogger(__name__)
 
 PROBES = ("/health", "/livez", "/readyz")
 VARIABLES = "/debug/vars"
@@ -62,6 +59,7 @@ class ClientPort:
         *,
         memory: MemoryBudget,
         intercept: ClientInterceptor | None,
+        peers: PeerCertificates,
     ) -> None:
         """Create the port, which serves nothing yet.
 
@@ -74,6 +72,7 @@ class ClientPort:
             backup: read for its metrics.
             memory: the member's budget.
             intercept: wraps the methods of each replica, outside their checks.
+            peers: read for its metric.
         """
         self._config = config
         self._memory = memory
@@ -83,6 +82,7 @@ class ClientPort:
         self._repairs = repairs
         self._backup = backup
         self._intercept = intercept
+        self._peers = peers
         self._certificates = CertificateMetrics(config)
         self._replica: Replica | None = None
         self._accepting: asyncio.Task[None] | None = None
@@ -150,12 +150,7 @@ class ClientPort:
 
     def _users_pass_as_members(self) -> bool:
         has_users = self._replica is not None and self._replica.state.auth.enabled
-        return has_users and clients_pass_as_members(self._config)
-
-    def _warn_of_shared_ca(self, users: Collection[str] | None = None) -> None:
-        """Warn at the start, and after a change that affects all `users`, such as enabling authentication."""
-        if users is None and self._users_pass_as_members():
-            logger.warning(SHARED_CA_WARNING)
+        return has_users and bool(self._peers.unsure)
 
     def _render_metrics(self) -> bytes:
         parts = (self._current, self._repairs, self._backup, self._certificates)
@@ -165,7 +160,11 @@ class ClientPort:
         text += counter("raftkv_drained_calls_total", "Calls that were drained to the other members.", drain.calls)
         text += counter("raftkv_future_revisions_total", "Calls for a future revision.", self._gate.future_revisions)
         text += gauge("raftkv_audit_log_blocked", "1 while calls are refused because of the audit log.", blocked)
-        text += gauge("raftkv_shared_ca", "1 if the peer port trusts the CA of users.", self._users_pass_as_members())
+        text += gauge(
+            "raftkv_shared_ca",
+            "1 if a member cannot name its certificate, so users pass as members.",
+            self._users_pass_as_members(),
+        )
         return self._replica_metrics() + b"".join(part.render() for part in parts) + text.encode()
 
     def _auth_enabled(self) -> bool | None:
@@ -247,8 +246,6 @@ class ClientPort:
         self._replica, self._replica_metrics = replica, metrics.render
         self._pages[VARIABLES] = partial(variables_page, replica.api)
         self._scope.closing.push_async_callback(self._forget_replica)
-        self._warn_of_shared_ca()
-        replica.state.auth.subscribe(self._warn_of_shared_ca)
         self._gate.attach(replica.api, self._intercept)
 
     async def answer_relayed(self, request: bytes, context: Context) -> bytes:

@@ -1,7 +1,7 @@
 """Decides by the member's state whether a call is served, waits or is refused.
 
 A waiting call has not reached a replica, so it outlasts the start, a repair and a rejoin, and no request timeout runs.
-Only its own deadline ends the wait. docs/explanations/lifecycle.md has the table of states.
+Only its own deadline ends the wait, except for Snapshot. docs/explanations/lifecycle.md has the table of states.
 """
 
 import asyncio
@@ -27,15 +27,18 @@ from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import App, Context, Kind, Method, Requests, respond_after
 from raftkv.transport.http import ServerLoad
 
-NEVER_WAIT = (
-    *(STATUS, "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Snapshot"),
-    *(RELAY, TOP, "/grpc.health."),
-)
+SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
+NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", RELAY, TOP, "/grpc.health.")
 """Beginnings of the paths that operators and probes need while there is no quorum."""
 NEED_NO_DATA = (STATUS, "/grpc.")
 """Beginnings of the paths that any replica answers: Status, health checks and reflection."""
-WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE)
+WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, SNAPSHOT)
 """Beginnings of the paths with which an operator examines or saves a superseded history."""
+SNAPSHOT_WAIT_SECONDS = 3.0
+"""Time for which Snapshot waits for a member that is catching up.
+
+It outlasts an election, and leaves raftkv's client the time to try another member.
+"""
 GRACE_SECONDS = 3.0
 """Time for which the calls of a failed replica may finish, before they are cancelled."""
 DURATION_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -211,7 +214,7 @@ class ClientGate:
         if before is None:
             self._check_may_wait(path)
             self._check_memory(context)
-            before = partial(self._wait, path, request, context)
+            before = partial(self._wait_briefly if path == SNAPSHOT else self._wait, path, request, context)
         context.waits = True
         return before
 
@@ -227,11 +230,15 @@ class ClientGate:
         # Status asks about this particular member, and no other member can serve before a sole voter does.
         if path == STATUS or (replica and replica.state.membership.conf_state.voters == (replica.status.id,)):
             return None
+        # After a redirection, raftctl would wait without a limit, also for a quorum that is lost for good.
+        if path == SNAPSHOT and replica:
+            return None
         leaderless = replica is not None and not replica.status.leader
         return self.drain.redirect(path, request, context, self.reason, leaderless, may_wait=not current.refuses_all)
 
     def _check_may_wait(self, path: str) -> None:
-        if self._closed or self._current.refuses_all or path.startswith(NEVER_WAIT):
+        current = self._current
+        if self._closed or current.refuses_all or path.startswith(NEVER_WAIT) or (path == SNAPSHOT and current.absence):
             raise unavailable(self.reason)
 
     def _check_memory(self, context: Context) -> None:
@@ -256,6 +263,17 @@ class ClientGate:
         if self._replica is not None and not self._replica.state.auth.enabled:
             # Without a replica, it was not known whether this connection needs credentials.
             context.trust_connection()
+
+    async def _wait_briefly(self, path: str, request: bytes | Requests, context: Context) -> None:
+        """Like `_wait`, but refuse the call after `SNAPSHOT_WAIT_SECONDS`, because backup jobs set no deadline."""
+        try:
+            async with asyncio.timeout(SNAPSHOT_WAIT_SECONDS):
+                await self._wait(path, request, context)
+        except TimeoutError:
+            raise unavailable(
+                f"{self.reason}: try again later, or save the snapshot from another member. If the quorum is lost for "
+                "good, stop this member and run `raftctl snapshot salvage DATA_DIR FILE --assume-committed`"
+            ) from None
 
 
 def _needs_data(path: str, context: Context) -> bool:

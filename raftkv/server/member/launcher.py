@@ -7,6 +7,7 @@ from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
 from raftkv.server.member.first_election import hold_first_election
 from raftkv.server.member.host import Host, OpenData
+from raftkv.server.member.other_members import OtherMembers
 from raftkv.server.member.peer_port import PeerPort, ReplicaCalls
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession
@@ -43,12 +44,14 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
                 raise errors.Stopped
 
     supersession = Supersession(replica, network.authenticator, host, data)
-    network.authenticator.follow(replica.components.founding)
+    network.authenticator.follow(replica.components.founding, OtherMembers(replica))
     network.attach(replica, admit)
     scope.closing.push_async_callback(replica.components.incoming.close)
     scope.closing.push_async_callback(replica.close)
     scope.closing.push_async_callback(replica.components.outgoing.close)
-    calls = ReplicaCalls(data.identity, replica, network, data.known_peers, supersession, record, host.answer_relayed)
+    calls = ReplicaCalls(
+        data.identity, replica, network, data.known_peers, supersession, record, host.answer_relayed, host.caller
+    )
     await peer_port.serve(calls)
     # Closed first: the server of the peer port waits for the streams of other members to end.
     scope.closing.push_async_callback(network.close)

@@ -17,6 +17,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import WorkerThread
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.memory import memory_budget
+from raftkv.server.config.shared_ca import clients_pass_as_members
 from raftkv.server.config.tls import check_files, make_files
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.first_start import etcd_import_command
@@ -28,6 +29,7 @@ from raftkv.server.member.gate import ClientInterceptor
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.listeners import Listeners
 from raftkv.server.member.member_tls import MemberTls
+from raftkv.server.member.peer_certificates import PeerCertificates
 from raftkv.server.member.peer_port import PeerHook, PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
@@ -183,7 +185,11 @@ class MemberServer:
         tls.start()
         self._listeners = {"client": clients, "peer": peers}
         audit, peer_audit = self._open_audit_log() if config.audit_log else (None, dict)
-        client_port = ClientPort(config, clients, scope, current, repairs, backup, memory=self.memory, intercept=audit)
+        dial = tls.dialer()
+        certificates = PeerCertificates(dial.certificates, partial(clients_pass_as_members, config))
+        client_port = ClientPort(
+            config, clients, scope, current, repairs, backup, memory=self.memory, intercept=audit, peers=certificates
+        )
         self._exit.push_async_callback(scope.end)
         self._exit.push_async_callback(client_port.stop)
         self._exit.push_async_callback(monitors.stop)
@@ -196,12 +202,12 @@ class MemberServer:
             scope,
             client_port,
             backup,
-            dial=tls.dialer(),
+            dial=dial,
             memory=self.memory,
             clock=self._clock,
             collect_garbage=self._collect_garbage,
         )
-        return MemberLifecycle(config, host, scope, PeerPort(peers, scope, peer_audit), current, repairs)
+        return MemberLifecycle(config, host, scope, PeerPort(peers, scope, peer_audit, certificates), current, repairs)
 
     async def stop(self) -> None:
         """Transfer leadership, hand over the clients, finish their calls, flush and close. Safe to call twice."""

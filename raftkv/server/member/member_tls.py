@@ -1,12 +1,13 @@
 """The certificates, CAs and revocations that a member has loaded. Its listeners and its dialer share them."""
 
 import asyncio
+import os
 from pathlib import Path
 
 from raftkv.protocol.tls_report import PortReport, TlsReport, describe_pem
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.tls import dial_tls, listener_tls
-from raftkv.server.config.tls_settings import PREFIXES, Port, listen_urls
+from raftkv.server.config.tls_settings import PREFIXES, Port
 from raftkv.server.datadir.data_dir import REVOKED
 from raftkv.transport.http.revocations import CHECK_SECONDS, Revocations
 from raftkv.transport.http.tls import ListenerTls
@@ -23,18 +24,17 @@ class MemberTls:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """With --fail-closed, record each revocation list until `stop`. The data directory must be locked.
+        """Record each revocation list until `stop`. The data directory must be locked.
 
         Raises:
             StartError: a list, or the record of earlier ones, cannot be read.
         """
-        if self._config.fail_closed:
-            try:
-                for port in PREFIXES:
-                    self._revocations_of(port)
-            except ValueError as error:
-                raise StartError(str(error)) from error
-            self._check()
+        try:
+            for port in PREFIXES:
+                self._revocations_of(port)
+        except ValueError as error:
+            raise StartError(str(error)) from error
+        self._check()
 
     def stop(self) -> None:
         """Record the lists a last time, and end `start`."""
@@ -64,17 +64,17 @@ class MemberTls:
 
     def dialer(self) -> Dialer:
         """Return a dialer for the other members."""
-        rules = dial_tls(self._config)
-        return Dialer(rules, self._revocations_of("peer") if rules.revoked else None)
+        return Dialer(dial_tls(self._config), self._revocations_of("peer"))
 
     def _revocations_of(self, port: Port) -> Revocations | None:
         config = self._config
         file = config.client_crl_file if port == "client" else config.peer_crl_file
-        is_used = any(listener_tls(config, one, url) for _, one, url in listen_urls(config) if one == port)
-        if file and is_used and port not in self._revocations:
-            record = Path(config.data_dir).absolute() / REVOKED / port if config.fail_closed else None
+        authority = config.trusted_ca_file if port == "client" else config.peer_trusted_ca_file
+        record = Path(config.data_dir).absolute() / REVOKED / port
+        # Older settings without the list must not undo a revocation either.
+        if port not in self._revocations and authority and (file or os.path.lexists(record)):
             # A copy brings both lists. Once one port shows its effect, a crash must not lose the other's list.
-            self._revocations[port] = Revocations(Path(file), record, self._reload)
+            self._revocations[port] = Revocations(Path(file) if file else None, record, self._reload)
         return self._revocations.get(port)
 
     def report(self, *, auth_enabled: bool | None, refused_calls: int) -> TlsReport:

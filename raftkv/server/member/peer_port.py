@@ -17,9 +17,11 @@ from raftkv.replica.members.replacement import ReplacementRefused
 from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
 from raftkv.server.assembly import known_members
+from raftkv.server.config.tls_settings import is_https
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.member.host import Listening, Network, Remember
+from raftkv.server.member.peer_certificates import NOT_A_MEMBER, CertificateCheck, PeerCertificates
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession
 from raftkv.server.monitoring.pages import peer_pages
@@ -27,9 +29,10 @@ from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.router import Router
 from raftkv.server.start.survey import Callers
 from raftkv.system.log_limit import LogLimit
-from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests, Response
+from raftkv.transport.grpc import Admission, App, Context, Method, Multiplexer, Requests, Response
 from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
+from raftkv.transport.http.exchange import Exchange
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
     REFUSAL_LOG_SECONDS,
@@ -40,7 +43,8 @@ from raftkv.transport.peer.authentication import (
     claimed_sender,
     claims_membership,
 )
-from raftkv.transport.peer.paths import DESCRIBE, INTRODUCE, MESSAGES, REJOIN, RELAY, SNAPSHOT, VOTE
+from raftkv.transport.peer.client import CallUrl
+from raftkv.transport.peer.paths import DESCRIBE, INTRODUCE, MESSAGES, REJOIN, RELAY, SNAPSHOT, VOTE, VOUCH
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -68,12 +72,19 @@ class ReplicaCalls(NamedTuple):
     """Durably adds a new member to the known peers."""
     answer_relayed: Unary
     """Passes a relayed call to the client port."""
+    caller: Callable[[], CallUrl]
+    """Returns a function that calls other members."""
 
-    async def describe(self, request: bytes, context: Context) -> bytes:
-        """Answer a survey, or a member that asks whether the majority is healthy or its history is superseded."""
+    async def describe(self, request: bytes, context: Context, *, is_trusted: bool = True) -> bytes:
+        """Answer a survey, or a member that asks whether the majority is healthy or its history is superseded.
+
+        Unless the caller `is_trusted`, its claim to lead is ignored, because that can stop a member that is alone.
+        """
         if claimed_sender(context):
-            self.network.authenticator.sender(context)
-        rejects_caller = await self.supersession.called(decode(peer_pb2.DescribeRequest, request), context.peer)
+            self.network.authenticator.identify(context)
+        asked = decode(peer_pb2.DescribeRequest, request)
+        asked.leading &= is_trusted
+        rejects_caller = await self.supersession.called(asked, context.peer)
         return peer_pb2.Description(
             identity=replace(self.identity, history=self.network.authenticator.history).message(),
             empty=self.replica.empty,
@@ -115,7 +126,8 @@ class ReplicaCalls(NamedTuple):
 
     async def vote(self, batches: Requests, context: Context) -> bytes:
         """Exchange votes with a member in repair."""
-        return await self.replica.components.votes.exchange(await self.network.admit(context), batches)
+        voter, checked = await self.network.admit(context), self.network.authenticator.checked(batches, context)
+        return await self.replica.components.votes.exchange(voter, checked)
 
     def snapshot(self, parts: Requests, context: Context) -> AsyncIterator[bytes]:
         """Receive the leader's store."""
@@ -126,7 +138,22 @@ class ReplicaCalls(NamedTuple):
 class PeerPort:
     """The peer port. Each way of serving it lasts until the next one, or until the end of the resource scope."""
 
-    def __init__(self, listeners: Listening, scope: ResourceScope, hook: PeerHook = dict) -> None:
+    def __init__(
+        self,
+        listeners: Listening,
+        scope: ResourceScope,
+        hook: PeerHook = dict,
+        certificates: PeerCertificates | None = None,
+    ) -> None:
+        """Create the port, which serves nothing yet.
+
+        Args:
+            listeners: the bound sockets of --listen-peer-urls.
+            scope: ends each way of serving.
+            hook: wraps the methods of each replica, outside their checks.
+            certificates: tells members from users; by default, the port is not open to users.
+        """
+        self._certificates = certificates or PeerCertificates()
         self._hook = hook
         self._listeners = listeners
         self._scope = scope
@@ -142,25 +169,44 @@ class PeerPort:
     async def serve(self, calls: ReplicaCalls) -> None:
         """Pass the calls of other members to a replica."""
         replica, authenticator = calls.replica, calls.network.authenticator
+        check = CertificateCheck(self._certificates, replica, authenticator, calls.caller, self.callers, self._scope)
+        messages = check.guard(Method.client_stream(calls.network.receive))
+
+        async def describe(request: bytes, context: Context) -> bytes:
+            # Nobody vouches for a member that this one does not list, but supersession depends on its calls.
+            connection = context.request.connection
+            if not replica.state.auth.has_user(connection.certificate_name):
+                return await calls.describe(request, context)
+            if not request:
+                await check.require(context)
+            return await calls.describe(request, context, is_trusted=await check.admits(connection))
 
         async def receive(batches: Requests, context: Context) -> bytes:
             # A replica refuses a stream that is meant for its successor, but needs the caller's URLs to find out that
             # it has been replaced.
             if authenticator.is_own(claimed_cluster(context), claimed_history(context)):
                 self._note_urls(context)
-            return await calls.network.receive(batches, context)
+            response: bytes = await messages.handler(batches, context)
+            return response
 
-        methods = {
-            DESCRIBE: Method.unary(calls.describe),
+        for_members = {
             INTRODUCE: Method.unary(calls.introduce),
             REJOIN: Method.unary(calls.rejoin),
             RELAY: Method.unary(calls.relay),
-            MESSAGES: Method.client_stream(receive, PEER_MESSAGE_BYTES, limited=False),
             VOTE: Method.client_stream(calls.vote, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.bidi(calls.snapshot, limited=False),
             **peer_methods(authenticator, replica),
         }
-        await self._serve(self._hook(methods), calls.identity.cluster_id, lambda: replica.state.membership.members)
+        methods = {
+            DESCRIBE: Method.unary(describe),
+            VOUCH: Method.unary(check.answer),
+            MESSAGES: Method.client_stream(receive, PEER_MESSAGE_BYTES, limited=False),
+            **{path: check.guard(method) for path, method in for_members.items()},
+        }
+        membership = replica.state.membership
+        await self._serve(self._hook(methods), calls.identity.cluster_id, lambda: membership.members, check)
+        # Closed first: the server waits for the calls that wait for the check.
+        self._scope.closing.callback(check.close)
 
     async def serve_without_replica(
         self, describe: Callable[[], peer_pb2.Description], methods: Mapping[str, Method] | None = None
@@ -176,21 +222,40 @@ class PeerPort:
                 check_cluster_version(context, self._refusals)
             raise StatusError(Code.UNAVAILABLE, "raftkv: the member is starting, or has no usable data")
 
-        own = {DESCRIBE: Method.unary(answer), MESSAGES: Method.client_stream(refuse, limited=False)}
+        own = {
+            DESCRIBE: Method.unary(answer),
+            VOUCH: Method.unary(self._certificates.answer),
+            MESSAGES: Method.client_stream(refuse, limited=False),
+        }
         await self._serve({**absent_methods(), **own, **(methods or {})}, describe().identity.cluster_id, tuple)
 
     async def _serve(
-        self, methods: Mapping[str, Method], cluster_id: int, members: Callable[[], Sequence[rpc_pb2.Member]]
+        self,
+        methods: Mapping[str, Method],
+        cluster_id: int,
+        members: Callable[[], Sequence[rpc_pb2.Member]],
+        check: CertificateCheck | None = None,
     ) -> None:
         # Calls are limited by the budget of their connection's account, not by this one. No metric reports refusals.
         load = ServerLoad(unlimited_budget(), Scheduler(), Trust.MEMBER, partial(claims_membership, cluster_id))
-        pages = Router(peer_pages(cluster_id, members))
+        routes = peer_pages(cluster_id, members)
+        serving, refusing = Router(routes), Router(routes, page_refusal=lambda _: NOT_A_MEMBER)
+
+        async def pages(exchange: Exchange, admission: Admission) -> None:
+            is_admitted = check is None or await check.admits(exchange.request.connection)
+            await (serving if is_admitted else refusing)(exchange, admission)
+
         await self._listeners.stop()
         self._scope.closing.push_async_callback(self._listeners.stop)
         await self._listeners.serve(Multiplexer(App(methods, load, urgent=methods), pages), load)
 
     def _note_urls(self, context: Context) -> None:
-        caller = claimed_sender(context), announcement(context)
+        announced = announcement(context)
+        secure = tuple(filter(is_https, announced.urls))
+        # The caller may be a user. A repair gives entries to whatever answers at its URL.
+        if secure != announced.urls and context.request.connection.certificate_hash and self._certificates.is_shared():
+            announced = announced._replace(urls=secure)
+        caller = claimed_sender(context), announced
         self._announcements.pop(caller, None)
         self._announcements[caller] = asyncio.get_running_loop().time()
         if len(self._announcements) > MAX_ANNOUNCEMENTS:

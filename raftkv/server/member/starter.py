@@ -45,6 +45,7 @@ from raftkv.transport.peer.histories import FOUNDED, history_id
 
 if TYPE_CHECKING:
     from raftkv.server.restore.restorer import Restorer
+    from raftkv.server.start.archive_check import ArchiveCheck
 
 logger = logging.getLogger(__name__)
 
@@ -54,6 +55,7 @@ QUIET_SECONDS = 3.0
 """Time for which a starting member waits without saying why, because its peers are usually starting too."""
 MARKER_RETRY_SECONDS = 1.0
 """Pause between attempts to write a marker file."""
+_GOALS = {Case.ARCHIVED: "for an operator", Case.ARCHIVE_NOT_LISTED: "for the archive"}
 
 
 class Refused(StartError):
@@ -150,23 +152,26 @@ class Starter:
                 self._current.enter(State.RESTORING)
         peers = PeerClient(host.caller())
         surveyor = Surveyor(self._config, directory, peers, self._peer_port.callers, host.look_up)
-        describe = partial(self._describe, directory, restorer)
+        archive = self._check_archive(directory)
+        describe = partial(self._describe, directory, restorer, archive)
 
         async def ask() -> Survey:
-            return replace(await surveyor.ask(), own=describe())
+            return replace(await surveyor.ask(), own=describe(), timelines=archive.timelines if archive else ())
 
         async def ask_for_offers() -> Offers:
             return offers_in(self._config, await ask())
 
-        survey, backoff = None, Backoff(*PAUSE_SECONDS)
+        survey, backoff, decision = None, Backoff(*PAUSE_SECONDS), Decision(Case.NOT_ASKED)
         while True:
-            decision = decide(self._config, directory, survey)
+            previous, decision = decision, decide(self._config, directory, survey)
             await self._note(decision, directory)
             match decision.case.action:
                 case Action.OPEN:
                     return await host.blocking(partial(self._open, files, force=decision.case is Case.FORCED))
                 case Action.FOUND | Action.JOIN:
                     assert decision.identity is not None
+                    if archive and decision.case is Case.NEW_CLUSTER:
+                        archive.warn_if_not_listed()
                     await self._create(directory, files, decision.identity, decision.known)
                     return None
                 case Action.REPLACE:
@@ -182,8 +187,8 @@ class Starter:
                         return None
                     directory.offer = restorer.offer
                 case Action.WAIT:
-                    if survey and (survey.seconds >= QUIET_SECONDS or self._current.state is not State.STARTING):
-                        self._current.wait_for(decision.reason)
+                    if survey and self._shows_reason(decision.case, previous.case, survey):
+                        self._current.wait_for(decision.reason, _GOALS.get(decision.case, ""))
                 case Action.REFUSE:
                     raise Refused(decision)
             if survey is None:
@@ -192,13 +197,36 @@ class Starter:
                 await asyncio.sleep(backoff.next_delay())
             survey = await ask()
 
-    def _describe(self, directory: Directory, restorer: "Restorer | None") -> Description:
+    def _check_archive(self, directory: Directory) -> "ArchiveCheck | None":
+        """Begin to list --backup-url, if this member has one and may found a cluster."""
+        config = self._config
+        may_found = directory.empty and not directory.took_part and config.initial_cluster_state == "new"
+        if not may_found or config.restore_from or config.backup_url in ("", "none"):
+            return None
+        # Other members start faster without the modules of the archive.
+        from raftkv.server.start.archive_check import ArchiveCheck
+
+        archive = ArchiveCheck(self._host.open_bucket(config.backup_url), self._host.repair_thread())
+        self._scope.task(archive.run())
+        return archive
+
+    def _shows_reason(self, case: Case, previous: Case, survey: Survey) -> bool:
+        """Return whether the operator should learn why this member waits."""
+        if case is Case.ARCHIVED:
+            # Faster founders may have begun the timeline after they had answered. A survey that began later shows that.
+            return previous is Case.ARCHIVED
+        return survey.seconds >= QUIET_SECONDS or self._current.state is not State.STARTING
+
+    def _describe(
+        self, directory: Directory, restorer: "Restorer | None", archive: "ArchiveCheck | None"
+    ) -> Description:
         """Return what this member answers to the surveys of others while it decides."""
         if restorer is not None:
             return Description(restore=restorer.shown, unsure=True)
         if directory.empty and not directory.took_part:
             founds = self._config.initial_cluster_state == "new"
-            return Description(identity=derived_identity(self._config).message() if founds else None, empty=True)
+            identity = derived_identity(self._config).message() if founds else None
+            return Description(identity=identity, empty=True, archive=archive.state if archive else None)
         return Description(identity=directory.identity.message() if directory.identity else None, unsure=True)
 
     async def _note(self, decision: Decision, directory: Directory) -> None:
@@ -281,6 +309,8 @@ class Starter:
 
         def create() -> None:
             files.close()
+            if directory.empty and data_dir.has_log(disk):
+                raise StartError(f"data has appeared in {config.data_dir} while this member waited: start it again")
             PreparedRestore(disk, data_dir).discard()
             if not directory.empty:
                 rejoin.quarantine_old_files(disk, data_dir, describe_loss(config, directory), known, segment_bytes)

@@ -157,9 +157,9 @@ class CurrentState:
         self.audit_log_blocked = blocked
         self._notify()
 
-    def wait_for(self, reason: str) -> None:
-        """Record why a member without a replica waits, and log that occasionally."""
-        self.waiting = f"waiting {_GOALS.get(self.state, 'for other members')}: {reason}"
+    def wait_for(self, reason: str, goal: str = "") -> None:
+        """Record why a member without a replica waits, and log that occasionally. `goal` replaces that of the state."""
+        self.waiting = f"waiting {goal or _GOALS.get(self.state, 'for other members')}: {reason}"
         self.changed.set()
         self._log_limit.log(logger, "%s", self.waiting)
 

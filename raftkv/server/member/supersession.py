@@ -3,6 +3,9 @@
 The member asks the URLs in its member list at its start, and again while it meets strangers or is superseded. A call
 from another member merely makes it ask, so a copy elsewhere cannot stop it. The one exception is a voter that has never
 had another member, and so has nobody to ask.
+
+A member that is alone accepts no Raft message, so Raft cannot tell it that its data is from before others were added.
+It learns that from the call of their leader.
 """
 
 import asyncio
@@ -13,7 +16,7 @@ from functools import partial
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.raft import EntryKind, NodeId, Role
+from raftkv.raft import ConflictingHistories, NodeId, Role
 from raftkv.replica.members.standing import Successor, decode_successor, url_hash
 from raftkv.replica.replica import Replica
 from raftkv.server.datadir import markers
@@ -79,6 +82,7 @@ class Supersession:
             standing.note_answer(caller.member_id, is_stranger=False)
             if request.superseded and not standing.successor:
                 self._ask_now.set()
+            self._stop_if_outgrown(request, address)
             return False
         # This raises the alert. The stranger still gets its answer, from which it may learn that it is superseded.
         with contextlib.suppress(StatusError):
@@ -89,6 +93,15 @@ class Supersession:
             standing.update(Successor(caller.history))
         return self._replica.state.membership.is_removed(caller.member_id) and await self._has_leader()
 
+    def _stop_if_outgrown(self, request: peer_pb2.DescribeRequest, address: str) -> None:
+        """Stop if this member leads alone, but an unknown leader of the same history lists it."""
+        node, caller = self._replica.node, request.caller.member_id
+        is_unknown = caller != node.id and not self._replica.state.membership.is_removed(caller)
+        both_lead = request.leading and node.role is Role.LEADER
+        if is_unknown and both_lead and node.id == request.listed.ID and self._authenticator.is_alone():
+            evidence = f"this member has no other member, but member {caller:x}, at {address}, says that it leads it"
+            self._replica.fail_stop.fail(ConflictingHistories(evidence))
+
     def _yields_to_leader(self, request: peer_pb2.DescribeRequest) -> bool:
         """Apply rule 3 to the call of a stranger."""
         own, listed = self._authenticator.member_id, request.listed
@@ -98,12 +111,7 @@ class Supersession:
 
     def _was_alone(self) -> bool:
         """Return whether this voter has never had another member. Strangers may call before its log is replayed."""
-        log, state, own = self._replica.node.log, self._replica.state, self._authenticator.member_id
-        if state.index < log.snapshot_index or state.membership.removed or state.membership.peers.keys() != {own}:
-            return False
-        entries = log.slice(state.index + 1, log.last_index + 1)
-        changes = [log_pb2.ConfChange.FromString(one.data) for one in entries if one.kind is EntryKind.CONF_CHANGE]
-        return not any(change.HasField("add") for change in changes)
+        return not self._replica.state.membership.removed and self._authenticator.is_alone()
 
     async def _has_leader(self) -> bool:
         """Return whether a quorum confirms a leader. After a pause, a member may remember one that is long gone."""

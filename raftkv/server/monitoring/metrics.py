@@ -28,6 +28,7 @@ from raftkv.replica.wiring import Components
 from raftkv.server.config import Config
 from raftkv.server.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
 from raftkv.server.monitoring.health import HealthChecks
+from raftkv.store.mvcc.gaps import count_writes
 from raftkv.system import fallbacks, resources
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
@@ -214,6 +215,8 @@ class Metrics:
         yield gauge("etcd_debugging_mvcc_current_revision", "Current revision.", store.revision)
         compacted = max(store.compacted_revision, 0)
         yield gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", compacted)
+        retained = count_writes(store.gaps, compacted, store.revision)
+        yield gauge("raftkv_retained_revisions", "Revisions since the last compaction, without skipped ones.", retained)
         ranges = (({"success": str(ok).lower()}, seconds) for ok, seconds in self._components.timings.ranges.items())
         yield histogram("etcd_server_range_duration_seconds", "Time to read a range.", ranges)
 

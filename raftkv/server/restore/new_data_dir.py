@@ -1,4 +1,4 @@
-"""A data directory for a member of a new cluster, made from a snapshot or from the store of a stopped member.
+"""A data directory for a member of a new cluster, made from a snapshot.
 
 The store is the snapshot's, with the members of the new cluster and without alarms. The log is new and begins after
 entry 1 of term 1, which stands for the store: a member without data, or one that joins later, is sent the store instead
@@ -12,6 +12,7 @@ log there is no member, and a start is refused.
 import asyncio
 import contextlib
 import os
+import shlex
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -19,8 +20,9 @@ from typing import NamedTuple
 
 from raftkv.backup.snapshot.conversion import ALL_KEYS, convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
-from raftkv.backup.snapshot.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress
+from raftkv.backup.snapshot.snapshot_file import OfflineError, Progress, no_progress, unreadable
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.cluster_version import GAPS_VERSION
 from raftkv.raft import ConfState
 from raftkv.replica.state.alarms import Alarms
 from raftkv.replica.state.changes import hash_state
@@ -34,9 +36,10 @@ from raftkv.server.datadir.host_names import with_listed_urls
 from raftkv.server.datadir.identity import Identity, first_members
 from raftkv.server.datadir.known_peers import FILE as KNOWN_PEERS
 from raftkv.server.datadir.known_peers import write_known_peers
-from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
+from raftkv.store.engine import MANIFEST, Backend, StoreDamaged
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, write_bump
+from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.store.wal import Wal, WalError
 from raftkv.store.wal.log import SEGMENT_BYTES
@@ -51,14 +54,22 @@ INDEX, TERM = 1, 1
 REVISION_MAX = (1 << 63) - 1
 
 
+class Skip(NamedTuple):
+    """How a restore keeps clear of the revisions that the old cluster has used since the snapshot."""
+
+    revisions: int = SKIPPED_REVISIONS
+    """Amount by which the revision is increased."""
+    compact: bool = False
+    """Whether all history is compacted, as etcd does it. Otherwise the skipped revisions become a gap."""
+
+
 class Plan(NamedTuple):
     """The source and the options of a restore. `flags` are the `raftkv` flags of the new member's first start."""
 
     path: str
     flags: Sequence[str] = ()
     skip_hash_check: bool = False
-    bump_revision: int = 0
-    """Amount by which the revision is increased, which also compacts all history."""
+    skip: Skip = Skip()
     segment_bytes: int = SEGMENT_BYTES
 
 
@@ -85,11 +96,10 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
         try:
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
             check_first_start(config)
-            source = None
-            if not _is_store(plan.path):
-                _check_is_snapshot(plan.path)
-                source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
-                stack.callback(source.close)
+            if os.path.isdir(plan.path):
+                raise OfflineError(directory_refusal(plan.path))
+            source = stack.enter_context(EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking))
+            _check_etcd_log(source)
             data_dir = DataDir(config.data_dir)
             data_dir.lock()
         except StartError as error:
@@ -108,50 +118,73 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
         except OSError as error:
             raise OfflineError(f"cannot write {data_dir.path}: {(error.strerror or str(error)).lower()}") from error
         except StoreDamaged as error:
-            raise OfflineError(
-                f"{error.detail}: use the store of another member or a backup, or save what is intact with "
-                "`raftctl snapshot salvage`"
-            ) from error
-        except (WalError, UnsupportedFormat) as error:
+            raise OfflineError(f"cannot write {data_dir.path}: {error.problem}") from error
+        except WalError as error:
             raise OfflineError(str(error)) from error
 
 
-def _is_store(path: str) -> bool:
-    """Return whether a path is the store of a member, our counterpart of etcd's `member/snap/db`."""
-    return os.path.isfile(os.path.join(path, MANIFEST))
+def _check_etcd_log(source: EtcdFile) -> None:
+    """Raise OfflineError if the file is the database of an etcd that has crashed, and lacks writes of its log."""
+    # Every member imports this module at its start, but only raftctl reads etcd's log.
+    from raftkv.backup.snapshot.etcd_log import has_later_writes
 
-
-def _check_is_snapshot(path: str) -> None:
-    """Raise OfflineError for a directory, which is easily mistaken for a snapshot or a store."""
-    if os.path.isdir(path):
+    try:
+        lacks_writes = has_later_writes(source.path, source.applied_index)
+    except OSError as error:
+        raise unreadable(error.filename, error) from error
+    if lacks_writes:
         raise OfflineError(
-            f"{path} is a directory without a {MANIFEST}: give a snapshot file, or the directory member/store of a "
-            "stopped member"
+            f"{source.path} lacks writes that only etcd's log has: start etcd, and stop it with SIGTERM once it serves."
+            " To restore without those writes, give a copy of the file in another directory"
         )
 
 
-def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile | None, writing: Progress) -> Restored:
+def data_dir_of(path: str) -> str:
+    """Return the data directory that `path` names, or whose `member` or `member/store` it names; otherwise ""."""
+    data_dir = os.path.abspath(path)
+    for inner in ("store", "member"):
+        if os.path.basename(data_dir) == inner:
+            data_dir = os.path.dirname(data_dir)
+    return data_dir if os.path.isdir(os.path.join(data_dir, "member")) else ""
+
+
+def directory_refusal(path: str) -> str:
+    """Return the error for a directory. A member's store lacks the acknowledged writes that only its log has."""
+    data_dir = data_dir_of(path)
+    if data_dir and os.path.isdir(os.path.join(data_dir, "member", "snap")):
+        return f"{path} holds etcd's data: start etcd, and give a file of `etcdctl snapshot save`"
+    source = data_dir or (path if os.path.isfile(os.path.join(path, MANIFEST)) else "DATA_DIR")
+    return (
+        f"{path} is a directory, but only a snapshot file can be restored. To make one with all writes of a stopped "
+        f"member, run `raftctl snapshot salvage {shlex.quote(source)} salvaged.db`"
+    )
+
+
+def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile, writing: Progress) -> Restored:
     """Fill an empty data directory.
 
     Args:
         disk: holds the directory.
         plan: the source and the options.
         config: the settings of the member's first start.
-        source: the open snapshot file; None if `plan.path` is a store.
+        source: the open snapshot file.
         writing: receives the progress.
 
     Raises:
-        OfflineError, OSError, StoreDamaged, UnsupportedFormat, WalError: the source is unusable, or the disk fails.
+        OfflineError, OSError, StoreDamaged, WalError: the source is unusable, or the disk fails.
     """
     identity, members = first_members(config)
     restored = Restored(config.data_dir, identity.cluster_id, identity.member_id)
     scratch = os.path.join(DataDir(config.data_dir).path, RESTORING)
     directory = os.path.join(scratch, "store")
     disk.make_directory(directory)
-    backend = _copy(disk, plan.path, directory, writing) if source is None else Backend(directory, disk)
-    with contextlib.closing(backend):
-        store = Store(backend) if source is None else convert(source, backend, progress=writing)
-        identity = take_over(store, identity, members, plan.bump_revision, restored)
+    with contextlib.closing(Backend(directory, disk)) as backend:
+        identity = take_over(convert(source, backend, progress=writing), identity, members, plan.skip, restored)
+    restored.notes.append(
+        "another restore of this cluster needs a larger bump, unless its snapshot is saved after this restore: use "
+        f"--bump-revision {plan.skip.revisions + SKIPPED_REVISIONS}. If these members may return, also use another "
+        "--initial-cluster-token"
+    )
     if len(members) > 1:
         # A forgotten --force-new-cluster would split the restored cluster.
         disk.create(os.path.join(os.path.dirname(scratch), FORCE_USED), 0).close()
@@ -191,24 +224,8 @@ def install(
     disk.sync_directory(os.path.dirname(data_dir))
 
 
-def _copy(disk: Disk, path: str, directory: str, writing: Progress) -> Backend:
-    """Copy the store in `path`, verifying every value, and return the open copy."""
-    unpacker = Unpacker(disk, directory, 1)
-    with contextlib.closing(Backend(path, disk)) as original, contextlib.ExitStack() as failing:
-        failing.callback(unpacker.discard)
-        packer, done = Packer(original), 0
-        while data := packer.read(READ_BYTES):
-            unpacker.write(data)
-            done += len(data)
-            writing(done, packer.size_bytes)
-        copy = unpacker.finish()
-        failing.pop_all()
-    copy.install()
-    return copy
-
-
 def take_over(
-    store: Store, identity: Identity, members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
+    store: Store, identity: Identity, members: Sequence[rpc_pb2.Member], skip: Skip, restored: Restored
 ) -> Identity:
     """Make a store that of a new cluster, durably. Return the member's identity with the hash of its history.
 
@@ -216,37 +233,48 @@ def take_over(
         store: the restored store.
         identity: the new IDs. A missing history ID is derived from the token, the content and the members.
         members: the initial members of the new cluster.
-        bump_revision: the amount by which the revision is increased. Unless it is 0, all history is compacted.
+        skip: the revisions to skip.
         restored: receives the revision, the number of keys and notes.
 
     Raises:
         OfflineError: the revision would overflow.
     """
-    leases = LeaseStore(store)
-    Membership(store).bootstrap(members)
+    leases, membership = LeaseStore(store), Membership(store)
+    membership.bootstrap(members)
     Alarms(store).forget()
     end_timeline(store)
     set_applied_position(store, INDEX, TERM)
-    if bump_revision:
-        store.skip_revisions(bump_revision)
-        if store.revision > REVISION_MAX:
-            raise OfflineError(f"--bump-revision {bump_revision} is too large")
-        store.compact(store.revision)
-        write_bump(store.backend, store.revision)
-        if store.revision >= REVISION_LIMIT:
-            restored.notes.append(
-                f"Lua clients round revision {store.revision}, and their watches then miss changes: choose a "
-                "--bump-revision that stays below 10^14"
-            )
+    _skip_revisions(store, skip, restored)
+    if store.gaps:
+        membership.versions.raise_to(GAPS_VERSION)
     if lost := sum(map(len, leases.orphans.values())):
         restored.notes.append(f"keys that will not expire, because their leases are not in the snapshot: {lost}")
     restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)
     if not identity.history:
-        # The hash includes compacted records until they are removed, and a copied store may be halfway through that.
+        # The hash includes compacted records until they are removed, and a compaction may have just begun.
         while store.compacting:
             store.compaction_step()
         seed = hash_state(store.view(), INDEX).digest + identity.cluster_token.encode()
         identity = replace(identity, history=history_id(RESTORED, seed))
-    Membership(store).begin_history(identity.history)
+    membership.begin_history(identity.history)
     store.flush()
     return identity
+
+
+def _skip_revisions(store: Store, skip: Skip, restored: Restored) -> None:
+    if not skip.revisions:
+        return
+    revision = store.revision + skip.revisions
+    if revision > REVISION_MAX:
+        raise OfflineError(f"--bump-revision {skip.revisions} is too large")
+    if store.revision < REVISION_LIMIT <= revision:
+        restored.notes.append(
+            f"Lua clients round revision {revision}, and their watches then miss changes: choose a --bump-revision "
+            "that stays below 10^14"
+        )
+    if skip.compact:
+        store.skip_revisions(skip.revisions)
+        store.compact(revision)
+        write_bump(store.backend, revision)
+    else:
+        store.leave_gap(skip.revisions)

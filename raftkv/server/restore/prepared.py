@@ -17,7 +17,7 @@ from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.server.datadir.data_dir import PREPARED, DataDir
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.restore.new_data_dir import Restored, install, take_over
+from raftkv.server.restore.new_data_dir import Restored, Skip, install, take_over
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.index import KeyIndex
@@ -80,7 +80,7 @@ class PreparedRestore:
         with contextlib.closing(Backend(self.store, self._disk)) as backend:
             backend.tidy()
             store = Store(backend, self.index)
-            take_over(store, identity, members, start_revision - store.revision, restored)
+            take_over(store, identity, members, Skip(start_revision - store.revision, compact=True), restored)
         install(self._disk, self.path, identity, members, self._segment_bytes)
         failpoint("restore-installed")
         self.discard()

@@ -8,9 +8,8 @@ import os
 from collections.abc import Callable
 from functools import partial
 
-from raftkv.backup.archive import BlockDecoder, Bucket, Target, format_time, read_identities, replay
-from raftkv.backup.archive.exporting import decoding_metadata
-from raftkv.backup.archive.revisions import REVISION_MARGIN
+from raftkv.backup.archive import ArchiveError, BlockDecoder, Bucket, Target, format_time, read_identities, replay
+from raftkv.backup.archive.exporting import USE_ANYWAY, decoding_metadata
 from raftkv.backup.snapshot.conversion import convert
 from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.pb.peer_pb2 import RestoredState
@@ -18,10 +17,12 @@ from raftkv.protocol.times import parse_time
 from raftkv.replica.state.changes import hash_state
 from raftkv.replica.state.membership import Membership
 from raftkv.server.config import Config, StartError
+from raftkv.server.restore.new_data_dir import data_dir_of, directory_refusal
 from raftkv.store.auth import AuthStore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.system import files
@@ -70,6 +71,8 @@ class RestoreSource:
 
     def _check_file_flags(self, config: Config) -> None:
         if os.path.isdir(self.location):
+            if data_dir_of(self.location):
+                raise StartError(directory_refusal(self.location))
             url = files.url_of_path(os.path.abspath(self.location))
             raise StartError(f"{self.location} is a directory: if it is an archive, use --restore-from {url}")
         if self.target != Target():
@@ -80,7 +83,8 @@ class RestoreSource:
         if not config.restore_start_revision:
             raise StartError(
                 f"the file {self.location} cannot tell which revisions clients have seen since it was saved: set "
-                f"--restore-start-revision above all of them, such as the last one that you know plus {REVISION_MARGIN}"
+                f"--restore-start-revision above all of them, such as the last one that you know plus "
+                f"{SKIPPED_REVISIONS}"
             )
 
     @property
@@ -110,6 +114,8 @@ class RestoreSource:
             decoding_metadata(),
             contextlib.closing(replay.restore(self.archive, decoder, target, disk, directory, progress)) as done,
         ):
+            if done.mismatch:
+                raise ArchiveError(f"{done.mismatch}. {USE_ANYWAY}")
             for note in done.notes:
                 logger.warning("%s", note)
             _decode_metadata(done.store)

@@ -36,6 +36,7 @@ class Case(Enum):
     REMOVED = Action.REFUSE, "The member was removed or replaced, and --auto-rejoin is not set."
     DAMAGED_ALONE = Action.REFUSE, "Only the store is damaged, but there is no other member."
     DAMAGED = Action.REPAIR, "Only the store is damaged, or it differs from that of a majority."
+    LOST_WRITES = Action.REFUSE, "The log lacks records that were synced, and there is no other voter."
     WRONG_DIRECTORY = Action.REFUSE, "The data is intact, but the flags have the name and URL of another member."
     INTACT = Action.OPEN, "The data is intact. The --initial-… and --restore-… flags are ignored."
     UNFINISHED_RESTORE = Action.REFUSE, "A restore was interrupted, and --restore-from is no longer set."
@@ -50,8 +51,10 @@ class Case(Enum):
 
     # No peer answers for a cluster that the data or the settings point to
     RAN_BEFORE = Action.REFUSE, "Its state is `new`, but it has run before, and --auto-rejoin is not set."
-    NEW_CLUSTER = Action.FOUND, "It shows no earlier run, its state is `new`, and enough founders are empty."
-    TOO_FEW_FOUNDERS = Action.WAIT, "It could found a cluster, but too few are empty, or one has --restore-from."
+    TOO_FEW_FOUNDERS = Action.WAIT, "Its state is `new`, but an initial member is missing, or has --restore-from."
+    ARCHIVED = Action.WAIT, "All initial members are empty, but the --backup-url of one holds a timeline."
+    ARCHIVE_NOT_LISTED = Action.WAIT, "All are empty, but one still tries to list its --backup-url, for up to 30 s."
+    NEW_CLUSTER = Action.FOUND, "It shows no earlier run, its state is `new`, and all initial members are empty."
     NO_PEERS = Action.REFUSE, "It knows of no peer."
     UNREACHABLE = Action.REFUSE, "No cluster has answered during a limited wait, and --auto-rejoin is not set."
     NO_ANSWER = Action.WAIT, "Otherwise, or if no answer has a member list."

@@ -4,10 +4,11 @@
 a member that has lost its data has forgotten its votes, so it must never take part under its old ID again.
 """
 
+import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from raftkv.pb.peer_pb2 import KnownMembers, RestoreOffer
+from raftkv.pb.peer_pb2 import Description, KnownMembers, RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.protocol import cluster_version
 from raftkv.replica.members.replacement import listed_at
@@ -29,6 +30,10 @@ CALLERS_SECONDS = 2.0
 """Time within which running members try again to open their streams to this one."""
 PATIENCE_SECONDS = 10.0
 """Time for which a limited wait lasts, in addition to two election timeouts."""
+MAX_NAMED_TIMELINES = 5
+"""Most timelines in one suggested command, because the log and systemd cut long messages."""
+_ARCHIVED = "no cluster is founded, because the --backup-url"
+"""The supervisor of an embedded member looks for this phrase in the log."""
 _ADD_FIRST = "run `raftctl member add` first, and use the --initial-cluster it prints"
 _CLUSTER_EXISTS = (
     "To restore, stop all members and move `member` out of each data directory. To return to that cluster, "
@@ -151,6 +156,13 @@ def _by_directory(config: Config, directory: Directory) -> Decision | None:
             return None if config.auto_rejoin else Decision(Case.REMOVED, reason)
         if directory.damage:
             return Decision(Case.DAMAGED_ALONE if directory.alone else Case.DAMAGED, _described(directory.damage))
+        if directory.lost_writes:
+            return Decision(
+                Case.LOST_WRITES,
+                f"the log in {path} has lost records that were synced, and it lists no other voter, so acknowledged "
+                "writes may be missing. Check the disk, and restore a backup. To continue with the remaining data "
+                "instead, start once with --force-new-cluster",
+            )
         if other := mistaken_for(config, identity, directory.members):
             return Decision(
                 Case.WRONG_DIRECTORY,
@@ -212,24 +224,32 @@ def _without_cluster(config: Config, directory: Directory, survey: Survey) -> De
 
 
 def _found(config: Config, survey: Survey) -> Decision:
-    """Found a cluster if a majority is empty, because then nothing has ever been committed.
+    """Found a cluster if all initial members are empty, and none has an archive with a timeline.
 
-    Empty members may all have lost their data, however. So all must be empty if a cluster has answered earlier, if a
-    peer knows of its own loss, and with --auto-rejoin, where no operator looks at an empty directory before the start.
+    An empty majority proves nothing, because it may have lost its data while the rest is down.
     """
     identity, members = first_members(config)
-    others = [one for one in members if identity.member_id != one.ID]
-    empty = 1 + len(survey.answers_of(others, identity, may_have_moved=False))
-    answers = [survey.answers[url] for one in others for url in one.peerURLs if url in survey.answers]
-    existed = survey.saw_cluster or not all(one.empty for one in answers)
-    needed = len(members) if config.auto_rejoin or existed else len(members) // 2 + 1
+    names = {url: name for name, urls in config.initial_cluster for url in urls}
+    others = {one.ID: names[one.peerURLs[0]] for one in members if identity.member_id != one.ID}
+    answers = [survey.answers[url] for url, name in names.items() if name != config.name and url in survey.answers]
     if restoring := [one.restore.name for one in answers if one.HasField("restore")]:
         return Decision(Case.TOO_FEW_FOUNDERS, f"member {restoring[0]} has --restore-from: give it to all members")
-    if empty >= needed:
-        return Decision(Case.NEW_CLUSTER, identity=identity, known=KnownMembers(initial_members=members))
-    count = "all" if needed == len(members) else needed
-    reason = f"a new cluster needs {count} initial members: {_missing(survey, identity)}"
-    return Decision(Case.TOO_FEW_FOUNDERS, reason)
+    founders = survey.answers_of([one for one in members if one.ID in others], identity, may_have_moved=False)
+    archives = {others[one.identity.member_id]: one.archive for one in founders}
+    if missing := sorted({*others.values()} - archives.keys()):
+        absent = f"{', '.join(missing)} {'is' if len(missing) == 1 else 'are'} missing"
+        reason = f"{absent}, and a new cluster needs all initial members: {_missing(survey, identity)}"
+        return Decision(Case.TOO_FEW_FOUNDERS, reason)
+    if survey.timelines:
+        return Decision(Case.ARCHIVED, _ways_on(config, survey.timelines))
+    # Members without the flag wait too, or a majority of them would found the cluster, and the others would join it.
+    archives[config.name] = survey.own.archive
+    if holders := [name for name, state in archives.items() if state == Description.HAS_TIMELINE]:
+        reason = f"{_ARCHIVED} of member {holders[0]} holds a timeline: that member's log says what to do"
+        return Decision(Case.ARCHIVED, reason)
+    if listing := [name for name, state in archives.items() if state == Description.NOT_LISTED]:
+        return Decision(Case.ARCHIVE_NOT_LISTED, f"member {listing[0]} cannot list its --backup-url yet")
+    return Decision(Case.NEW_CLUSTER, identity=identity, known=KnownMembers(initial_members=members))
 
 
 def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster: Cluster) -> Decision:
@@ -358,6 +378,18 @@ def describe_loss(config: Config, directory: Directory) -> str:
     if directory.identity:
         return f"{config.data_dir} belongs to member {directory.identity.member_id:x}, which was removed or replaced"
     return f"there is no data in {config.data_dir}"
+
+
+def _ways_on(config: Config, timelines: Sequence[str]) -> str:
+    """Return why no cluster is founded beside this member's archive, and what the operator can do."""
+    url = shlex.quote(config.backup_url)
+    named = " ".join(f"--timeline {one}" for one in timelines[:MAX_NAMED_TIMELINES])
+    return (
+        f"{_ARCHIVED} holds a timeline. If the data of {config.data_dir} was only moved or not mounted, stop this "
+        "member, and put the data back. If it is lost, restore it: give all members "
+        f"--restore-from {url}. For a new cluster, use another --backup-url, or delete the backup for good with "
+        f"`raftctl backup prune {url} {named} --force`"
+    )
 
 
 def _advised(config: Config, survey: Survey, reason: str) -> str:

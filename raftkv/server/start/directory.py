@@ -3,16 +3,16 @@
 import contextlib
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
 from raftkv.pb.log_pb2 import ConfChange
 from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.pb.rpc_pb2 import Member
-from raftkv.raft import EntryKind
+from raftkv.raft import EntryKind, NodeId
 from raftkv.replica.runtime.failures import Removed, StateDiffers
-from raftkv.replica.state.membership import decode_conf_state, stored_history, stored_members
+from raftkv.replica.state.membership import decode_conf_state, forced_member, stored_history, stored_members
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.config import Config
 from raftkv.server.datadir import markers
@@ -60,6 +60,8 @@ class Directory:
     """The members that the log adds or moves. The store may not have them yet."""
     alone: bool = False
     """Whether nothing suggests that the cluster has another member."""
+    lost_writes: bool = False
+    """Whether the log lacks records that were synced, and no other voter can send them again."""
     opens: bool = False
     """Whether log and store are readable and belong together, even if a marker file condemns them."""
     lost: DataLost | None = None
@@ -180,11 +182,24 @@ def _read_members(found: Directory, config: Config, files: Files, tables: Tables
     }
     changed_at, applied = max(changes, default=0), 0 if tables is None else applied_position(tables).index
     found.logged = [one for at, change in changes.items() if at > applied for one in (change.add, change.update)]
-    if changes and own == changes[changed_at].sole.ID:
+    if changes and own == forced_member(changes[changed_at]).ID:
         # The store may not have applied this forced start yet.
         found.alone, found.removed = True, False
     elif tables is None:
-        logged = {*decode_conf_state(contents.snapshot.conf_state).members()} - {own}
-        found.alone = not (changed_at or logged or dict(config.initial_cluster).keys() - {config.name})
+        listed = dict(config.initial_cluster).keys() - {config.name}
+        found.alone = not (listed or _others_in_log(own, contents, changes))
     else:
         found.alone = changed_at <= applied and all(own == one.ID for one in found.members)
+    is_sole_voter = changed_at <= applied and [one.ID for one in found.members if not one.isLearner] == [own]
+    found.lost_writes = contents.lost_synced and (found.alone or is_sole_voter)
+
+
+def _others_in_log(own: NodeId, contents: WalContents, changes: Mapping[int, ConfChange]) -> bool:
+    """Return whether a log names another member that it has not removed for certain."""
+    members = {*decode_conf_state(contents.snapshot.conf_state).members()} - {own}
+    for index, change in sorted(changes.items()):
+        # A log that adds this member itself belongs to a cluster whose founders it need not name.
+        members |= {change.add.ID, change.replace.new} - {0}
+        if index <= contents.hard_state.commit:
+            members -= {change.remove, change.replace.old}
+    return bool(members)

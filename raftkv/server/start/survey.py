@@ -85,6 +85,8 @@ class Survey:
     callers: Callers = ()
     own: Description = field(default_factory=Description)
     """What this member has answered meanwhile."""
+    timelines: Sequence[str] = ()
+    """The IDs of the timelines in its --backup-url, if it may found a cluster."""
 
     def spelled(self, urls: Iterable[str]) -> list[str]:
         """Return URLs from the settings as the member lists have them, sorted."""

@@ -4,17 +4,25 @@ import fnmatch
 import itertools
 import logging
 import os
+import tempfile
 from collections.abc import Iterable, Sequence
+from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
+from raftkv.backup.snapshot.etcd_file import EtcdFile
+from raftkv.backup.snapshot.etcd_writer import etcd_database
+from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import rpc_pb2
 from raftkv.pb.members_pb2 import ReconcileRequest, ReconcileResponse
 from raftkv.server.config import Config
+from raftkv.server.restore.new_data_dir import Plan, write_member
 from raftkv.simulation.deployment.datacenter import Datacenter, label
 from raftkv.simulation.deployment.profiles import PROFILES
 from raftkv.simulation.deployment.service import Service, serves
 from raftkv.simulation.world.machine import Machine
+from raftkv.store.engine import Backend
 
 logger = logging.getLogger(__name__)
 
@@ -89,10 +97,13 @@ class Deployment:
     # Procedures
 
     def install(self) -> None:
-        """Found the cluster."""
+        """Found the cluster. Its archive may fail meanwhile."""
         logger.info("the operator installs %d members with the profile %s", len(self.machines), self.name)
+        if self.config.backup_url and self.rng.random() < 0.3:
+            self.datacenter.bucket.disturb(self.rng)
         self.datacenter.start(*self.machines)
         self.check()
+        self.datacenter.bucket.calm()
         if self.profile.records_founding:
             self.config = replace(self.config, initial_cluster_state="existing")
             configure(self.machines, initial_cluster_state="existing")
@@ -178,6 +189,24 @@ def return_to(datacenter: Datacenter, machines: Sequence[Machine]) -> None:
             disk.remove(os.path.join(wal, name))
         disk.sync_directory(wal)
     datacenter.start(*machines)
+
+
+def snapshot_of(machine: Machine) -> bytes:
+    """Return a snapshot of the store on a machine's disk, without its SHA-256."""
+    with closing(Backend(machine.data_dir.store, machine.disk.copy(machine.data_dir.store))) as backend:
+        _, pages = etcd_database(backend.view())
+        return b"".join(pages)
+
+
+def restore_snapshot(machine: Machine, snapshot: bytes) -> None:
+    """Run `snapshot restore` on an empty machine."""
+    # Only a real file can be read as a snapshot.
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "saved.db")
+        path.write_bytes(snapshot)
+        with EtcdFile(str(path), skip_hash_check=True) as source:
+            plan = Plan(path=str(path), segment_bytes=machine.options.segment_bytes)
+            write_member(machine.disk, plan, machine.config, source, no_progress)
 
 
 def configure(machines: Iterable[Machine], **settings: Any) -> None:

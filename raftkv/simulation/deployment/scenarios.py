@@ -6,7 +6,7 @@ A seed runs its scenarios in a random order. Forgotten flags stay in place, so l
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from copy import copy
 from dataclasses import replace
@@ -15,13 +15,19 @@ from functools import partial
 from raftkv.backup.archive import Catalog
 from raftkv.backup.archive.manifests import UNKNOWN_SILENCE_SECONDS, read_manifests
 from raftkv.backup.archiver import Problem
-from raftkv.backup.snapshot.snapshot_file import no_progress
 from raftkv.pb import rpc_pb2
 from raftkv.server.datadir import quarantine
-from raftkv.server.restore.new_data_dir import Plan, write_member
 from raftkv.simulation.deployment.datacenter import PATIENCE_SECONDS, Datacenter, label
 from raftkv.simulation.deployment.profiles import PROFILES
-from raftkv.simulation.deployment.runbooks import Deployment, configure, force, listing, return_to
+from raftkv.simulation.deployment.runbooks import (
+    Deployment,
+    configure,
+    force,
+    listing,
+    restore_snapshot,
+    return_to,
+    snapshot_of,
+)
 from raftkv.simulation.deployment.service import PUT, RANGE, Service, serves
 from raftkv.simulation.options import SCENARIO_PREFIX
 from raftkv.simulation.world.machine import Machine
@@ -49,7 +55,8 @@ def run_scenarios(datacenter: Datacenter, faults: frozenset[str]) -> None:
     """
     kinds = [kind for kind in SCENARIOS if kind in faults]
     kinds = datacenter.rng.sample(kinds, min(len(kinds), MAX_SCENARIOS))
-    deployment = Deployment(datacenter, backup=any(SCENARIOS[kind] in (restore_from, replaced_site) for kind in kinds))
+    backup = any(SCENARIOS[kind] in (restore_from, replaced_site, unmounted_site) for kind in kinds)
+    deployment = Deployment(datacenter, backup=backup)
     steps = ["install"]
     try:
         deployment.install()
@@ -245,10 +252,14 @@ def cloned_members(deployment: Deployment) -> None:
 
 @_scenario
 def forced_start(deployment: Deployment) -> None:
-    """Lose all members but one, start it with --force-new-cluster, and grow again. Sometimes an old member returns, or
-    a volume is lost afterwards. Usually the flag is forgotten, and the member restarts after missing some writes."""
+    """Lose all members but one, which may lag, start it with --force-new-cluster, and grow again. Sometimes an old
+    member returns, or a volume is lost afterwards. Usually the flag is forgotten, and the member restarts after missing
+    some writes."""
     datacenter, rng, old = deployment.datacenter, deployment.rng, deployment.service
     survivor, *lost = rng.sample(old.machines, len(old.machines))
+    if len(lost) > 1 and rng.random() < 0.5:
+        datacenter.stop(survivor)
+        old.write(rng.randint(1, 5))
     datacenter.run_for(rng.uniform(0.1, 1))
     old.close()
     service = deployment.service = Service(datacenter, [survivor], old)
@@ -329,19 +340,23 @@ def wiped_founder(deployment: Deployment) -> None:
 
 @_scenario
 def empty_majority(deployment: Deployment) -> None:
-    """Force one member of a second cluster of three. The other two lose their volumes, and found it again with their
-    first flags while the forced one is down."""
+    """Start two members of a second cluster of three without their volumes, while the third is down. Later the third is
+    forced, and all three found the cluster again on empty volumes, before its own volume returns."""
     datacenter, second = deployment.datacenter, _second_cluster(deployment, "emptied", 3)
     with closing(second.service) as old:
         second.install()
         survivor, *lost = old.machines
+        datacenter.stop(survivor)
+        _check_no_founding(datacenter, [*map(second.emptied, lost)], "an initial member is down")
+        datacenter.start(*old.machines)
+        second.check()
     with closing(Service(datacenter, [survivor], old)) as forced:
         force(datacenter, survivor)
         forced.check()
-        datacenter.stop(survivor)
-        with closing(Service(datacenter, map(second.emptied, lost))) as empty:
+        with closing(Service(datacenter, map(second.emptied, [*lost, survivor]))) as empty:
             datacenter.start(*empty.machines)
             empty.check()
+            datacenter.stop(empty.machines.pop())
             datacenter.start(survivor)
             _check_one_side_serves(datacenter, forced, empty)
 
@@ -430,7 +445,7 @@ def offline_restore(deployment: Deployment) -> None:
     data, before it is restored too or replaced. Sometimes a volume is lost afterwards."""
     source, straggler = deployment.dispensable(), deployment.dispensable()
     datacenter, rng, old = deployment.datacenter, deployment.rng, deployment.service
-    saved = _save_store(old, source)
+    saved = _save_snapshot(old, source)
     old.write(rng.randint(1, 20))
     if rng.random() < 0.3:
         deployment.config = replace(deployment.config, initial_cluster_token="restored")
@@ -451,7 +466,7 @@ def offline_restore(deployment: Deployment) -> None:
 
 @_scenario
 def repeated_restore(deployment: Deployment) -> None:
-    """Run `snapshot restore` twice with the same store and flags. A member of the first restore starts before or after
+    """Run `snapshot restore` twice with the same file and flags. A member of the first restore starts before or after
     those of the second."""
     datacenter, rng, source, origin = (
         deployment.datacenter,
@@ -459,7 +474,7 @@ def repeated_restore(deployment: Deployment) -> None:
         deployment.dispensable(),
         deployment.service,
     )
-    saved = _save_store(origin, source)
+    saved = _save_snapshot(origin, source)
     first = deployment.service = Service(datacenter, _restore_offline(deployment, saved).values(), origin)
     datacenter.start(*first.machines)
     first.check()
@@ -479,23 +494,20 @@ def repeated_restore(deployment: Deployment) -> None:
     datacenter.start(last)
 
 
-def _save_store(service: Service, source: Machine) -> Mapping[str, bytes]:
-    """Return the files of a member's store, by path."""
+def _save_snapshot(service: Service, source: Machine) -> bytes:
+    """Return a snapshot file of a member's store."""
     # A defragmentation flushes the store.
     service.call("/etcdserverpb.Maintenance/Defragment", rpc_pb2.DefragmentRequest(), source)
-    return source.disk.synced_files(source.data_dir.store)
+    return snapshot_of(source)
 
 
-def _restore_offline(deployment: Deployment, saved: Mapping[str, bytes]) -> dict[Machine, Machine]:
+def _restore_offline(deployment: Deployment, saved: bytes) -> dict[Machine, Machine]:
     """Stop the cluster. Return a stopped machine with the restored store for each of its machines."""
     config = replace(deployment.config, initial_cluster=listing(deployment.machines))
     restored = {one: deployment.emptied(one, config) for one in deployment.machines}
     deployment.service.close()
     for machine in restored.values():
-        for path, data in saved.items():
-            machine.disk.create(f"/saved/{os.path.basename(path)}", 0).write(0, data)
-        plan = Plan(path="/saved", segment_bytes=machine.options.segment_bytes)
-        write_member(machine.disk, plan, machine.config, None, no_progress)
+        restore_snapshot(machine, saved)
     return restored
 
 
@@ -538,6 +550,25 @@ def replaced_site(deployment: Deployment) -> None:
         if not datacenter.run_until(is_reported, PATIENCE_SECONDS):
             raise Violation("I54: a cluster does not report that it was replaced")
         old.check()
+
+
+@_scenario
+def unmounted_site(deployment: Deployment) -> None:
+    """Start all members as founders without their volumes, beside their archive. Some may lack --backup-url. Then the
+    volumes return."""
+    datacenter, rng, machines = deployment.datacenter, deployment.rng, deployment.machines
+    _await_backup(deployment)
+    config = replace(
+        deployment.config,
+        initial_cluster=listing(machines),
+        initial_cluster_state="new",
+        restore_from="",
+        restore_timeline="",
+    )
+    empty = [deployment.emptied(one, config) for one in machines]
+    configure(rng.sample(empty, rng.randrange(len(empty))), backup_url="")
+    _check_no_founding(datacenter, empty, "the archive holds a timeline")
+    datacenter.start(*machines)
 
 
 def _await_backup(deployment: Deployment) -> str:

@@ -30,6 +30,12 @@ class Service:
         self._replicated: set[bytes] = set(self.acknowledged)
         """The keys that all members had at the last `check`. A restore or a forced start may lose later ones."""
         self._inherited = frozenset(self.acknowledged)
+        self._revision: int = origin._revision if origin else 0
+        """The highest revision that the client has seen."""
+        self._used_revision = self._revision
+        """The highest that it had seen before this history."""
+        self._reused = 0
+        """A revision of this history that the client had seen before; 0 if there is none."""
         self._writer = datacenter.client.loop.create_task(self._keep_writing())
         datacenter.check_if_beyond_repair(self._check_disks)
 
@@ -45,8 +51,15 @@ class Service:
             response = await client.try_call(machine.number, PUT, put.SerializeToString(), CALL_SECONDS)
             # A machine that has left meanwhile may have been forced, and have answered for another history.
             if response is not None and machine in self.machines:
-                self.acknowledged.add(put.key)
+                self._acknowledge(put, response)
             await asyncio.sleep(rng.uniform(0, 2 * WRITE_SECONDS))
+
+    def _acknowledge(self, put: rpc_pb2.PutRequest, response: bytes) -> None:
+        self.acknowledged.add(put.key)
+        revision = rpc_pb2.PutResponse.FromString(response).header.revision
+        self._revision = max(self._revision, revision)
+        if revision <= self._used_revision:
+            self._reused = revision
 
     def close(self) -> None:
         """Stop the machines and the client."""
@@ -80,8 +93,7 @@ class Service:
         """Put new keys, which must succeed."""
         for _ in range(count):
             put = self._new_put()
-            self.call(PUT, put)
-            self.acknowledged.add(put.key)
+            self._acknowledge(put, self.call(PUT, put))
 
     def members(self) -> dict[str, rpc_pb2.Member]:
         """Return the current members, by peer URL."""
@@ -93,6 +105,10 @@ class Service:
         datacenter = self._datacenter
         datacenter.require(lambda: all(map(serves, self.machines)), "not all members serve")
         self.write()
+        if self._reused:
+            raise Violation(
+                f"I62: revision {self._reused} is used again, after a client has seen {self._used_revision}"
+            )
         datacenter.calm()
         expected = set(self.acknowledged)
         everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", keys_only=True)

@@ -19,7 +19,7 @@ from raftkv.simulation.world.network import Link
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import codec, snapshot
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
-from raftkv.transport.peer.authentication import REMOVED, STRANGER, PeerAuthenticator, announcement_metadata
+from raftkv.transport.peer.authentication import ALONE, REMOVED, STRANGER, PeerAuthenticator, announcement_metadata
 from raftkv.transport.peer.histories import is_agreed
 from raftkv.transport.peer.lanes import is_bulk
 from raftkv.transport.peer.paths import MESSAGES
@@ -208,13 +208,15 @@ class SimulatedTransport:
         own, theirs = self.authenticator, other.authenticator
         if theirs.member_id != to or not theirs.is_own(own.cluster_id, own.claim):
             return False
+        if theirs.is_alone() and not other._replica.state.membership.is_removed(own.member_id):
+            return False
         sides = ((own, theirs), (theirs, own))
         return not any(not is_agreed(one.history) and peer.took_part(one.member_id) for one, peer in sides)
 
     def _receive(self, message: Message) -> None:
         if message.sender not in self._known_peers:
             self._run(partial(self._hear, message))
-        elif not self._closed:
+        elif not self._closed and not self.authenticator.is_alone():
             self._on_accepted(message)
             self._replica.inbox.receive(message)
 
@@ -233,7 +235,7 @@ class SimulatedTransport:
         Simulated messages are delivered one by one. Streams only announce URLs to a process that refuses them.
 
         Raises:
-            StatusError: the caller is a stranger, or addresses another member.
+            StatusError: the caller is a stranger or addresses another member, or this member is alone.
         """
         self.authenticator.sender(context)
         return b""
@@ -293,6 +295,8 @@ class SimulatedTransport:
         except StatusError as error:
             if error.message.startswith(STRANGER):
                 self.authenticator.note_stranger(peer)
+            elif error.message == ALONE:
+                self.authenticator.note_dissent()
         except ConnectionError:
             return
 

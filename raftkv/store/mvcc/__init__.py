@@ -4,7 +4,7 @@ It does not depend on Raft or on an event loop: the replica calls `Store` in log
 
 Modules, in reading order:
 - `store`: `Store`, with etcd's KV operations.
-- `keyspace`, `index`: revisions, compaction, and the lookup of a key's versions.
+- `keyspace`, `index`, `gaps`: revisions, compaction, the lookup of a key's versions, and skipped revisions.
 - `view`, `ranges`, `responses`: consistent reads and their responses.
 - `writer`, `txn`, `attachments`: writes, transactions, and the keys of each lease.
 - `validate`, `duplicates`, `estimate`: checks of requests before they are proposed.

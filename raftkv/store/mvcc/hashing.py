@@ -16,10 +16,12 @@ from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import bytes_field, varint
 from raftkv.store.engine import Record, View
 from raftkv.store.mvcc.encoding import KV, KV_KEY, kv_body
+from raftkv.store.mvcc.gaps import stored_gaps
 from raftkv.store.mvcc.keyspace import KEPT_PREVIOUS_CHANGES
 from raftkv.store.mvcc.records import stored_bump, stored_compaction, stored_revision
 
 _ETCD_KEY = struct.Struct(">QcQ")
+_EMPTY_KV = bytes_field(KV, b"")
 
 
 def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
@@ -30,15 +32,15 @@ def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
     """
     kept = _kept_by_etcd(view)
     records = ((main, sub, key, value) for main, sub, key, value in view.records() if not value or kept(main, sub, key))
-    return _etcd_items(_with_bump(view, records))
+    return _etcd_items(merge(records, _bump(view), _open_gap(view)))
 
 
 def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
     """Iterate like `etcd_history` without reading the disk: each value is a placeholder of the right length."""
-    bump = [(main, sub, key, len(value)) for main, sub, key, value in _with_bump(view, iter(()))]
+    empty = [(main, sub, key, len(value)) for main, sub, key, value in (*_bump(view), *_open_gap(view))]
     kept = _kept_by_etcd(view)
     sizes = ((main, sub, key, size) for main, sub, key, size in view.sizes() if not size or kept(main, sub, key))
-    for main, sub, key, size in merge(sizes, bump):
+    for main, sub, key, size in merge(sizes, empty):
         if size:
             # etcd's value lacks our tag and length prefix. The prefix is a varint, so search for the body size that
             # adds up to the stored size.
@@ -65,15 +67,25 @@ def _kept_by_etcd(view: View) -> Callable[[int, int, bytes], bool]:
     return lambda main, sub, key: key not in last_sub or (main, sub) >= (compacted, last_sub[key])
 
 
-def _with_bump(view: View, records: Iterator[Record]) -> Iterator[Record]:
-    """Add the record of an empty KeyValue, if a restore has raised the revision.
+def _bump(view: View) -> list[Record]:
+    """Return the record of an empty KeyValue, if a restore has raised the revision and compacted the history.
 
     `etcdutl snapshot restore --bump-revision` writes one at the new revision. etcd treats it as the current version of
     the empty key, so it outlives compactions until the next bump. Here it is not in the history, where reads and
     watches would have to skip it. It is never above the compacted revision.
     """
     revision = stored_bump(view)
-    return merge(records, [(revision, 0, b"", bytes_field(KV, b""))]) if revision else records
+    return [(revision, 0, b"", _EMPTY_KV)] if revision else []
+
+
+def _open_gap(view: View) -> list[Record]:
+    """Return the record of an empty KeyValue at the current revision, if no write has followed the last gap.
+
+    etcd takes its revision from its last record or its compaction, so it would otherwise go back to before the gap.
+    """
+    revision = stored_revision(view)
+    is_open = revision > stored_compaction(view) and any(revision == gap.after for gap in stored_gaps(view))
+    return [(revision, 0, b"", _EMPTY_KV)] if is_open else []
 
 
 def _etcd_items(records: Iterable[Record]) -> Iterator[tuple[bytes, bytes]]:
@@ -135,7 +147,7 @@ def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Recor
         for main, sub, key, value in view.records(0, compacted + 1)
         if value and key not in exists and is_current_then(main, sub, key)
     )
-    return _with_bump(view, kept)
+    return merge(kept, _bump(view))
 
 
 class HistoryHash(NamedTuple):

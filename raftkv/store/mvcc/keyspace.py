@@ -20,6 +20,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.store.engine import META, Backend, Flush, Tables, View
 from raftkv.store.engine.segment import QUOTA_RECORD_BYTES
 from raftkv.store.mvcc.attachments import LeaseAttachments
+from raftkv.store.mvcc.gaps import GAPS, Gap, encode_gaps, past_gap, stored_gaps
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.loading import load_index
@@ -76,6 +77,7 @@ class Keyspace:
     2. The records from `position` on belong to the write in progress, whose revision is `revision + 1`.
     3. Reads at or above `compacted_revision` return the same before, during and after physical compaction.
     4. Physical compaction removes nothing that a read in progress may need.
+    5. No record has a revision that one of `gaps` has skipped, and no gap ends after `revision`.
     """
 
     def __init__(self, backend: Backend, index: KeyIndex | None = None, *, batch_keys: int = BATCH_ITEMS) -> None:
@@ -93,6 +95,7 @@ class Keyspace:
         self.position = self.history.end
         """The position after `revision`."""
         self.compacted_revision = stored_compaction(backend)
+        self.gaps = stored_gaps(backend)
         self._floor = self._after = self._trimmed = 0
         """The positions before and after `compacted_revision`, and that of its first change whose previous value is yet
         to be removed."""
@@ -117,7 +120,7 @@ class Keyspace:
             raise RevisionRegression(f"a store at revision {other.revision} replaces one at {self.revision}")
         self.backend, self.history, self.index, self.leases = other.backend, other.history, other.index, other.leases
         self.revision, self.position = other.revision, other.position
-        self.compacted_revision = other.compacted_revision
+        self.compacted_revision, self.gaps = other.compacted_revision, other.gaps
         self._kept, self._kept_deletions_bytes = [], 0
         self._locate_compaction()
         self._readers = {}
@@ -156,8 +159,14 @@ class Keyspace:
             self.position = self.history.end
 
     def skip_revisions(self, count: int) -> None:
-        """Advance the revision without a change, as a restore does with `--bump-revision`."""
+        """Advance the revision without a change. The caller compacts the skipped revisions."""
         self.revision += count
+
+    def leave_gap(self, count: int) -> None:
+        """Advance the revision without a change, and make only the skipped revisions unreadable."""
+        self.gaps.append(Gap(self.revision, self.revision + count))
+        self.skip_revisions(count)
+        self.set_meta(GAPS, encode_gaps(self.gaps))
 
     # Metadata and flushes
 
@@ -219,12 +228,20 @@ class Keyspace:
 
         Raises:
             FutureRev: the revision is in the future.
-            Compacted: the revision has been compacted.
+            Compacted: the revision has been compacted or skipped.
         """
         if revision > self.revision:
             raise errors.FutureRev
-        if 0 < revision < self.compacted_revision:
+        if revision > 0 and (revision < self.compacted_revision or self.is_skipped(revision)):
             raise errors.Compacted
+
+    def is_skipped(self, revision: int) -> bool:
+        """Return whether a revision lies within a gap."""
+        return past_gap(self.gaps, revision) != revision
+
+    def next_readable(self, revision: int) -> int:
+        """Return the first revision from `revision` on that is neither compacted nor skipped."""
+        return past_gap(self.gaps, max(revision, self.compacted_revision))
 
     # Finding versions. None of this reads the disk.
 

@@ -83,11 +83,11 @@ class ReadView:
 
         Raises:
             FutureRev: the revision is in the future.
-            Compacted: the revision has been compacted.
+            Compacted: the revision has been compacted or skipped.
         """
         if revision > self.revision:
             raise errors.FutureRev
-        if 0 < revision < self._compacted:
+        if revision > 0 and (revision < self._compacted or self._keyspace.is_skipped(revision)):
             raise errors.Compacted
 
     def count(self, span: Interval, position: int) -> Task[int]:

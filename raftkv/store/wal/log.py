@@ -93,7 +93,8 @@ class WalContents:
     """Contents of an opened log.
 
     `repaired` describes what `Wal.repair` will repair, if anything: the end of the log, or a copy of the vote. `losses`
-    and `recovering` are those of `votes.Vote` after that.
+    and `recovering` are those of `votes.Vote` after that. `lost_synced` says that the extent proves a loss, which a
+    torn write cannot explain.
     """
 
     identity: bytes
@@ -103,6 +104,7 @@ class WalContents:
     repaired: str | None = None
     losses: int = 0
     recovering: bool = False
+    lost_synced: bool = False
 
     def add(self, record: LogRecord) -> int:
         """Apply the next record, and return its index if it is an entry, otherwise 0.
@@ -517,6 +519,7 @@ class Wal:
             self._has_extent = True
             if (lost := self._compare(known, contents)) is not None:
                 contents.repaired, self._lost_end = lost, True
+                contents.lost_synced = self._position < known.synced
             elif self._lost_end and self._was_cut_short(known):
                 contents.repaired, self._lost_end = f"{contents.repaired}, which was never acknowledged", False
         copies = votes.read_copies(self._disk, self._directory)

@@ -221,6 +221,9 @@ class WatchHub(StreamHub):
             if watcher.stream.lag is not None:
                 watcher.stream.lag.forget_distance()
             self._unsync(watcher, start_revision or self._store.revision + 1)
+            # The first skipped revision is a valid start: its client has seen only changes that the store has.
+            if self._store.is_skipped(start_revision) and self._store.is_skipped(start_revision - 1):
+                self._cancel_compacted(watcher)
         else:
             watcher.next_revision = start_revision or self.revision + 1
             self._index.add(watcher.span, watcher.options, watcher)
@@ -639,7 +642,7 @@ class WatchHub(StreamHub):
                 self._resume_or_pause(watcher.stream)
 
     def _cancel_compacted(self, watcher: Watcher) -> None:
-        watcher.stream.cancel(watcher.id, compact_revision=self._store.compacted_revision)
+        watcher.stream.cancel(watcher.id, compact_revision=self._store.next_readable(watcher.next_revision))
 
     def _waiting(self) -> Iterator[Watcher]:
         """Iterate over the first unsynced watchers whose queues have room."""

@@ -1,6 +1,7 @@
 """The head of a request, and the decoding and validation of HTTP/2's request headers."""
 
 import asyncio
+import hashlib
 import re
 from collections.abc import Iterable
 from functools import lru_cache
@@ -10,6 +11,7 @@ from urllib.parse import unquote
 from raftkv.load.accounts import Account
 from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
+from raftkv.transport.http.tls import common_name
 
 MAX_HEADER_BYTES: Final = 256 << 10
 """Maximum size of a request's headers. Each counts 32 bytes more than its name and value, as in HTTP/2."""
@@ -44,6 +46,10 @@ class ConnectionInfo(NamedTuple):
     """The user named by the client's certificate, or an empty string."""
     identity: str = ""
     """What the connection has proved: `UNIX_SOCKET`, or else its certificate's user, even for the JSON gateway."""
+    certificate_hash: bytes = b""
+    """SHA-256 of the client's certificate; empty if it has none."""
+    certificate_name: str = ""
+    """Its common name, whether or not the port has users."""
 
 
 class Request:
@@ -213,7 +219,12 @@ def connection_info(transport: asyncio.BaseTransport, user: str, account: Accoun
     client, server = address_of(transport, "peername"), address_of(transport, "sockname")
     # A TCP connection that has been reset may lack addresses too, but only a Unix socket has a path.
     identity = UNIX_SOCKET if isinstance(transport.get_extra_info("sockname"), str | bytes) else user
-    return ConnectionInfo(account, client, server, user, identity)
+    tls = transport.get_extra_info("ssl_object")
+    certificate = None if tls is None else tls.getpeercert(True)
+    if not certificate:
+        return ConnectionInfo(account, client, server, user, identity)
+    name = user or common_name(tls.getpeercert())
+    return ConnectionInfo(account, client, server, user, identity, hashlib.sha256(certificate).digest(), name)
 
 
 def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] | None:

@@ -3,10 +3,9 @@
 OpenSSL's own check is not used, because it refuses every certificate whose CA has no current list, where etcd serves
 it. As in etcd, the signatures and dates of the lists are ignored: the file is trusted like the CA file.
 
-A file that is cut between two lists looks valid. So a list stays in force until another of the same issuer replaces it.
-
-An older list looks valid too. With a record, every entry therefore stays in force for good. The record is a text file
-with a line for each entry: the serial number in hexadecimal, a space, and the issuer's name as a JSON string.
+An older list looks valid, and so does a file that is cut between two lists. Every entry therefore stays in force, and
+a record keeps it across restarts. The record is a text file with a line for each entry: the serial number in
+hexadecimal, a space, and the issuer's name as a JSON string.
 """
 
 import asyncio
@@ -15,7 +14,6 @@ import logging
 import ssl
 import sys
 import warnings
-from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -30,6 +28,8 @@ CHECK_SECONDS = 1.0
 _MIN_RANDOM_SERIAL = 1 << 32
 """Smallest serial number whose issuer is not compared. Smaller ones come from counters, and recur between CAs."""
 _PEM_BEGIN = b"-----BEGIN X509 CRL-----"
+_LOGGED_SERIALS = 5
+"""Maximum number of serial numbers in one warning."""
 
 
 class CertificateRefused(Exception):
@@ -42,19 +42,17 @@ class _Serial(NamedTuple):
     """The issuer's name; None if any list may revoke this number."""
 
 
-_Lists = dict[tuple[str, int], set[_Serial]]
-"""The entries of each list, by the name of its issuer and its position among the lists with that name."""
-
-
 class Revocations:
     """The lists in one file, and the open connections that they have admitted."""
 
-    def __init__(self, path: Path, record: Path | None = None, reloaded: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, path: Path | None, record: Path | None = None, reloaded: Callable[[], None] = lambda: None
+    ) -> None:
         """Load the lists.
 
         Args:
-            path: one list in DER, or any number of them in PEM.
-            record: the file that keeps all entries ever seen; None: a list replaces the previous one.
+            path: one list in DER, or any number of them in PEM; None: only the record applies.
+            record: the file that keeps all entries ever seen; None: they are kept only in memory.
             reloaded: called after a changed file has been loaded.
 
         Raises:
@@ -62,13 +60,12 @@ class Revocations:
         """
         self._path = path
         self._reloaded = reloaded
-        self._stamp = stamp(path)
+        self._stamp = path and stamp(path)
         self._record = None if record is None else _Record(record)
-        self._lists: _Lists = {}
         self._revoked: set[_Serial] = set()
         self.unlisted: frozenset[int] = frozenset()
         """The serial numbers that stay revoked although the file lacks them."""
-        self._accept(_read(path))
+        self._accept(set() if path is None else _read(path))
         self._problem = ""
         """Why the last reload failed. It is logged only once."""
         self._chains: dict[asyncio.Transport, list[_Serial]] = {}
@@ -96,9 +93,7 @@ class Revocations:
         return next((f"certificate serial {one.number:x} revoked" for one in chain if self._is_revoked(one)), "")
 
     def _is_revoked(self, serial: _Serial) -> bool:
-        if self._record is not None and _Serial(series(serial.number), serial.issuer) in self._revoked:
-            return True
-        return serial in self._revoked
+        return serial in self._revoked or _Serial(series(serial.number), serial.issuer) in self._revoked
 
     def _check(self) -> None:
         self._chains = {transport: chain for transport, chain in self._chains.items() if not transport.is_closing()}
@@ -109,38 +104,43 @@ class Revocations:
         """Load the file again if it has changed, and abort the connections that it revokes. Errors are logged."""
         if self._record is not None:
             self._record.save()
-        found = stamp(self._path)
-        if found == self._stamp:
+        if self._path is None or (found := stamp(self._path)) == self._stamp:
             return
         try:
-            lists = _read(self._path)
+            listed = _read(self._path)
         except ValueError as error:
             if str(error) != self._problem:
                 self._problem = str(error)
                 logger.warning("%s; still using the previous list", error)
             return
         self._stamp, self._problem = found, ""
-        self._accept(lists)
+        self._accept(listed)
         self._reloaded()
         ended = [one for one, chain in self._chains.items() if self._refusal(chain) and not one.is_closing()]
         logger.info("reloaded the revocation list %s, which closes %d connections", self._path, len(ended))
         for transport in ended:
             transport.abort()
 
-    def _accept(self, lists: _Lists) -> None:
-        self._lists |= lists
-        self._revoked = _entries(self._lists) if self._record is None else self._record.add(_entries(lists))
-        self.unlisted = self.serials - {one.number for one in _entries(lists)}
+    def _accept(self, listed: set[_Serial]) -> None:
+        self._revoked = self._revoked | listed if self._record is None else self._record.add(listed)
+        # Only small numbers are compared with their issuer, which a damaged line of the record lacks.
+        self.unlisted = frozenset(
+            number
+            for number, issuer in self._revoked - listed
+            if issuer is None or (issuer and number < _MIN_RANDOM_SERIAL)
+        )
         if self.unlisted and self._record is not None:
+            serials = [f"{number:x}" for number in sorted(self.unlisted)]
             logger.warning(
-                "%s lacks %d of the revocations that this member has seen, which stay in force. It comes from an older "
-                "copy of the cluster's directory: run `raftctl cluster sync`, and copy the folders again",
-                self._path,
-                len(self.unlisted),
+                "%s lacks %d of the revocations that this member has seen, which stay in force: serial %s. If the list "
+                "is outdated, supply the current one; with `raftctl cluster`, run `raftctl cluster sync` and copy the "
+                "folders again. To undo a mistaken revocation, stop the member, delete the line of that serial from "
+                "%s, and start it again",
+                self._path or "the configuration has no revocation list, and so",
+                len(serials),
+                ", ".join(serials[:_LOGGED_SERIALS]) + (", …" if serials[_LOGGED_SERIALS:] else ""),
+                self._record.path,
             )
-        elif self.unlisted:
-            issuers = "; ".join(sorted(issuer for issuer, _ in self._lists.keys() - lists.keys()))
-            logger.warning("%s lacks a list of %s; still using the previous list until a restart", self._path, issuers)
 
 
 class _Record:
@@ -148,25 +148,27 @@ class _Record:
 
     def __init__(self, path: Path) -> None:
         """Read the file, if it exists. Raise ValueError if that fails, because revoked certificates would work."""
-        self._path = path
+        self.path = path
         self._entries: set[_Serial] = set()
         self._unsaved = self._has_warned = False
         try:
-            lines = path.read_bytes().splitlines()
+            lines = path.read_text("utf-8-sig", "replace").splitlines()
         except FileNotFoundError:
             lines = []
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             raise ValueError(f"cannot read the revoked certificates in {path}: {reason}: correct that") from error
         for number, line in enumerate(lines, 1):
-            serial, _, issuer = line.partition(b" ")
+            if not line.strip():
+                continue
+            serial, _, issuer = line.strip().partition(" ")
             try:
                 # Keep the number even if the rest of its line is damaged.
                 self._entries.add(_Serial(int(serial, 16), None))
                 self._entries.add(_Serial(int(serial, 16), str(json.loads(issuer))))
             except ValueError:
                 logger.error(
-                    "line %d of %s is damaged, and may have revoked a certificate: copy a current folder", number, path
+                    "line %d of %s is damaged, and may have revoked a certificate: supply a current list", number, path
                 )
 
     def add(self, entries: set[_Serial]) -> set[_Serial]:
@@ -184,36 +186,30 @@ class _Record:
         unnamed = {one.number for one in self._entries} - {one.number for one in named}
         pairs = [*((one.number, one.issuer) for one in named), *((number, "") for number in unnamed)]
         try:
-            self._path.parent.mkdir(0o700, exist_ok=True)
-            sync_name(self._path.parent)
-            with replacing(self._path) as file:
+            self.path.parent.mkdir(0o700, exist_ok=True)
+            sync_name(self.path.parent)
+            with replacing(self.path) as file:
                 file.writelines(sorted(f"{number:x} {json.dumps(issuer)}\n".encode() for number, issuer in pairs))
         except OSError as error:
             if not self._has_warned:
-                logger.warning("cannot record revoked certificates in %s, and will try again: %s", self._path, error)
+                logger.warning("cannot record revoked certificates in %s, and will try again: %s", self.path, error)
             self._has_warned = True
         else:
             self._unsaved = self._has_warned = False
 
 
-def _entries(lists: _Lists) -> set[_Serial]:
-    return set().union(*lists.values())
-
-
-def _read(path: Path) -> _Lists:
+def _read(path: Path) -> set[_Serial]:
     """Return the entries of all lists in a file, each with and without its issuer."""
     from cryptography import x509
 
     try:
         data = path.read_bytes()
         in_pem = [x509.load_pem_x509_crl(_PEM_BEGIN + block) for block in data.split(_PEM_BEGIN)[1:]]
-        lists: _Lists = {}
-        seen: Counter[str] = Counter()
+        listed: set[_Serial] = set()
         for entries in in_pem or [x509.load_der_x509_crl(data)]:
             name = entries.issuer.rfc4514_string()
-            lists[name, seen[name]] = {_Serial(one.serial_number, issuer) for one in entries for issuer in (name, None)}
-            seen[name] += 1
-        return lists
+            listed |= {_Serial(one.serial_number, issuer) for one in entries for issuer in (name, None)}
+        return listed
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise ValueError(f"cannot read the certificate revocation list {path}: {reason}") from error

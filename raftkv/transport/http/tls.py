@@ -105,8 +105,6 @@ class Tls(_Shared):
     key: Path
     client_ca: Path | None = None
     """If set, clients need a certificate signed by this authority."""
-    client_certificates: bool = False
-    """Whether clients need a certificate. Without `client_ca`, the system must trust its authority."""
     revoked: Path | None = None
     allowed_names: tuple[str, ...] = ()
     """Accepted common names of client certificates; empty: any."""
@@ -118,7 +116,7 @@ class Tls(_Shared):
     @property
     def requires_certificate(self) -> bool:
         """Whether clients must present a certificate."""
-        return self.client_ca is not None or self.client_certificates
+        return self.client_ca is not None
 
     def context(self) -> ssl.SSLContext:
         """Return the context of a listener.
@@ -138,8 +136,6 @@ class Tls(_Shared):
         # Follow the client's order of ciphers. Go prefers AES-128 with SHA-256, which is cheaper than OpenSSL's choice.
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
         if self.requires_certificate:
-            if self.client_ca is None:
-                context.load_default_certs(ssl.Purpose.CLIENT_AUTH)
             context.verify_mode = ssl.CERT_REQUIRED
         return self._configure(context, self.certificate, self.key, self.client_ca)
 

@@ -2,6 +2,8 @@
 
 The IDs of a cluster and its members follow from flags, so they recur. The history ID does not: every founding, restore
 and forced start begins a new history. A member of another history is a stranger (docs/decisions/0043).
+
+Without client certificates, any caller can claim these IDs. So a member that has no other member admits nobody.
 """
 
 import asyncio
@@ -40,6 +42,8 @@ MAX_STRANGERS = 16
 OTHER_CLUSTER_REMEDY = "check --initial-cluster and --initial-cluster-token of both"
 REMOVED = "raftkv: the member has been permanently removed from the cluster"
 """Response to a member that has been removed, from which it learns of its removal."""
+ALONE = "raftkv: this member has no other member, and serves only its clients: add the caller (`raftctl member add`)"
+"""Response of a member that is alone in its cluster."""
 STRANGER = "raftkv: the members belong to different histories"
 """Start of the response to a member of another history."""
 STRANGER_REMEDY = (
@@ -58,6 +62,16 @@ class Agreement(Protocol):
 
     def took_part(self, member: NodeId) -> bool:
         """Return whether a restored member must know the ID, because it has taken part in this history."""
+
+
+class Company(Protocol):
+    """What a replica knows of the other members."""
+
+    def is_alone(self) -> bool:
+        """Return whether there is no other member, not even a learner."""
+
+    def is_removed(self, member: NodeId) -> bool:
+        """Return whether a member has been removed."""
 
 
 def announcement_metadata(own: Announcement) -> tuple[tuple[str, str], ...]:
@@ -116,6 +130,7 @@ class PeerAuthenticator:
         self.member_id = member_id
         self._history = history
         self._agreement: Agreement | None = None
+        self._company: Company | None = None
         self._refusals = LogLimit(REFUSAL_LOG_SECONDS)
         self._strangers: dict[NodeId, float] = {}
         """Time of the last refusal (seconds) by stranger, oldest first."""
@@ -134,9 +149,13 @@ class PeerAuthenticator:
         history = self._history()
         return history if self._agreement is None or is_agreed(history) else self._agreement.claim()
 
-    def follow(self, agreement: Agreement) -> None:
-        """Take the claim, and the members that have taken part, from a replica."""
-        self._agreement = agreement
+    def follow(self, agreement: Agreement, company: Company | None = None) -> None:
+        """Take the claim, the members that have taken part, and the current ones from a replica."""
+        self._agreement, self._company = agreement, company
+
+    def is_alone(self) -> bool:
+        """Return whether this member is known to have no other member."""
+        return self._company is not None and self._company.is_alone()
 
     def took_part(self, member: NodeId) -> bool:
         """Return whether a member that lacks the ID of this history must have been restored again."""
@@ -163,14 +182,18 @@ class PeerAuthenticator:
         return sorted(member for member, met in self._strangers.items() if met > since)
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` whenever a member is about to be added to `strangers`."""
+        """Call `listener` whenever a member is about to be added to `strangers`, and on `note_dissent`."""
         self._listeners.append(listener)
+
+    def note_dissent(self) -> None:
+        """Report that another member does not count this one as a member of its cluster."""
+        for listener in self._listeners:
+            listener()
 
     def note_stranger(self, member: NodeId) -> None:
         """Add a member to `strangers`."""
         if member not in self.strangers():
-            for listener in self._listeners:
-                listener()
+            self.note_dissent()
         self._strangers.pop(member, None)
         self._strangers[member] = asyncio.get_running_loop().time()
         if len(self._strangers) > MAX_STRANGERS:
@@ -214,13 +237,27 @@ class PeerAuthenticator:
         raise StatusError(Code.FAILED_PRECONDITION, f"{STRANGER}: {problem}")
 
     async def checked(self, requests: AsyncIterable[bytes], context: Context) -> AsyncIterator[bytes]:
-        """Yield the requests of a stream, and raise as `sender` does once this member has learned another history."""
+        """Yield the requests of a stream, and raise as `sender` does once the caller is no longer admitted."""
         async for request in requests:
             self.sender(context)
             yield request
 
     def sender(self, context: Context, *, or_itself: bool = False) -> NodeId:
-        """Return the member that makes this call. Every refusal is logged occasionally.
+        """Return the member that makes this call, if it may be served. Every refusal is logged occasionally.
+
+        Raises:
+            StatusError: as in `identify`, or FAILED_PRECONDITION with `REMOVED` or `ALONE` if this member is alone.
+        """
+        sender = self.identify(context, or_itself=or_itself)
+        if sender == self.member_id or self._company is None or not self._company.is_alone():
+            return sender
+        if self._company.is_removed(sender):
+            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
+        self._refusals.log(logger, "refused member %x: this member has no other member", sender, remote=context.peer)
+        raise StatusError(Code.FAILED_PRECONDITION, ALONE)
+
+    def identify(self, context: Context, *, or_itself: bool = False) -> NodeId:
+        """Return the member that a caller claims to be, even if this member is alone.
 
         Raises:
             ClusterIDMismatch: the caller belongs to another cluster.

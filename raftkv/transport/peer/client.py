@@ -68,6 +68,10 @@ class PeerClient:
         """Ask the leader for a new ID, for a member that has lost its data."""
         return await self._call(NOBODY, paths.REJOIN, request, peer_pb2.RejoinResponse.FromString, timeout, url)
 
+    async def vouch(self, url: str, *, timeout: float) -> peer_pb2.Voucher:
+        """Return the certificates with which the process at a URL calls other members."""
+        return await self._call(NOBODY, paths.VOUCH, None, peer_pb2.Voucher.FromString, timeout, url)
+
     # Calls to the leader
 
     async def has_healthy_majority(self, peer: NodeId, *, timeout: float) -> bool:

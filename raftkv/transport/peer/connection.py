@@ -5,6 +5,10 @@ the number of concurrent streams, which members do not set for each other.
 """
 
 import asyncio
+import base64
+import contextlib
+import hashlib
+import re
 import socket
 import ssl
 import time
@@ -46,6 +50,7 @@ _WINDOW_BYTES: Final = 1 << 30
 _UNLIMITED_WORK: Final = 1 << 30
 _LOST: Final = "the connection was lost"
 _CODES: Final = {b"%d" % code: code.value for code in Code}
+_FIRST_CERTIFICATE: Final = re.compile(r"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]+)-----END")
 
 Metadata = Sequence[tuple[str, str]]
 
@@ -376,6 +381,13 @@ class UnaryConnection(PeerConnection):
         return answer
 
 
+def _first_element(der: bytes) -> bytes:
+    """Return a certificate without the trust settings that OpenSSL may have appended to it."""
+    # A certificate is longer than 127 bytes, so its second byte has the size of its length field.
+    start = 2 + int.from_bytes(der[1:2]) % 128
+    return der[: start + int.from_bytes(der[2:start])]
+
+
 class Dialer:
     """Connects to other members, with TLS for https URLs. Certificates are read for every connection, so replaced files
     take effect with the next one."""
@@ -387,6 +399,16 @@ class Dialer:
         self._resolver = Resolver()
         self._preferred: dict[str, str] = {}
         """The address of each host that last accepted a connection."""
+        self._certificates: set[bytes] = set()
+
+    def certificates(self) -> set[bytes]:
+        """Return the SHA-256 of the current certificate, and of the earlier ones, which open connections may have."""
+        if self._tls.certificate is not None:
+            # A file that is being replaced is read again for the next connection.
+            with contextlib.suppress(OSError, ValueError):
+                if found := _FIRST_CERTIFICATE.search(self._tls.certificate.read_text("latin-1")):
+                    self._certificates.add(hashlib.sha256(_first_element(base64.b64decode(found[1]))).digest())
+        return self._certificates
 
     async def connect(self, url: str, connection: PeerConnection) -> None:
         """Connect to a URL, and wait until requests can be sent.
@@ -443,7 +465,10 @@ class Dialer:
 
     async def _attach(self, opened: socket.socket, tls_name: str | None, connection: PeerConnection) -> None:
         try:
+            # Note the certificate before and after it is loaded, because its file may be replaced in between.
+            self.certificates()
             context = None if tls_name is None else self._tls.context()
+            self.certificates()
         except Exception:
             opened.close()
             raise

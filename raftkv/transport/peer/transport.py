@@ -50,6 +50,7 @@ from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.peer import codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import (
+    ALONE,
     OTHER_CLUSTER_REMEDY,
     REFUSAL_LOG_SECONDS,
     REMOVED,
@@ -216,7 +217,7 @@ class PeerTransport:
         del self._leaving[stream]
         self._retire(stream)
         for reader, caller in self._incoming.items():
-            if caller.member == stream.peer and self._is_removed(caller.member):
+            if (caller.member == stream.peer and self._is_removed(caller.member)) or self.authenticator.is_alone():
                 reader.cancel()
 
     def _retire(self, stream: "_Stream") -> None:
@@ -377,6 +378,9 @@ class PeerTransport:
     def _take_batch(self, batch: bytes, caller: _Caller, context: Context) -> None:
         sender = caller.member
         self.received_bytes[sender] += len(batch)
+        # The last other member keeps its streams for `LEAVE_SECONDS`, in which it completes the call that removed it.
+        if not self._streams and self.authenticator.is_alone():
+            return
         try:
             if caller.history != self.agreed_history:
                 if not is_agreed(caller.history):
@@ -646,7 +650,9 @@ class _Stream:
         other_history = details.startswith(STRANGER)
         self.to_stranger = other_history or details == errors.ClusterIDMismatch.TEXT
         remedy = ""
-        if self.to_stranger:
+        if details == ALONE:
+            self._transport.authenticator.note_dissent()
+        elif self.to_stranger:
             self._transport.authenticator.note_stranger(self.peer)
             remedy = f". {STRANGER_REMEDY}" if other_history else f"; {OTHER_CLUSTER_REMEDY}"
         message = "member %x at %s refuses this member's messages: %s%s"

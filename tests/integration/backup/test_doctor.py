@@ -28,6 +28,7 @@ from tests.integration.backup.operating import (
 )
 from tests.integration.cluster.archives import metric
 from tests.integration.cluster.store_files import flip_bit
+from tests.support.builders.founders import create_initial_data
 from tests.support.faults.small_disk import mounted
 from tests.support.faults.wrong_clock import WrongClock
 from tests.support.programs.processes import Cluster, cluster, wait_log
@@ -218,7 +219,9 @@ def test_a_leader_with_a_small_disk_skips_the_verification(bucket: Bucket, tmp_p
 
 @soak
 def test_a_second_writer_is_stopped_and_its_timeline_pruned(one: Cluster, bucket: Bucket, tmp_path: Path) -> None:
-    with cluster(tmp_path / "staging", 1, *flags(bucket)) as staging:
+    with Cluster(tmp_path / "staging", 1, *flags(bucket)) as staging:
+        create_initial_data(*staging.members)
+        staging.start()
         timeline = timeline_of(staging.members[0])
         assert timeline in run(one, *advised(one.endpoints, "backup-second-writer", Remedy.OWN_ARCHIVE)["commands"])
     prune = quoted(advised(one.endpoints, "backup-unrelated", Remedy.PRUNE_TIMELINE)["advice"], "raftctl backup prune")
@@ -232,6 +235,7 @@ def test_a_cluster_that_has_started_empty_is_restored(one: Cluster, bucket: Buck
     timeline = timeline_of(member)
     member.stop()
     shutil.rmtree(member.data)
+    create_initial_data(member)
     one.start()
     assert timeline in run(one, *advised(one.endpoints, "backup-unrelated", Remedy.RESTORE_TIMELINE)["commands"])
     member.stop()

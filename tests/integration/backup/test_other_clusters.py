@@ -23,6 +23,7 @@ from tests.integration.backup.operating import (
     wait_checked,
 )
 from tests.integration.cluster.archives import put, wait_archived
+from tests.support.builders.founders import create_initial_data
 from tests.support.builders.restoring import raftctl, restore_flags
 from tests.support.programs.processes import Cluster, cluster
 from tests.support.remedies import advised, attempt, quoted, run
@@ -35,6 +36,7 @@ def test_a_restart_on_an_empty_volume_is_not_taken_for_the_cluster(bucket: Bucke
         lost = wait_archived(bucket, put(running, "two")).timeline
         member.kill()
         shutil.rmtree(member.data)
+        create_initial_data(member)
         running.start()
         empty = wait_archived(bucket, 1, other_than=lost).timeline
 
@@ -76,6 +78,7 @@ def test_staging_on_the_same_url_never_reaches_production(storage: str, bucket: 
         (member,), (intruder,) = production.members, staging.members
         then = client.put("/app/mode", "production")
         own = wait_archived(bucket, then).timeline
+        create_initial_data(intruder)
         staging.start()
         assert put(staging, "/app/mode", "staging") == then
         other = wait_archived(bucket, then, other_than=own).timeline

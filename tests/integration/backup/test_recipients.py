@@ -24,6 +24,7 @@ from tests.integration.backup.operating import (
     restart,
 )
 from tests.integration.cluster.archives import put, wait_archived
+from tests.support.builders.founders import create_initial_data
 from tests.support.programs.processes import Cluster, cluster
 from tests.support.remedies import attempt, quoted, run
 
@@ -46,6 +47,7 @@ def test_a_member_without_recipients_writes_no_plain_text(bucket: Bucket, tmp_pa
         # Without its data, the member has no memory of the archive.
         member.stop()
         member.data.rename(tmp_path / "volume")
+        create_initial_data(member)
         running.start()
         put(running, "without the volume", SECRET)
         logged(member, Problem.RECIPIENTS)

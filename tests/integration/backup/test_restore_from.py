@@ -23,7 +23,6 @@ from raftkv.backup.archive import BlockDecoder, BlockEncoder, Bucket, Catalog, o
 from raftkv.backup.archive.blocks import decode_changes
 from raftkv.backup.archive.manifests import read_manifests
 from raftkv.backup.archive.names import LABEL
-from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.pb.log_pb2 import Ancestry
@@ -38,6 +37,7 @@ from raftkv.server.restore.restorer import Restorer
 from raftkv.server.restore.source import RestoreSource
 from raftkv.store.engine import AUTH, LEASES, MANIFEST, META
 from raftkv.store.mvcc import keyspace
+from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
@@ -45,6 +45,7 @@ from raftkv.testing import Program, until
 from tests.integration.backup import operating
 from tests.integration.cluster.archives import put, wait_archived, writing
 from tests.integration.cluster.store_files import Failpoints, flip_bit, flush, store_of
+from tests.support.builders.founders import create_initial_data
 from tests.support.builders.lost_cluster import KEY, archive_of_a_lost_cluster, archived, shorten_silences
 from tests.support.paths import ROOT
 from tests.support.programs.processes import Cluster, Process, cluster, wait_log
@@ -129,7 +130,7 @@ def test_an_archive_is_restored_once_for_each_token(url: str, tmp_path: Path) ->
     parent = archived(url, 3).timeline
     with cluster(tmp_path, 3, "--restore-from", url, "--backup-url", url) as three:
         value, revision, first_id = state(three.members)
-        assert (value, revision) == (b"bad", 3 + REVISION_MARGIN)
+        assert (value, revision) == (b"bad", 3 + SKIPPED_REVISIONS)
         with three.client() as client:
             with pytest.raises(ClientError, match="compacted"):
                 client.range(KEY, revision=revision - 1)
@@ -146,7 +147,7 @@ def test_an_archive_is_restored_once_for_each_token(url: str, tmp_path: Path) ->
         three.start()
         value, second_revision, second_id = state(three.members)
         assert (value, second_id != first_id) == (b"later", True)
-        assert second_revision >= revision + REVISION_MARGIN
+        assert second_revision >= revision + SKIPPED_REVISIONS
 
         archived(url, second_revision)
         wipe(*three.members)
@@ -325,7 +326,7 @@ def test_a_forgotten_flag_never_rewinds_or_splits(from_file: tuple[str, ...], tm
             advice = refused(three, problem)
             follow(advice, three)
         three.start()
-        assert state(three.members)[:2] == (b"good", START + REVISION_MARGIN)
+        assert state(three.members)[:2] == (b"good", START + SKIPPED_REVISIONS)
 
         wipe(survivor)
         old_data.replace(survivor.data)
@@ -391,7 +392,7 @@ def test_the_flags_that_export_prints_restore_the_same_point(archive: Path, tmp_
         refused(one, r"does not cover revision 9.*\(--restore-rev 3\)")
         one.members[0].arguments.remove("--restore-rev=9")
         one.start()
-        assert state(one.members)[:2] == (b"good", 3 + REVISION_MARGIN)
+        assert state(one.members)[:2] == (b"good", 3 + SKIPPED_REVISIONS)
 
 
 @pytest.mark.parametrize("is_file", [True, False])
@@ -480,6 +481,7 @@ def test_one_of_two_timelines_is_chosen(tmp_path: Path, problem: str) -> None:
             restore_all(old, copy)
         else:
             wipe(member)
+            create_initial_data(member)
             old.start()
         wait_archived(open_bucket(url), put(old, KEY, b"second"), other_than=first)
     shorten_silences(url)
@@ -508,6 +510,38 @@ def test_a_point_before_foreign_metadata_is_restored(archive: Path, tmp_path: Pa
         refused(one, "metadata that raftkv did not write.* earlier restore point")
         one.members[0].set_flag("--restore-rev", "2")
         check_restores(one, b"good")
+
+
+def test_a_state_that_differs_from_its_hash_is_refused(tmp_path: Path) -> None:
+    url, file = f"file://{tmp_path}/archive", tmp_path / "wrong.db"
+    bucket = open_bucket(url)
+    with cluster(tmp_path / "old", 1, *operating.flags(bucket, key=None)) as old, old.client() as client:
+        client.put(KEY, "good")
+        archived(url, 2)
+        operating.wait_checked(old.members[0], client.put(KEY, "right"), "verified")
+    shorten_silences(url)
+    (timeline,) = Catalog.read(bucket).timelines.values()
+    for segment in timeline.changes:
+        blocks = [*decode_changes(segment, BlockDecoder().decode(segment.name, bucket.get(segment.name)))]
+        for kv in (kv for block in blocks for entry in block.entries for kv in entry.kvs if kv.value == b"right"):
+            kv.value = b"wrong"
+        bucket.put(
+            segment.name, BlockEncoder().encode_object(segment.name, [one.SerializeToString() for one in blocks])
+        )
+    assert raftctl("backup", "verify", url).status == 1
+
+    with Cluster(tmp_path, 1, "--restore-from", url) as one:
+        (member,) = one.members
+        refused(one, "differs from the hash that the cluster recorded.*`raftctl backup export`")
+        member.set_flag("--restore-rev", "2")
+        one.start()
+        assert state([member])[0] == b"good"
+        revert = "revert", KEY, "--yes", "--endpoints", member.endpoint, "--from"
+        done = raftctl(*revert, url, "--timeline", timeline.id, "--rev", "3")
+        assert (done.status, "differs from the hash" in done.stderr, state([member])[0]) == (1, True, b"good")
+        assert raftctl("backup", "export", url, str(file)).status == 8
+        assert raftctl(*revert, str(file)).status == 0
+        assert state([member])[0] == b"wrong"
 
 
 @pytest.mark.soak

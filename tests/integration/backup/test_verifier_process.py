@@ -26,6 +26,7 @@ from raftkv.testing import Program, until
 from tests.integration.backup.operating import check_backup_works, flags, logged, problems, wait_checked
 from tests.integration.cluster.archives import metric, put
 from tests.integration.cluster.store_files import Failpoints, flip_bit
+from tests.support.builders.founders import create_initial_data
 from tests.support.faults.cgroups import CONFINED, memory_group
 from tests.support.faults.small_disk import mounted
 from tests.support.paths import PYTHONPATH
@@ -242,6 +243,7 @@ def test_every_member_reports_a_hung_archive_and_still_stops(tmp_path: Path, sto
         for member in two.members:
             for name, value in variables.items():
                 member.set_variable(name, value)
+        create_initial_data(*two.members)
         two.start()
         write(two)
         for member in two.members:

@@ -18,13 +18,13 @@ from pyrage.x25519 import Identity
 from raftkv.backup.archive import BlockEncoder, Catalog, format_time, open_bucket
 from raftkv.backup.archive.manifests import read_label, write_message
 from raftkv.backup.archive.names import DAMAGED, LABEL, ArchiveSegment, BaseBackup, ManifestName, RestorePoint
-from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.backup.snapshot import EtcdFile
 from raftkv.client import Put
 from raftkv.pb.archive_pb2 import TimelineManifest
 from raftkv.pb.log_pb2 import Ancestry
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.times import parse_time
+from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.testing import until
 from tests.support import secrets
 from tests.support.builders.etcd_files import range_of_file
@@ -326,6 +326,17 @@ def test_verify_records_a_failure_or_says_that_it_cannot(archive: Archive) -> No
     assert raftctl("backup", "verify", archive.url).stderr.startswith("Note: the cluster will not learn")
 
 
+def test_an_export_beside_a_failed_verification_replaces_no_file(archive: Archive, file: Path) -> None:
+    archive.changes(4).write_text("damaged")
+    assert raftctl("backup", "verify", archive.url).status == 1
+    command = ("backup", "export", archive.url, str(file), "--rev", "2", "--force")
+    file.write_bytes(b"good")
+    assert (raftctl(*command).status, file.read_bytes()) == (1, b"good")
+    file.unlink()
+    done = raftctl(*command)
+    assert (done.status, "was written, but may be wrong" in done.stderr, file.exists()) == (8, True, True)
+
+
 # prune
 
 
@@ -390,7 +401,7 @@ def test_the_printed_command_restores_and_begins_a_timeline(archive: Archive, fi
         with running.client() as client:
             found = client.range(prefix="")
         assert {one.key: one.value.decode() for one in found.items} == CONTENTS[3]
-        assert found.revision == 5 + REVISION_MARGIN
+        assert found.revision == 5 + SKIPPED_REVISIONS
         until(lambda: archive.reaches(found.revision), "the restored cluster is archived")
     file.unlink()
 

@@ -3,6 +3,7 @@
 import socket
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 
 import dns.message
 import dns.resolver
@@ -11,6 +12,7 @@ import pytest
 
 from raftctl.failure import Failure
 from raftctl.session import Session
+from tests.support.folders import prepare
 
 RECORDS = {
     "_etcd-client-ssl._tcp.example.test.": ["20 0 2379 b.example.test.", "10 0 2380 a.example.test."],
@@ -59,6 +61,23 @@ def test_endpoints_are_sorted_by_scheme_and_priority() -> None:
         "https://b.example.test:2379",
         "http://plain.example.test:2379",
     ]
+
+
+def test_a_domain_in_the_environment_does_not_replace_named_endpoints(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = str(prepare(tmp_path, "a=a.example.test:2380,b=b.example.test:2379") / "users/root")
+    listed = ["https://a.example.test:2380", "https://b.example.test:2379"]
+    monkeypatch.setenv("ETCDCTL_DISCOVERY_SRV", "example.test")
+    assert len(endpoints()) == 3
+    assert endpoints(endpoints="named:1") == ["named:1"]
+    assert endpoints(credentials=folder) == listed
+    monkeypatch.setenv("RAFTCTL_CREDENTIALS", folder)
+    assert endpoints(insecure_discovery="false") == listed
+    with pytest.raises(Failure, match=r"ETCDCTL_DISCOVERY_SRV names .*plain\.example\.test"):
+        endpoints()
+    monkeypatch.setenv("RAFTCTL_ENDPOINTS", "named:2")
+    assert endpoints() == ["named:2"]
 
 
 def test_insecure_endpoints_can_be_excluded() -> None:

@@ -46,11 +46,13 @@ from tests.support.remedies import (
     one,
     restore_all,
     run,
+    save_unconfirmed,
     three,
     wait_gone,
     write,
     writing,
 )
+from tests.support.shared_ca import behind_proxy, page
 
 __all__ = ["one", "three"]
 """Fixtures, which pytest finds by their names."""
@@ -157,7 +159,7 @@ def test_a_lost_quorum_is_brought_back_or_restored(tmp_path: Path, remedy: Remed
         if remedy is Remedy.BRING_BACK_QUORUM:
             three.start()
         else:
-            run(three, save.replace("rescue.db", f"{tmp_path}/rescue.db"))
+            save_unconfirmed(three, save.replace("rescue.db", f"{tmp_path}/rescue.db"))
             restore_all(three, tmp_path / "rescue.db")
         check_cured(three, "no-quorum")
 
@@ -759,19 +761,21 @@ def test_frequent_elections_end_with_a_longer_timeout() -> None:
 # Backups and certificates
 
 
-def test_a_shared_ca_is_reported_once_there_are_users(tmp_path: Path) -> None:
-    with with_tls(tmp_path, 1) as (sole, _, flags):
-        member, warning = sole.members[0], "the peer port trusts the CA of the clients"
-        wait_gone(sole.endpoints, "shared-ca", *flags)
-        assert warning not in member.log()
+def test_a_shared_ca_is_reported_while_a_member_cannot_name_its_certificate(tmp_path: Path) -> None:
+    with with_tls(tmp_path, 1) as (sole, authority, flags), behind_proxy(authority) as url:
+        member, warning = sole.members[0], "is behind a proxy that replaces certificates"
         with member.client() as client:
+            client.admin.add_member(url, learner=True)
             users.set_up(client)
         flags.append(f"--user=root:{users.PASSWORD}")
+        wait_gone(sole.endpoints, "shared-ca", *flags)
+        assert page(authority, member.peer_url, "/members", authority.issue("proxy"))[0] == 200
         advised(sole.endpoints, "shared-ca", Remedy.NAME_PEERS, flags=flags)
         member.stop()
-        member.set_flag("--peer-cert-allowed-cn", "m0-peer")
+        member.set_flag("--peer-cert-allowed-cn", "m0-peer,proxy")
         member.start()
         wait_log(member, "ready to serve client requests", times=2)
+        assert page(authority, member.peer_url, "/members", authority.issue("proxy"))[0] == 200
         wait_gone(sole.endpoints, "shared-ca", *flags)
         assert member.log().count(warning) == 1
 

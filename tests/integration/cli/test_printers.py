@@ -39,8 +39,8 @@ def test_a_watch_command_gets_the_number_of_an_unknown_event_type() -> None:
     program = """
 from raftctl import supervisor
 from raftctl.commands import watch
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.pb import kv_pb2
 command = ["printenv", "ETCD_WATCH_EVENT_TYPE"]
-watch._run(supervisor.Supervisor(), command, None, rpc_pb2.WatchResponse(), kv_pb2.Event(type=7))
+watch._run(supervisor.Supervisor(), command, None, kv_pb2.Event(type=7))
 """
     assert subprocess.check_output([sys.executable, "-c", program], timeout=60) == b'"7"\n'

@@ -415,6 +415,9 @@ def test_a_cluster_without_a_timeline_must_name_even_the_only_one(keys: Keys, or
 
 def test_a_user_reads_its_own_timeline_beside_one_with_the_same_cluster_id(original: Original, tmp_path: Path) -> None:
     url = f"file://{shutil.copytree(original.archive, tmp_path / 'archive')}"
+    # With the flag, the member would not found a cluster beside that timeline.
+    with original.restarted(tmp_path / "data"):
+        pass
     with original.restarted(tmp_path / "data", "--backup-url", url) as keys:
         keys.put(key="own")
         set_up(keys.client)

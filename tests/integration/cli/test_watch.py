@@ -67,8 +67,12 @@ def test_a_command_gets_the_event_in_its_environment(live: str) -> None:
         live, *("watch", "w/", "--prefix", "--rev", "2", "--", "sh", "-c", script, "zero", "--one"),
         until=rb'~end"\n.*\n.*\nzero --one\n',
     )  # fmt: skip
-    assert ours == theirs
+    revision = rb"(?<=ETCD_WATCH_REVISION=)\d+"
+    assert re.sub(revision, b"", ours) == re.sub(revision, b"", theirs)
     assert b'ETCD_WATCH_KEY="w/a"' in ours
+    # The revision of each change, where etcdctl gives that of the store.
+    assert list(map(int, re.findall(revision, ours))) == [2, 3, 4, 6, 7, 8]
+    assert re.findall(revision, theirs) == [b"8"] * 6
 
 
 @required

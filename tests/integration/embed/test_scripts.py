@@ -1,10 +1,11 @@
 """Scripts beside an application, and the settings that each kind of process states."""
 
 import re
+import shutil
 
 import pytest
 
-from raftkv.embed import EmbeddedMember, SettingsConflict
+from raftkv.embed import EmbeddedMember, EmbedError, SettingsConflict
 from raftkv.supervision.run_directory import RunDirectory
 from raftkv.testing import until
 from tests.integration.embed.observing import application, member, member_pids, runs_with, three_peers
@@ -43,6 +44,57 @@ def test_the_script_of_the_guide_leaves_the_backup_and_the_client_port(root, cap
     assert drops(caplog) == []
 
 
+def test_no_script_ends_the_backup_or_the_audit_log_by_omitting_them(root, caplog):
+    data, (port,), archive, audit = root / "a", free_ports(1), f"file://{root}/archive", root / "audit"
+    lasting = [f"--backup-url={archive}", "--backup-verify=false", f"--audit-log={audit}"]
+    lasting += ["--auto-compaction-retention=72h", "--quota-backend-bytes=123456789"]
+
+    def write(client, key):
+        archived(archive, client.put(key, "v"))
+        until(lambda: key in audit.read_text(), "the write is audited")
+        assert all(runs_with(data, flag) for flag in lasting[3:])
+
+    with member(data, flags=[*lasting, "--initial-cluster-token=shop"]):
+        pass
+    # The script starts the member, and knows neither its settings nor its token. It may never have been seen ready.
+    RunDirectory.of(data).working.unlink(missing_ok=True)
+    with member(data) as client:
+        write(client, "after-a-start")
+        with member(data, client_port=port):
+            until(lambda: runs_with(data, f":{port}"), "the member has the script's port")
+        write(client, "after-an-attachment")
+        assert drops(caplog) == []
+        with member(data, flags=["--backup-url=none", "--audit-log="]):
+            until(lambda: runs_with(data, "--backup-url=none"), "the backup has ended")
+        assert not runs_with(data, str(audit))
+
+
+def test_a_copy_leaves_the_backup_and_the_audit_log_to_its_original(root, caplog):
+    data, copy, moved, audit = root / "a", root / "copy", root / "moved", root / "audit"
+    outputs = [f"--backup-url=file://{root}/archive", "--backup-verify=false", f"--audit-log={audit}"]
+    with member(data, flags=[*outputs, "--auto-compaction-retention=72h"]):
+        pass
+    shutil.copytree(data, copy, ignore=shutil.ignore_patterns("*.sock"))
+    with member(copy):
+        assert not any(runs_with(copy, flag) for flag in outputs)
+        assert runs_with(copy, "--auto-compaction-retention=72h")
+    assert sorted(drops(caplog)) == ["--audit-log", "--backup-url", "--backup-verify"]
+    data.rename(moved)
+    with member(moved):
+        assert all(runs_with(moved, flag) for flag in (outputs[0], outputs[2]))
+
+
+def test_a_kept_setting_that_fails_is_named(root):
+    data, broken = root / "a", f"--audit-log={root}"
+    with member(data):
+        pass
+    for flags, cause in (([broken], "cannot start"), (None, f"keeps .*{broken}.* state it in `flags`")):
+        with pytest.raises(EmbedError, match=cause):
+            member(data, flags=flags).__enter__()
+    with member(data, flags=["--audit-log="]) as client:
+        assert client.count() == 0
+
+
 def test_a_script_need_not_know_the_cluster_token(root, caplog):
     data = root / "a"
     launch = RunDirectory.of(data).launch
@@ -60,9 +112,9 @@ def test_a_script_need_not_know_the_cluster_token(root, caplog):
 
 def test_any_other_process_states_all_settings_and_each_dropped_one_is_logged(root, caplog):
     data, (port,) = root / "a", free_ports(1)
-    with member(data, flags=["--max-txn-ops=7", "--auto-compaction-retention", "2h"], client_port=port):
+    with member(data, flags=["--max-txn-ops=7", "--max-learners", "2"], client_port=port):
         with member(data, flags=["-max-txn-ops=8"]):
-            assert drops(caplog) == ["--auto-compaction-retention", "client_port"]
+            assert drops(caplog) == ["--max-learners", "client_port"]
         with member(data, flags=[]):
             assert drops(caplog) == ["--max-txn-ops"]
         with member(data, flags=["--max-txn-ops=9"]):

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.testing import HostedMember, InProcessMember, until
+from tests.support.folders import sole_member
 from tests.support.paths import ROOT
 
 ASYNC_RUNNER = """
@@ -105,6 +106,33 @@ async def test_application(raftkv, run):
 """
     output = run_pytest(tmp_path, code)
     assert "\n2 passed" in output, output
+
+
+def test_a_folder_of_credentials_leads_to_the_fixture(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    code = """
+import subprocess, sys
+from raftkv.client import AsyncClient, Client
+
+FOLDER = "real/users/root"
+early, explicit = Client(credentials=FOLDER, timeout=60), Client("127.0.0.1:1", credentials=FOLDER)
+
+async def test_application(raftkv):
+    early.put("early", "")
+    with Client(credentials=FOLDER, timeout=60) as late, Client(timeout=60) as plain:
+        late.put("late", "")
+        plain.put("plain", "")
+    async with AsyncClient(credentials=FOLDER, timeout=60) as asynchronous:
+        await asynchronous.put("asynchronous", "")
+    for key, flags in (("child", []), ("flag", ["--credentials", FOLDER])):
+        subprocess.run([sys.executable, "-m", "raftctl", "--command-timeout=60s", *flags, "put", key, ""], check=True)
+    assert raftkv.client(timeout=60).count() == 6
+    assert explicit.endpoints == ("https://127.0.0.1:1",)
+"""
+    with sole_member(tmp_path / "real") as real:
+        monkeypatch.setenv("RAFTCTL_CREDENTIALS", f"{tmp_path}/real/users/root")
+        output = run_pytest(tmp_path, code)
+        assert real.count() == 0
+    assert "\n1 passed" in output, output
 
 
 def test_a_failure_is_reported_with_faults_and_logs(tmp_path: Path) -> None:

@@ -3,15 +3,15 @@
 import contextlib
 import itertools
 import threading
+import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from raftkv.admin.doctor.pages import MetricsPage
-from raftkv.client import Client, ClientError
+from raftkv.client import ClientError
 from raftkv.testing import Program, until
-from tests.integration.cluster.http_pages import get
-from tests.support.programs.processes import START_SECONDS, Cluster, Process
+from tests.support.programs.processes import CALL_SECONDS, START_SECONDS, Cluster, Process
 
 READY = "ready to serve client requests"
 
@@ -23,7 +23,7 @@ def load(running: Cluster) -> Iterator[dict[str, int]]:
     ended = threading.Event()
 
     def write(member: Process) -> None:
-        with Client(member.endpoint, timeout=2.0) as client:
+        with member.client(timeout=2.0) as client:
             for number in itertools.takewhile(lambda _: not ended.wait(0.005), itertools.count()):
                 key = f"load/{member}/{number}"
                 with contextlib.suppress(ClientError):
@@ -40,11 +40,23 @@ def load(running: Cluster) -> Iterator[dict[str, int]]:
 
 
 def metrics(member: Process) -> MetricsPage:
-    return MetricsPage(get(member, "/metrics")[1])
+    """Return the metrics of a member. With TLS, it needs a plain URL in --listen-metrics-urls."""
+    url = member.flag("--listen-metrics-urls") if "--listen-metrics-urls" in member.arguments else member.client_url
+    with urllib.request.urlopen(f"{url}/metrics", timeout=CALL_SECONDS) as answer:
+        return MetricsPage(answer.read().decode())
 
 
 def cluster_version(member: Process) -> float:
     return metrics(member).total("raftkv_cluster_version")
+
+
+def wait_version(number: int, *members: Process) -> None:
+    """Wait until a cluster version is in force on these members."""
+    until(
+        lambda: all(cluster_version(member) == number for member in members),
+        f"{members} have cluster version {number}",
+        START_SECONDS,
+    )
 
 
 def run(member: Process, program: Program) -> None:

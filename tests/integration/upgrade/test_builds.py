@@ -1,7 +1,6 @@
-"""The checkout meets real builds of earlier commits, each with the dependencies of its own lock file."""
+"""The checkout runs in one cluster with the last release."""
 
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
@@ -9,64 +8,72 @@ import pytest
 from raftkv.protocol.cluster_version import SUPPORTED_VERSION
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program, until
-from tests.integration.upgrade.steps import cluster_version, files, load, run
-from tests.support.builders.restoring import restored
-from tests.support.paths import ROOT
-from tests.support.programs import installation
-from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, cluster, wait_log
+from tests.integration.upgrade.steps import load, run, wait_version
+from tests.support.builders.restoring import restore_flags
+from tests.support.certificates import Authority
+from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, Cluster, free_ports, wait_log
 from tests.support.programs.zygote import raftctl
+from tests.support.released.builds import Build
+from tests.support.released.samples import keys_at, observe, observe_tables
+from tests.support.released.writes import enable_auth, write_first
+from tests.support.remedies import refusal
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
-
-PINNED = "7c1e6fa1b4084675d29e25512e870bf8d55e6589"
-"""The first commit with cluster version 2. If the upgrade fails, follow docs/decisions/0032 instead of moving this."""
-TOO_OLD = "9e0f085c2fe253899b8617560c5745fdb435092a"
-"""A late commit with cluster version 1. Its store has the same format as that of `PINNED`."""
 COMPARED = "compared with"
 
 
-def build(commit: str, directory: Path) -> Program:
-    """Install a commit in a new directory, as plain Python."""
-    directory.mkdir()
-    try:
-        installation.run("git", "archive", "-o", directory / "tar", commit, "raftkv", "requirements", cwd=ROOT)
-    except AssertionError as error:
-        pytest.fail(f"cannot read commit {commit}: use a full clone, or run `git fetch --unshallow`. {error}")
-    installation.run("tar", "xf", "tar", cwd=directory)
-    installation.run(sys.executable, "-m", "venv", "--without-pip", "venv", cwd=directory)
-    lock = directory / "requirements/run.lock"
-    installation.Installation(directory / "venv").pip("install", "--require-hashes", "-r", lock)
-    return Program([str(directory / "venv/bin/python"), "-P", "-m", "raftkv"], {"PYTHONPATH": str(directory)})
+def locked_cluster(directory: Path, program: Program) -> Cluster:
+    """Return three members that have one CA for both ports. Their clients have the certificate of root.
+
+    The last member calls the others with a certificate that names no address, as seems the case behind NAT.
+    """
+    authority = Authority(directory / "certificates")
+    running = Cluster(directory, 3, program=program, tls=authority.client_tls("root"), peer_tls=True)
+    for member, port in zip(running.members, free_ports(3), strict=True):
+        certificate, key = authority.issue(member.name)
+        member.set_flag("--listen-metrics-urls", f"http://127.0.0.1:{port}")
+        for prefix in ("--", "--peer-"):
+            member.arguments += [f"{prefix}cert-file={certificate}", f"{prefix}key-file={key}"]
+            member.arguments += [f"{prefix}trusted-ca-file={authority.file}", f"{prefix}client-cert-auth"]
+    certificate, key = authority.issue("caller", hosts=())
+    running.members[-1].arguments += [f"--peer-client-cert-file={certificate}", f"--peer-client-key-file={key}"]
+    return running
 
 
-def test_an_upgrade_from_the_pinned_commit_loses_no_write(tmp_path: Path) -> None:
-    pinned = build(PINNED, tmp_path / "pinned")
-    with cluster(tmp_path, 3, program=pinned) as running:
+@pytest.mark.parametrize("locked", [False, True], ids=["plain", "locked"])
+def test_an_upgrade_from_the_release_loses_no_write(release: Build, tmp_path: Path, locked: bool) -> None:
+    old = release.program
+    with locked_cluster(tmp_path, old) if locked else Cluster(tmp_path, 3, program=old) as running:
+        running.start()
         first, second, third = running.members
         with running.client() as client:
-            client.lease(3600, lease_id=7).abandon()
-            client.put("leased", "v", lease=7)
+            write_first(client)
+            if locked:
+                enable_auth(client)
+            revisions, tables = observe(client)["revisions"], observe_tables(client)
         with load(running) as acknowledged:
-            for member, program in (
-                (first, RAFTKV),
-                (first, pinned),
-                *((one, RAFTKV) for one in (first, second, third)),
-            ):
+            for member, program in ((first, RAFTKV), (first, old), (first, RAFTKV), (second, RAFTKV), (third, RAFTKV)):
                 member.stop()
                 comparisons = member.log().count(COMPARED)
                 run(member, program)
                 # After each start, all members compare the hashes of their whole state.
                 wait_log(member, COMPARED, comparisons + 1)
-                goal = len(acknowledged) + 300
-                until(lambda goal=goal: len(acknowledged) > goal, "writes are acknowledged", START_SECONDS)
-        until(lambda: cluster_version(first) == SUPPORTED_VERSION, "the cluster version is the newest", START_SECONDS)
+                # A member that is cut off acknowledges nothing.
+                known = set(acknowledged)
+                until(
+                    lambda known=known: len({key.split("/")[1] for key in set(acknowledged) - known}) == 3,
+                    "each member acknowledges writes",
+                    START_SECONDS,
+                )
+            wait_version(SUPPORTED_VERSION, *running.members)
 
         hashes = set()
         for member in running.members:
             with member.client() as client:
-                found = {item.key: (item.value.decode(), item.revision) for item in client.scan()}
-                assert [key for key, revision in acknowledged.items() if found.get(key) != (key, revision)] == []
-                assert client.lease_info(7, keys=True).keys == ["leased"]
+                found = {item.key: (item.value, item.revision) for item in client.scan()}
+                lost = [key for key, revision in acknowledged.items() if found.get(key) != (key.encode(), revision)]
+                assert lost == []
+                assert {revision: keys_at(client, int(revision)) for revision in revisions} == revisions
+                assert observe_tables(client) == tables
                 assert client.admin.alarms() == []
                 hashes.add(client.admin.hash_keys(revision=max(acknowledged.values())).hash)
             assert "differ" not in member.log()
@@ -74,52 +81,53 @@ def test_an_upgrade_from_the_pinned_commit_loses_no_write(tmp_path: Path) -> Non
         assert len(hashes) == 1
 
 
-def test_snapshots_pass_between_builds_with_and_without_compression(tmp_path: Path) -> None:
-    pinned = build(PINNED, tmp_path / "pinned")
+@pytest.mark.parametrize("sender", ["release", "checkout"])
+def test_a_snapshot_passes_between_the_release_and_the_checkout(release: Build, tmp_path: Path, sender: str) -> None:
+    sending, receiving = (release.program, RAFTKV) if sender == "release" else (RAFTKV, release.program)
     flags = "--snapshot-count=20", "--snapshot-catchup-entries=5", *STABLE_LEADER
-    for name, sender, receiver in (("to", RAFTKV, pinned), ("from", pinned, RAFTKV)):
-        with cluster(tmp_path / name, 3, *flags, program=sender) as running:
-            leader = running.leader()
-            absent, _ = running.others(leader)
-            absent.stop()
-            with leader.client() as client:
-                for number in range(100):
-                    client.put(str(number), "v" * 10_000)
-            wait_log(leader, "compacted the log up to")
-            run(absent, receiver)
-            wait_log(absent, "continues from a snapshot")
-            with absent.client() as client:
-                assert [item.value for item in client.scan()] == [b"v" * 10_000] * 100
+    with Cluster(tmp_path, 3, *flags) as running:
+        *others, absent = running.members
+        # The release takes part from the start, so that the cluster version stays one that it supports.
+        for member in running.members:
+            member.start(receiving if member is absent else sending)
+        running.wait_ready()
+        absent.stop()
+        leader = running.leader(other_than=absent)
+        with leader.client() as client:
+            write_first(client)
+            for number in range(100):
+                client.put(str(number), "v" * 10_000)
+            expected = client.admin.hash_keys(), observe_tables(client)
+        for member in others:
+            wait_log(member, "compacted the log up to")
+        run(absent, receiving)
+        wait_log(absent, "continues from a snapshot")
+        with absent.client() as client:
+            assert client.get("99").value == b"v" * 10_000
+            assert (client.admin.hash_keys(), observe_tables(client)) == expected
 
 
-@pytest.mark.parametrize("direction", ["upgrade", "downgrade"])
-def test_a_mix_with_cluster_version_1_is_refused_and_a_snapshot_moves_the_data(tmp_path: Path, direction: str) -> None:
-    old, snapshot = build(TOO_OLD, tmp_path / "old"), tmp_path / "snapshot.db"
-    own, other = (old, RAFTKV) if direction == "upgrade" else (RAFTKV, old)
-    with cluster(tmp_path, 3, "--auto-rejoin", program=own) as running:
-        member = running.members[0]
-        with running.client() as client:
-            client.put("key", "value")
-            ids = [one.id for one in client.admin.members()]
-        member.stop()
-        before = files(member)
-        member.start(other)
-        assert member.wait() == 1
-        assert "format version" in member.log()
-        assert files(member) == before
-
-        shutil.move(member.data, tmp_path / "data")
-        member.start(other)
-        assert member.wait() == 1
-        assert "has cluster version" in member.log()
-        shutil.rmtree(member.data)
-        shutil.move(tmp_path / "data", member.data)
-
-        run(member, own)
+@pytest.mark.parametrize("origin", ["restore", "force"])
+def test_the_release_refuses_a_gap_and_damages_nothing(release: Build, tmp_path: Path, origin: str) -> None:
+    """It would serve the skipped revisions, or use them again. The forced start is only in the log."""
+    with Cluster(tmp_path, 1, program=release.program) as running:
+        running.start()
+        (member,), file = running.members, tmp_path / "saved.db"
         with member.client() as client:
-            assert [one.id for one in client.admin.members()] == ids
-            assert client.admin.alarms() == []
-        assert raftctl("--endpoints", member.endpoint, "snapshot", "save", str(snapshot)).status == 0
-    (tmp_path / "new").mkdir()
-    with restored(tmp_path / "new", 1, snapshot) as running, running.client() as client:
-        assert client.get("key").value == b"value"
+            revision = client.put("key", "old") + 10**9
+            client.admin.save_snapshot(file)
+        member.stop()
+        if origin == "restore":
+            shutil.rmtree(member.data)
+            assert raftctl("snapshot", "restore", str(file), *restore_flags(running, 0)).status == 0
+        else:
+            shutil.copytree(member.data / "member/store", tmp_path / "store")
+            member.arguments.append("--force-new-cluster")
+            run(member, RAFTKV)
+            member.kill()
+            shutil.rmtree(member.data / "member/store")
+            shutil.move(tmp_path / "store", member.data / "member/store")
+        assert ": upgrade " in refusal(member, release.program)
+        run(member, RAFTKV)
+        with member.client() as client:
+            assert (client.get("key").value, client.put("key", "new")) == (b"old", revision + 1)

@@ -16,7 +16,7 @@ from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program, until
 from tests.integration.cluster.store_files import append_to_log
 from tests.integration.upgrade.newer import KEY, VERSION
-from tests.integration.upgrade.steps import cluster_version, files, load, metrics, run
+from tests.integration.upgrade.steps import files, load, metrics, run, wait_version
 from tests.support.builders.salvaging import Source, keys_at
 from tests.support.builders.salvaging import load as load_snapshot
 from tests.support.paths import ROOT
@@ -50,6 +50,8 @@ def refusal(member: Process) -> str:
 def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> None:
     with cluster(tmp_path, 3) as running:
         first, second, third = running.members
+        # A new cluster begins with the lowest cluster version. Its confirmations must not be counted below.
+        wait_version(OLD, *running.members)
         with load(running) as acknowledged:
 
             def step(member: Process, program: Program) -> None:
@@ -82,12 +84,8 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
             check_refused(third)
 
             step(first, NEWER)
+            wait_version(NEW, *running.members)
             for member in running.members:
-                until(
-                    lambda member=member: cluster_version(member) == NEW,
-                    f"{member} has the new cluster version",
-                    START_SECONDS,
-                )
                 with member.client() as client:
                     client.put(KEY, member.name)
             wait_gone(running.endpoints, "versions")
@@ -105,11 +103,7 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
 def test_an_older_version_refuses_the_data_and_the_cluster_and_destroys_nothing(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "--auto-rejoin", program=NEWER) as running:
         member, other, _ = running.members
-        until(
-            lambda: cluster_version(member) == cluster_version(other) == NEW,
-            "the new cluster version is in force",
-            START_SECONDS,
-        )
+        wait_version(NEW, member, other)
         with other.client() as client:
             ids = [one.id for one in client.admin.members()]
             member.stop()

@@ -112,6 +112,7 @@ def test_client_certificates_can_be_optional() -> None:
         ({"tls": {"client": {"secretName": "a"}, "peer": {"secretName": "a"}}}, "have the same CA"),
         ({"tls": {"client": TLS["peer"], "peer": TLS["peer"]}}, "have the same CA"),
         ({"tls": {"peer": {"prepareOnly": True}}}, "tls.peer.secretName is empty"),
+        ({"tls": {"client": TLS["client"] | {"requireCertificates": False}}}, "revoked client would still be served"),
         ({"extraArgs": ["--force-new-cluster"]}, "separate clusters"),
         ({"extraArgs": ["--auto-rejoin=false"]}, "the chart sets this flag"),
     ],

@@ -120,9 +120,11 @@ def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Pat
 
 
 def restore(pods: Pods, survivor: Pod) -> None:
-    """Restore the survivor's snapshot, as the guide does without a shared claim."""
-    (save,) = re.findall(r"kubectl exec raftkv-2 -- (.*)", GUIDE.read_text())
-    survivor.execute(save)
+    """Restore the survivor's data, as the guide does without a quorum and without a shared claim."""
+    _, salvage = re.findall(r"kubectl exec raftkv-2 -- (.*)", GUIDE.read_text())
+    # In maintenance, the pod runs no member.
+    survivor.stop()
+    survivor.execute(salvage)
     snapshot = survivor.path("/tmp/snapshot.db").read_bytes()
     for pod in pods.all:
         pod.lose_volume()

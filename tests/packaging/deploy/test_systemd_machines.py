@@ -42,7 +42,9 @@ def form_the_cluster(servers: Sequence[Server]) -> None:
     first.shell(block("cluster init"))
     first.receive(first)
     first.enable()
-    first.wait_for(ActiveState="activating", StatusText=f"waiting for other members: .*{others[0].peer_url}")
+    first.wait_for(
+        ActiveState="activating", StatusText=f"waiting for other members: .* are missing, .*{others[0].peer_url}"
+    )
     for server in others:
         server.boot()
         server.install(like=first)

@@ -166,10 +166,10 @@ def gives_way_to_a_copy(original: Any) -> Any:
 def verifies_without_comparing(original: Any) -> Any:
     """A replay counts as verified when it reaches a recorded hash, even if its own hash differs."""
 
-    def check_hash(self: Replay, recorded: archive_pb2.ArchivedHash) -> None:
+    def check_hash(self: Replay, recorded: archive_pb2.ArchivedHash, strict: bool) -> None:
         if recorded.index in self._own_hashes:
             recorded.digest = self._own_hashes[recorded.index][1].digest
-        original(self, recorded)
+        original(self, recorded, strict)
 
     return check_hash
 

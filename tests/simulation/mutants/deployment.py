@@ -5,19 +5,30 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv.backup.archiver import timelines
-from raftkv.pb.peer_pb2 import RestartState
+from raftkv.pb.peer_pb2 import Description, RestartState
 from raftkv.replica.driver.founding import Founding
 from raftkv.replica.members import reconcile_plan
 from raftkv.replica.members.probes import Presence
 from raftkv.replica.members.rolling_restart import RollingRestart
-from raftkv.server.datadir import markers
-from raftkv.server.datadir.identity import Identity, founded_with
+from raftkv.server.datadir import first_start, markers
+from raftkv.server.datadir.identity import Identity, first_members, founded_with
 from raftkv.server.member import starter
 from raftkv.server.member.supersession import Supersession
+from raftkv.server.restore import new_data_dir
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.start import decision, survey
+from raftkv.server.start.archive_check import ArchiveCheck
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from tests.simulation.mutants.registry import replaces, searched
+
+
+def _empty_founders(config: Any) -> dict[str, Description]:
+    """Return what the initial members would answer if they were empty, by URL."""
+    identity, members = first_members(config)
+    return {
+        one.peerURLs[0]: Description(identity=replace(identity, member_id=one.ID).message(), empty=True)
+        for one in members
+    }
 
 
 @searched("I51", "I53", seeds=40, seconds=1, faults="deployment/other-token")
@@ -41,19 +52,46 @@ def admits_other_histories(original: Any) -> Any:
     return lambda self, cluster_id, history: cluster_id == self.cluster_id
 
 
-@searched("I51", seeds=20, seconds=1, faults="deployment/edited-list", first=15)
+@searched("I51", seeds=20, seconds=1, faults="deployment/edited-list")
 @replaces(starter, "decide")
 def founds_beside_a_cluster(original: Any) -> Any:
-    """A founder takes the answer of another cluster for silence."""
+    """A founder takes a member of another cluster for an empty one."""
 
     def decide(config: Any, directory: Any, asked: Any) -> Any:
         founds = asked and config.initial_cluster_state == "new"
         if founds and not any(founded_with(config, one.identity) for one in asked.clusters):
-            empty = {url: answer for url, answer in asked.answers.items() if answer.empty}
+            empty = {url: answer for url, answer in _empty_founders(config).items() if url in asked.answers}
             asked = replace(asked, answers=empty, clusters=(), saw_cluster=False)
         return original(config, directory, asked)
 
     return decide
+
+
+@searched("I51", seeds=10, seconds=1, faults="deployment/empty-majority")
+@replaces(decision, "_found")
+def founds_with_a_majority(original: Any) -> Any:
+    """An empty majority founds a cluster while the other initial members are silent."""
+
+    def found(config: Any, asked: Any) -> Any:
+        if 2 * (1 + len(asked.answers)) > len(config.initial_cluster):
+            asked = replace(asked, answers=_empty_founders(config) | asked.answers)
+        return original(config, asked)
+
+    return found
+
+
+@searched("I51", seeds=10, seconds=1, faults="deployment/unmounted-site")
+@replaces(starter.Starter, "_check_archive")
+def founds_beside_its_archive(original: Any) -> Any:
+    """A founder does not look at its --backup-url."""
+    return lambda self, directory: None
+
+
+@searched("I51", seeds=20, seconds=1, faults="deployment/unmounted-site")
+@replaces(ArchiveCheck, "state")
+def hides_its_archive(original: Any) -> Any:
+    """A founder does not tell the others of its timeline, so those without --backup-url found the cluster."""
+    return property(lambda self: Description.NO_OBSTACLE if self.timelines else original.fget(self))
 
 
 @searched("I53", seeds=20, seconds=1, faults="deployment/moved-peer")
@@ -65,6 +103,20 @@ def ignores_moved_peers(original: Any) -> Any:
         return replace(await original(self, *arguments), callers=())
 
     return ask
+
+
+@searched("I62", seeds=10, seconds=1, faults="deployment/offline-restore")
+@replaces(new_data_dir, "_skip_revisions")
+def restore_keeps_the_revision(original: Any) -> Any:
+    """A restored cluster continues at the revision of its snapshot."""
+    return lambda store, skip, restored: None
+
+
+@searched("I62", seeds=10, seconds=1, faults="deployment/forced-start")
+@replaces(first_start, "SKIPPED_REVISIONS")
+def force_keeps_the_revision(original: Any) -> Any:
+    """A forced member continues at its own revision, although the others may have gone further."""
+    return 0
 
 
 @searched("I50", "I53", seeds=40, seconds=1, faults="deployment/forced-start", first=7)

@@ -1,137 +1,88 @@
-"""The data that each released version has written. `python -m tests.support.released.samples` records that of this
-version.
+"""Samples of the data that released versions have written, and how to compare a cluster with one.
 
-A file in `data` never changes after its release. It contains:
+`tests.support.released.record` writes a sample, and describes its parts. A file in `data` never changes.
 
-    data/            a data directory as after a crash: the log has entries that the store lacks
-    plain/           an archive of that member
-    encrypted/       an archive of the same writes, with its private key in `key`, which protects nothing else
-    expected.json    what clients saw, and the hash of the state at the end of the log
-
-`tests/unit/fuzz/corpus/archive.txt` selects parts of the first sample's archive by position. Adjust it if you record
-that sample again.
+The first sample, 1.0.0rc1, has only the parts `data`, `plain` and `encrypted`, and less of what clients saw.
+`tests/unit/fuzz/corpus/archive.txt` selects pieces of its archive by position.
 """
 
 import json
-import shutil
-import sys
 import tarfile
-import tempfile
-from contextlib import closing
 from dataclasses import asdict
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
-from pyrage.x25519 import Identity
-
-from raftkv import __version__
-from raftkv.backup.archive import Catalog, open_bucket
-from raftkv.client import Client, Put
-from raftkv.replica.state.changes import hash_state
-from raftkv.replica.state.state_machine import applied_position
-from raftkv.store.engine import Backend
-from raftkv.store.mvcc import Store
-from raftkv.testing import until
-from tests.support.builders.restoring import start_with_auth
-from tests.support.programs.processes import Cluster
+from raftkv.client import Client, Item
+from tests.support.builders.restoring import changes
 
 DIRECTORY = Path(__file__).with_name("data")
 SUFFIX = ".tar.xz"
+EXPECTED = "expected.json"
 ROOT_LOGIN: dict[str, Any] = {"user": "root", "password": "root-s3cret"}
 READER_LOGIN: dict[str, Any] = {"user": "reader", "password": "reader-s3cret"}
-COMPACTED = 4
-"""Oldest revision that can be read."""
 
 
-def observe(client: Client) -> Any:
-    """Return the keys of every revision, the leases, the users and the roles, in the types of JSON."""
-    revisions = range(COMPACTED, client.range(prefix="").revision + 1)
+class Sample:
+    """One recorded file."""
+
+    def __init__(self, file: Path) -> None:
+        self.name = file.name.removesuffix(SUFFIX)
+        self._file = file
+        with tarfile.open(file) as packed:
+            listed = packed.extractfile(next(one for one in packed if PurePosixPath(one.name).name == EXPECTED))
+            assert listed is not None
+            parts = json.load(listed)
+        if "seen" in parts:
+            state, seen = {"index": parts["index"], "hash": parts["hash"]}, {"seen": parts["seen"]}
+            parts = {"data": {"kind": "directory", "state": state} | seen}
+            parts |= dict.fromkeys(("plain", "encrypted"), {"kind": "archive"} | seen)
+        self.parts: dict[str, Any] = parts
+        """By name, the `kind` of each part, what clients have `seen`, and for a data directory its `state`."""
+
+    def unpack(self, directory: Path, *names: str) -> None:
+        """Unpack the files and folders with these names in `directory`."""
+        with tarfile.open(self._file) as packed:
+            chosen = (one for one in packed if one.name.removeprefix("./").partition("/")[0] in names)
+            packed.extractall(directory, chosen, filter="data")
+
+
+def samples() -> list[Sample]:
+    return [Sample(file) for file in sorted(DIRECTORY.glob(f"*{SUFFIX}"))]
+
+
+def _fields(item: Item[bytes] | None) -> list[Any] | None:
+    if item is None:
+        return None
+    return [item.key, item.value.hex(), item.create_revision, item.revision, item.version, item.lease]
+
+
+def keys_at(client: Client, revision: int) -> list[Any]:
+    """Return all keys of a revision with all their fields, in the types of JSON."""
+    return list(map(_fields, client.scan(revision=revision)))
+
+
+def observe(client: Client) -> dict[str, Any]:
+    """Return all that root can read of a cluster that has been compacted, in the types of JSON."""
+    newest = client.admin.hash_keys()
+    first, last = newest.compact_revision, newest.revision
+    events = changes(client, first + 1, last) if last > first else []
+    # A cluster may have skipped revisions, so they are not counted.
+    later = sorted({event.revision for event in events})
+    return {
+        "revisions": {str(one): keys_at(client, one) for one in (first, *later)},
+        "events": [[event.key, event.revision, _fields(event.item), _fields(event.previous)] for event in events],
+        "hashes": {str(one): client.admin.hash_keys(revision=one).hash for one in later} | {"newest": newest.hash},
+    } | observe_tables(client)
+
+
+def observe_tables(client: Client) -> dict[str, Any]:
+    """Return the part of `observe` that is not about keys."""
     leases = [client.lease_info(lease, keys=True) for lease in sorted(client.lease_ids())]
     return {
-        "revisions": {
-            str(revision): [
-                [item.key, item.value.hex(), item.create_revision, item.revision, item.version, item.lease]
-                for item in client.scan(revision=revision)
-            ]
-            for revision in revisions
-        },
         "leases": [[lease.id, lease.ttl, lease.keys] for lease in leases if lease is not None],
         "users": {user: client.auth.user_roles(user) for user in client.auth.users()},
         "roles": {role: [asdict(one) for one in client.auth.permissions(role)] for role in client.auth.roles()},
+        "auth": asdict(client.auth.status()),
+        "cluster": client.admin.status().cluster_id,
+        "members": [[one.id, one.peer_urls, one.is_learner] for one in client.admin.members(linearizable=True)],
     }
-
-
-def _write_first(client: Client) -> None:
-    for value in ("1", "2", "3"):
-        client.put("/config/size", value)
-    client.txn(then=[Put("/config/empty", ""), Put("/binary", bytes(range(256)))])
-    client.lease(86400, lease_id=7).abandon()
-    client.put("/leased/a", "a", lease=7)
-    client.admin.compact(COMPACTED - 1, physical=True)
-    for login, role in ((ROOT_LOGIN, "root"), (READER_LOGIN, "readers")):
-        client.auth.add_role(role)
-        client.auth.add_user(login["user"], login["password"])
-        client.auth.grant_role(login["user"], role)
-    client.auth.grant_permission("readers", "read", prefix="/config/")
-    client.auth.enable()
-
-
-def _write_rest(client: Client) -> None:
-    for lease in (8, 9):
-        client.lease(3600, lease_id=lease).abandon()
-        client.put(f"/leased/{lease}", "b", lease=lease)
-    client.revoke_lease(9)
-    client.delete("/config/empty")
-    client.admin.compact(COMPACTED, physical=True)
-    client.auth.grant_permission("readers", "write", "/inbox")
-    client.txn(then=[Put("/config/size", "4"), Put("/last", "write")])
-
-
-def _run_member(directory: Path, archive: Path, *flags: str) -> Any:
-    """Let the member m0 write its data and an archive, and return what clients see. `first` is an earlier store."""
-    url = f"file://{archive}"
-
-    def wait_for_archive(client: Client) -> None:
-        revision = client.range(prefix="").revision
-        until(lambda: any(span.last.revision == revision for span in Catalog.read(open_bucket(url)).spans), "archived")
-
-    with Cluster(directory, 1, "--backup-url", url, "--bcrypt-cost", "4", *flags) as running:
-        running.start()
-        with running.client() as client:
-            wait_for_archive(client)
-            _write_first(client)
-        running.stop()
-        shutil.copytree(directory / "m0/member/store", directory / "first")
-        start_with_auth(running)
-        with running.client(**ROOT_LOGIN) as client:
-            _write_rest(client)
-            wait_for_archive(client)
-            seen = observe(client)
-        running.stop()
-    return seen
-
-
-def record(file: Path) -> None:
-    """Write the data of this version to a file that does not exist yet."""
-    with tempfile.TemporaryDirectory() as name:
-        scratch, sample, identity = Path(name), Path(name, "sample"), Identity.generate()
-        sample.mkdir()
-        (sample / "key").write_text(f"{identity}\n")
-        seen = _run_member(scratch / "a", sample / "plain")
-        assert seen == _run_member(scratch / "b", sample / "encrypted", "--backup-recipient", str(identity.to_public()))
-        store = Path(shutil.move(scratch / "a/m0", sample / "data"), "member/store")
-        with closing(Backend(str(store))) as backend:
-            hashed = hash_state(Store(backend).view(), applied_position(backend).index)
-        shutil.rmtree(store)
-        shutil.move(scratch / "a/first", store)
-        expected = {"seen": seen, "index": hashed.applied_index, "hash": [hashed.version, hashed.digest.hex()]}
-        (sample / "expected.json").write_text(json.dumps(expected))
-        with tarfile.open(file, "x:xz") as packed:
-            packed.add(sample, ".", filter=lambda one: one.replace(uid=0, gid=0, uname="", gname="", deep=False))
-
-
-if __name__ == "__main__":
-    own = DIRECTORY / f"{__version__}{SUFFIX}"
-    if own.exists():
-        sys.exit(f"{own} exists: delete it first, unless this version has been released")
-    record(own)

@@ -3,7 +3,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.embed import EmbeddedMember, PeerTls
-from raftkv.embed._changes import cut_off, dropped, keep_peers
+from raftkv.embed._changes import cut_off, dropped, keep_peers, kept_safeguards, with_settings
 from raftkv.embed._settings import plan
 from raftkv.server.config.flags import parse
 
@@ -45,6 +45,33 @@ def test_a_list_from_before_the_cluster_grew_changes_only_the_other_settings():
     kept = keep_peers(launch(flags=flags), launch(REMOTE, tls=TLS))
     assert kept == launch(REMOTE, tls=TLS, flags=flags)
     assert parse(kept.arguments, {}) == config(REMOTE, tls=TLS, flags=flags)
+
+
+BACKUP = ["--backup-url=file:///a", "--backup-recipient=age1a,age1b", "--backup-interval=1m", "--backup-verify=false"]
+AUDIT = ["--audit-log=audit", "--audit-log-backups=3"]
+REVISIONS = ["--auto-compaction-mode=revision", "--auto-compaction-retention=1000"]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "stated", "kept"),
+    [
+        ([*BACKUP, "--max-txn-ops=7"], [], BACKUP),
+        ([*AUDIT, *REVISIONS, "--quota-backend-bytes=-1"], [], [*AUDIT, *REVISIONS, "--quota-backend-bytes=-1"]),
+        (BACKUP, ["--backup-url=file:///b"], BACKUP[1:]),
+        (BACKUP, ["--backup-url=none"], []),
+        (BACKUP, ["--backup-url="], []),
+        (AUDIT, ["--audit-log="], AUDIT[1:]),
+        (REVISIONS, ["--auto-compaction-retention=5"], []),
+        (REVISIONS, ["--auto-compaction-mode=periodic"], []),
+        (["--auto-compaction-retention=0"], ["--auto-compaction-mode=periodic"], ["--auto-compaction-retention=0"]),
+    ],
+)
+def test_backup_audit_log_retention_and_quota_last_until_another_value_is_stated(earlier, stated, kept):
+    later = launch(flags=stated)
+    later = with_settings(later, kept_safeguards(later, launch(flags=earlier)))
+    wanted = launch(flags=[*stated, *kept])
+    assert (later, later.stated) == (wanted, wanted.stated)
+    assert parse(later.arguments, {}) == parse(wanted.arguments, {})
 
 
 def test_a_setting_is_dropped_only_if_omitting_it_changes_it():

@@ -14,7 +14,7 @@ from raftctl.cluster.directory import opened
 from raftctl.failure import Failure
 from raftctl.main import raftctl
 from raftctl.session import Session
-from raftkv.client import Client
+from raftkv.client import AsyncClient, Client
 from raftkv.server.config import Config, ConfigError
 from raftkv.server.config.flags import parse
 from raftkv.server.config.settings import check_first_start
@@ -235,16 +235,91 @@ def test_an_interrupted_revocation_never_certifies_the_stolen_key(monkeypatch: p
     assert writes > 6
 
 
-def test_both_clients_take_a_folder_with_the_same_precedence(monkeypatch: pytest.MonkeyPatch) -> None:
-    def endpoint(**given: str) -> str:
-        with Client(**given) as library, Session(given).client() as command:
-            assert library.endpoints == command.endpoints
-            return library.endpoints[0]
+def endpoint(**given: str) -> str:
+    """Return the first endpoint of the library and of raftctl, which must agree."""
+    with Client(**given) as library, Session(given).client() as command:
+        assert library.endpoints == command.endpoints
+        return library.endpoints[0]
 
+
+def refusal(**given: str) -> str:
+    """Return the error of the library, which raftctl must share."""
+    with pytest.raises(ValueError, match="of another cluster") as library:
+        Client(**given)
+    with pytest.raises(ValueError, match="of another cluster"):
+        AsyncClient(**given)
+    with pytest.raises(Failure) as command:
+        Session(given).client()
+    assert str(command.value).partition(" ")[2] == str(library.value).partition(" ")[2]
+    return str(library.value)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("ETCDCTL_ENDPOINTS", "https://127.0.0.1:7"),
+        ("ETCDCTL_ENDPOINTS", "127.0.0.1:1,127.0.0.1:7"),
+        ("ETCDCTL_ENDPOINTS", "http://127.0.0.1:1"),
+        ("RAFTCTL_ENDPOINTS", "http://127.0.0.1:7"),
+        ("ETCDCTL_CACERT", "other/users/root/ca.crt"),
+        ("RAFTCTL_CACERT", "other/users/root/ca.crt"),
+        ("ETCDCTL_CERT", "other/users/root/tls.crt"),
+    ],
+)
+def test_variables_of_another_cluster_are_refused_beside_a_folder(
+    name: str, value: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run("init a=127.0.0.1:7 --dir other")
+    login = f"{name.partition('_')[0]}_USER"
+    for variable, text in {"RAFTCTL_CREDENTIALS": str(ROOT), name: value, login: "root:s3cret"}.items():
+        monkeypatch.setenv(variable, text)
+    message = refusal()
+    assert f"RAFTCTL_CREDENTIALS names '{ROOT}' for https://127.0.0.1:1," in message
+    assert f"{name} names '{value}'" in message
+    assert "s3cret" not in message
+    # A flag overrides the variable, but the login would be sent to the wrong cluster.
+    with pytest.raises(Failure, match=f"--credentials names .* {name} names"):
+        Session({"credentials": str(ROOT)}).client()
+    assert message.endswith(f"`unset {name} {login}`")
+    monkeypatch.delenv(name)
+    monkeypatch.delenv(login)
+    assert endpoint() == "https://127.0.0.1:1"
+
+
+def test_a_folder_without_endpoints_takes_only_those_that_its_ca_verifies(monkeypatch: pytest.MonkeyPatch) -> None:
+    folder = str(MEMBER / "client")
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "127.0.0.1:7")
+    assert endpoint(credentials=folder) == "https://127.0.0.1:7"
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "http://127.0.0.1:7")
+    assert "'http://127.0.0.1:7'" in refusal(credentials=folder)
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "https://root:s3,c@ret@127.0.0.1:7")
+    assert "names '…@127.0.0.1:7'" in refusal(credentials=folder)
+
+
+def test_variables_that_agree_with_a_folder_apply(monkeypatch: pytest.MonkeyPatch) -> None:
+    shutil.copytree(MEMBER / "client", "old")
+    for step in ("start", "switch", "finish"):
+        run(f"rotate-ca {step} --skip a,b,no")
+    monkeypatch.setenv("RAFTCTL_CREDENTIALS", str(ROOT))
+    for name, file in {"CACERT": "ca.crt", "CERT": "tls.crt", "KEY": "tls.key"}.items():
+        monkeypatch.setenv(f"ETCDCTL_{name}", f"old/{file}")
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "HTTPS://LocalHost:3/, [0::1]:5")
+    assert endpoint() == "https://LocalHost:3"
+
+
+def test_a_command_for_a_directory_ignores_the_folder_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAFTCTL_CREDENTIALS", "absent")
+    run("renew --endpoints 127.0.0.1:7")
+    with pytest.raises(Failure, match="--endpoints: endpoint forwarded has no port"):
+        run("renew --endpoints forwarded")
+
+
+def test_both_clients_take_a_folder_with_the_same_precedence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTCTL_CREDENTIALS", str(ROOT))
     assert endpoint() == "https://127.0.0.1:1"
-    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "variable:1")
+    monkeypatch.setenv("RAFTCTL_ENDPOINTS", "variable:1")
     assert endpoint() == "https://variable:1"
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "other:1")
     assert endpoint(credentials=str(ROOT)) == "https://127.0.0.1:1"
     assert endpoint(credentials=str(ROOT), endpoints="given:1") == "https://given:1"
     assert Session().other("dest-", {}).tls() is None

@@ -94,6 +94,9 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- if and .Values.tls.peer.prepareOnly (not .Values.tls.peer.secretName) -}}
   {{- fail "tls.peer.prepareOnly is true, but tls.peer.secretName is empty: name the Secret" -}}
 {{- end -}}
+{{- if and .Values.tls.client.secretName .Values.tls.client.revocationList (not .Values.tls.client.requireCertificates) -}}
+  {{- fail "tls.client.revocationList is true, but tls.client.requireCertificates is false, so a revoked client would still be served: give both the same value" -}}
+{{- end -}}
 {{- include "raftkv.checkAuthorities" . -}}
 {{- if and (eq .Values.compaction.mode "revision") (regexMatch "[hms]" (toString .Values.compaction.retention)) -}}
   {{- fail "compaction.retention is a duration, but compaction.mode is revision: give a number of revisions" -}}

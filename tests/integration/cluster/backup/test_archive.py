@@ -24,6 +24,7 @@ from tests.integration.cluster.archives import (
     wait_for_more,
     writing,
 )
+from tests.support.builders.founders import create_initial_data
 from tests.support.builders.restoring import raftctl, restore_flags
 from tests.support.paths import PYTHONPATH
 from tests.support.programs.processes import STABLE_LEADER, Cluster, cluster, wait_log
@@ -127,6 +128,7 @@ def test_the_doctor_warns_of_an_old_backup_and_of_a_missing_flag(bucket: Bucket,
     (tmp_path / "archive").touch()
     with Cluster(tmp_path, 3, "--backup-url", bucket.url) as running:
         running.members[2].set_flag("--backup-url", "")
+        create_initial_data(*running.members)
         running.start()
         put(running, "key")
         wanted = {"backup-old", "backup-partial"}
@@ -189,8 +191,8 @@ def test_another_history_begins_a_new_timeline(way: str, bucket: Bucket, tmp_pat
         shutil.rmtree(member.data)
         if way == "restore":
             exported_keys(bucket, Target(revision=shared), tmp_path)
-            # With the original token, even the cluster ID is the same as before.
-            flags = restore_flags(running, 0, "etcd-cluster")
+            # With the original token and without a gap, even the cluster ID and the revision are the same as before.
+            flags = *restore_flags(running, 0, "etcd-cluster"), "--bump-revision=0"
             done = raftctl("snapshot", "restore", str(tmp_path / "exported.db"), *flags)
             assert done.returncode == 0, done.stderr
         else:

@@ -13,7 +13,7 @@ import pytest
 from raftkv import ETCD_API_VERSION, testing
 from tests.integration.cluster.store_files import wait_tidy
 from tests.support.builders.restoring import history_of
-from tests.support.programs.processes import CALL_SECONDS, Cluster, cluster, wait_log
+from tests.support.programs.processes import CALL_SECONDS, Cluster, cluster
 
 RAFTCTL = [sys.executable, "-m", "raftctl"]
 
@@ -119,19 +119,3 @@ def test_a_backup_of_a_follower_that_lags_has_every_acknowledged_write(tmp_path:
             snapshot = reader.admin.save_snapshot(path)
     assert history_of(path)[1] == written
     assert not snapshot.may_be_stale
-
-
-def test_a_backup_without_a_quorum_is_saved_with_a_warning(tmp_path: Path) -> None:
-    path = tmp_path / "s.db"
-    with cluster(tmp_path, 2) as running:
-        survivor, lost = running.members
-        with survivor.client() as client:
-            written = client.put("k", "v")
-        save = ("--endpoints", survivor.endpoint, "snapshot", "save", str(path))
-        assert run(*save).stderr == b""
-        lost.stop()
-        saved = run(*save)
-        assert saved.returncode == 0
-        assert b"may lack acknowledged writes" in saved.stderr
-        wait_log(survivor, "may lack acknowledged writes")
-    assert history_of(path)[1] == written

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.backup.archive import Target, open_bucket
 from tests.integration.cluster.archives import exported_keys, wait_archived
+from tests.support.builders.founders import create_initial_data
 from tests.support.certificates import Authority
 from tests.support.faults.small_disk import fill, mounted
 from tests.support.faults.wrong_clock import WrongClock
@@ -102,6 +103,7 @@ def test_the_backup_begins_once_s3_accepts_its_requests(
     with s3_proxy(server.endpoint, refusal=refusal) as (endpoint, _):
         member.set_variable("AWS_ENDPOINT_URL", endpoint)
         member.set_flag("--backup-url", url)
+        create_initial_data(member)
         new_one.start()
         write(new_one)
         wait_log(member, f"{status}): check that the server is healthy and not full, and that AWS_REGION is correct")
@@ -126,6 +128,7 @@ def test_the_certificate_of_s3_is_accepted_once_the_clock_is_corrected(
         member.set_variable("AWS_ENDPOINT_URL", endpoint)
         member.set_variable("AWS_CA_BUNDLE", str(authority.file))
         member.set_flag("--backup-url", url)
+        create_initial_data(member)
         new_one.start()
         write(new_one)
         wait_log(member, f"{reason}): renew the certificate, or correct this machine's clock")

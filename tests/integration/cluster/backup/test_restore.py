@@ -1,15 +1,13 @@
 """Restoring a backup to a cluster with raftctl."""
 
-import os
-import shutil
+import shlex
 import time
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, Event, Put, WatchCompacted
-from tests.integration.cluster.store_files import flip_bit
+from raftkv.client import Client, Put, WatchCompacted
 from tests.support.builders.restoring import all_keys, changes, raftctl, restore_flags, restored
 from tests.support.membership import add
 from tests.support.programs import zygote
@@ -19,6 +17,7 @@ from tests.support.terminal import FULL_BAR, run_on_terminal
 KEYS = 2_000
 LARGE = 100_000
 LEASE = 77
+SKIPPED = 10**9
 
 
 class Saved:
@@ -26,11 +25,8 @@ class Saved:
 
     def __init__(self, directory: Path, keys: int) -> None:
         self.file = directory / "backup.db"
-        with cluster(directory, 1) as running:
-            with running.client() as client:
-                self._fill(running, client, keys)
-            running.members[0].stop()
-            self.store = running.members[0].data / "member/store"
+        with cluster(directory, 1) as running, running.client() as client:
+            self._fill(running, client, keys)
 
     def _fill(self, running: Cluster, client: Client, keys: int) -> None:
         fill(client, keys)
@@ -39,10 +35,8 @@ class Saved:
         client.admin.compact(self.compacted, physical=True)
         self.keys = all_keys(client)
         self.before = all_keys(client, self.compacted)
-        self.stored_events = changes(client, self.compacted, self.revision)
-        self.events = [
-            replace(one, previous=None) if one.revision == self.compacted else one for one in self.stored_events
-        ]
+        stored = changes(client, self.compacted, self.revision)
+        self.events = [replace(one, previous=None) if one.revision == self.compacted else one for one in stored]
         """The events that a snapshot holds. Like etcd's, it lacks what the compacted revision has replaced."""
         self.hash = client.admin.hash_keys().hash
         self.cluster_id = client.admin.status().cluster_id
@@ -66,14 +60,14 @@ def saved(tmp_path_factory: pytest.TempPathFactory) -> Saved:
     return Saved(tmp_path_factory.mktemp("saved"), KEYS)
 
 
-def check(running: Cluster, saved: Saved, events: list[Event[bytes]]) -> None:
+def check(running: Cluster, saved: Saved) -> None:
     """Check that every member has all the saved data, and that the cluster accepts writes."""
     members = set()
     for member in running.members:
         with member.client() as client:
             assert all_keys(client) == saved.keys
             assert all_keys(client, saved.compacted) == saved.before
-            assert changes(client, saved.compacted, saved.revision) == events
+            assert changes(client, saved.compacted, saved.revision) == saved.events
             assert client.admin.hash_keys().hash == saved.hash
             found = client.lease_info(LEASE, keys=True)
             assert (found.ttl, found.keys) == (5_000, saved.attached)
@@ -83,28 +77,42 @@ def check(running: Cluster, saved: Saved, events: list[Event[bytes]]) -> None:
             members.add(status.member_id)
     assert len(members) == len(running.members)
     with running.client() as client:
-        assert client.put("/k/000001", "after") == saved.revision + 1
+        assert client.put("/k/000001", "after") == saved.revision + SKIPPED + 1
         kv = client.get("/k/000001")
         assert kv is not None
         assert (kv.version, kv.value) == (2, b"after")
 
 
-def test_the_store_of_a_stopped_member_is_restored(saved: Saved, tmp_path: Path) -> None:
-    with restored(tmp_path, 1, saved.store) as running:
-        check(running, saved, saved.stored_events)
+def test_a_directory_is_refused_and_the_suggested_salvage_keeps_every_write(tmp_path: Path) -> None:
+    """After a crash, the latest writes are only in the log."""
+    with cluster(tmp_path / "it's old", 1) as running, running.client() as client:
+        for number in range(30):
+            client.put(f"key{number}", "v")
+        expected, data = all_keys(client), running.members[0].data
+        running.kill()
+    commands = set()
+    for source in (data, data / "member", f"{data}/member/store/"):
+        done = zygote.raftctl("snapshot", "restore", str(source), "--data-dir", str(tmp_path / "new"))
+        assert (done.status, (tmp_path / "new").exists()) == (1, False)
+        commands.add(done.stderr.split("`")[1])
+    (command,) = commands
+    assert shlex.split(command) == ["raftctl", "snapshot", "salvage", str(data), "salvaged.db"]
+    assert raftctl("snapshot", "salvage", str(data), str(tmp_path / "salvaged.db")).returncode == 0
+    with restored(tmp_path, 1, tmp_path / "salvaged.db") as running, running.client() as client:
+        assert all_keys(client) == expected
 
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path, size: int) -> None:
     assert len(saved.attached) > 20
     with restored(tmp_path, size, saved.file) as running:
-        check(running, saved, saved.events)
+        check(running, saved)
         # The restored data survives a restart.
         for member in running.members:
             member.kill()
         running.start()
         with running.client() as client:
-            assert client.put("/k/000001", "and again") == saved.revision + 2
+            assert client.put("/k/000001", "and again") == saved.revision + SKIPPED + 2
 
 
 @pytest.mark.soak
@@ -118,7 +126,7 @@ def test_100000_keys_are_restored(tmp_path: Path, size: int) -> None:
     started = time.monotonic()
     with restored(tmp_path / "restored", size, saved.file) as running:
         serving = time.monotonic() - started
-        check(running, saved, saved.events)
+        check(running, saved)
     megabytes = saved.file.stat().st_size / 1e6
     print(f"{len(saved.keys)} keys, {megabytes:.1f} MB, restored and served by {size} after {serving:.1f} s")
 
@@ -172,10 +180,10 @@ def test_a_member_added_to_a_restored_cluster_gets_its_data(saved: Saved, tmp_pa
             assert changes(added_client, saved.compacted, saved.revision) == saved.events
 
 
-def test_watches_of_the_old_cluster_end_as_compacted_after_a_revision_bump(saved: Saved, tmp_path: Path) -> None:
-    bump = ("--bump-revision", "1000000", "--mark-compacted")
-    with restored(tmp_path, 1, saved.file, *bump) as running, running.client() as client:
-        revision = saved.revision + 1_000_000
+@pytest.mark.parametrize(("flags", "skipped"), [(["--bump-revision", "1000000"], 1_000_000), ([], SKIPPED)])
+def test_mark_compacted_ends_all_watches_of_the_old_cluster(saved: Saved, tmp_path: Path, flags, skipped) -> None:
+    with restored(tmp_path, 1, saved.file, "--mark-compacted", *flags) as running, running.client() as client:
+        revision = saved.revision + skipped
         assert client.admin.status().revision == revision
         assert all_keys(client) == saved.keys
         for first in (saved.compacted, saved.revision, saved.revision + 500, revision - 1):
@@ -199,8 +207,8 @@ def test_watches_of_the_old_cluster_end_as_compacted_after_a_revision_bump(saved
         assert client.admin.status().revision == revision + 2
 
 
-def test_a_watch_of_the_old_cluster_continues_without_a_revision_bump(saved: Saved, tmp_path: Path) -> None:
-    with restored(tmp_path, 1, saved.file) as running, running.client() as client:
+def test_a_bump_of_zero_keeps_the_revision(saved: Saved, tmp_path: Path) -> None:
+    with restored(tmp_path, 1, saved.file, "--bump-revision", "0") as running, running.client() as client:
         with client.watch(prefix="/k/", start_revision=saved.revision + 1) as watch:
             client.put("/k/new", "1")
             found = watch.next_batch().events
@@ -212,7 +220,6 @@ def damaged(data: bytes) -> bytes:
 
 
 NAMES = ("good", "damaged", "cut", "no-hash", "short", "text", "empty")
-STORES = ("damaged-store", "short-store")
 
 
 @pytest.fixture
@@ -222,12 +229,6 @@ def files(saved: Saved, tmp_path: Path) -> Path:
     contents = (*snapshots, b"hello", b"")
     for name, content in zip(NAMES, contents, strict=True):
         (tmp_path / name).write_bytes(content)
-    for name in STORES:
-        shutil.copytree(saved.store, tmp_path / name)
-    # On a slow machine, the values are spread over several flushes.
-    segment = max(path for path in saved.store.glob("*.seg") if b"value 1999" in path.read_bytes())
-    flip_bit(tmp_path / "damaged-store" / segment.name, segment.read_bytes().index(b"value 1999"))
-    os.truncate(tmp_path / "short-store" / segment.name, segment.stat().st_size // 2)
     (tmp_path / "used").mkdir()
     (tmp_path / "used" / "precious").write_text("x")
     return tmp_path
@@ -241,8 +242,7 @@ ERRORS = [
     (["empty"], "expected sha256 at the end"),
     (["nothing"], "no such file or directory"),
     (["short", "--skip-hash-check"], "it is truncated"),
-    (["damaged-store", "--skip-hash-check"], ".seg fails a checksum"),
-    (["short-store"], ".seg is truncated"),
+    (["used"], "run `raftctl snapshot salvage DATA_DIR salvaged.db`"),
     (["text", "--skip-hash-check"], "is not an etcd snapshot"),
     (["empty", "--skip-hash-check"], "is not an etcd snapshot"),
     (["good", "--data-dir", "used"], "holds other files"),
@@ -251,8 +251,8 @@ ERRORS = [
     (["good", "--initial-cluster", "default=http://h:1"], "missing from --initial-advertise-peer-urls"),
     (["good", "--initial-cluster", "default"], "is not of the form"),
     (["good", "--initial-cluster", "default=ftp://h:1"], "URL scheme must be http"),
-    (["good", "--bump-revision", "5"], "--bump-revision and --mark-compacted must be used together"),
-    (["good", "--mark-compacted"], "--bump-revision and --mark-compacted must be used together"),
+    (["good", "--bump-revision", "0", "--mark-compacted"], "--mark-compacted needs a --bump-revision above 0"),
+    (["good", "--bump-revision", str((1 << 63) - 5)], "is too large"),
     (["good", "--bump-revision", str((1 << 63) - 5), "--mark-compacted"], "is too large"),
     (["good", "--bump-revision", "-1", "--mark-compacted"], "is not an unsigned integer"),
     (["good", "no-hash"], "unexpected argument"),
@@ -265,7 +265,7 @@ ERRORS = [
 )
 def test_a_failed_restore_changes_no_files(files: Path, arguments: list[str], error: str) -> None:
     before = sorted((path.name, path.stat().st_size) for path in files.rglob("*"))
-    found = [str(files / word) if word in (*NAMES, *STORES, "used", "nothing") else word for word in arguments]
+    found = [str(files / word) if word in (*NAMES, "used", "nothing") else word for word in arguments]
     directory = [] if "--data-dir" in arguments else ["--data-dir", str(files / "d")]
     done = zygote.raftctl("snapshot", "restore", *found, *directory)
     assert done.status in (1, 128)
@@ -285,7 +285,7 @@ def test_a_directory_that_was_restored_is_not_overwritten(saved: Saved, tmp_path
 def test_a_backup_without_a_hash_is_restored_with_skip_hash_check(files: Path, saved: Saved) -> None:
     done = raftctl("snapshot", "restore", "--skip-hash-check", str(files / "no-hash"), "--data-dir", str(files / "d"))
     assert done.returncode == 0, done.stderr
-    assert f"Restored {len(saved.keys):,} keys at revision {saved.revision} ".encode() in done.stdout
+    assert f"Restored {len(saved.keys):,} keys at revision {saved.revision + SKIPPED} ".encode() in done.stdout
 
 
 def test_the_directory_of_an_interrupted_restore_is_rejected(saved: Saved, tmp_path: Path) -> None:
@@ -314,7 +314,7 @@ def test_progress_is_shown_only_on_a_terminal(saved: Saved, tmp_path: Path) -> N
     assert shown.removesuffix("\x1b[?25h").endswith("\r\n")
     quiet = raftctl("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "e"))
     (note,) = quiet.stderr.splitlines()
-    assert note.startswith(b"Note: if you repeat a restore")
+    assert note.startswith(b"Note: another restore of this cluster needs a larger bump")
 
 
 def test_snapshot_save_snapshot_status_and_check_show_their_progress(saved: Saved, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.testing import Ports, until
 from raftkv.testing.addresses import Address
+from tests.support.builders.founders import create_initial_data
 from tests.support.programs.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 
 ELECTION_SECONDS = 0.5
@@ -123,6 +124,7 @@ def move_and_restart(*members: Process) -> None:
 def test_an_initial_member_starts_for_the_first_time_after_the_others_have_moved(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, *FAST) as running:
         *early, late = running.members
+        create_initial_data(*early)
         for member in early:
             member.start()
         assert_serve(*early)

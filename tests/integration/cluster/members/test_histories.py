@@ -13,6 +13,7 @@ from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
 from tests.integration.cluster.store_files import flush
+from tests.support.builders.founders import create_initial_data
 from tests.support.builders.restoring import raftctl, restore_flags
 from tests.support.programs.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import add_and_start, advised, check_healthy, doctor, finding, run, wait_gone, write
@@ -88,6 +89,8 @@ def test_an_old_member_does_not_disturb_a_new_cluster(tmp_path: Path, origin: st
             shutil.rmtree(member.data)
             if origin == "restored":
                 restore(running, member, file)
+            else:
+                create_initial_data(member)
         start(running, *new)
         raise_term(running, old_term if higher_term == "new" else 0)
         old.start()
@@ -198,14 +201,12 @@ def test_only_equal_restores_share_a_hash(tmp_path: Path) -> None:
         (member,) = running.members
         early, late = save(running, tmp_path / "early.db"), save(running, tmp_path / "late.db")
         member.stop()
-        store = shutil.copytree(member.data / "member/store", tmp_path / "store")
 
         def history(file: Path, *flags: str) -> str:
             restore(running, member, file, *flags)
             return logged_history(member)
 
         assert history(early) == history(shutil.copyfile(early, tmp_path / "copy.db"))
-        assert history(store) == history(shutil.copytree(store, tmp_path / "copy")) != history(early)
         different = [
             history(early),
             history(late),
@@ -213,6 +214,8 @@ def test_only_equal_restores_share_a_hash(tmp_path: Path) -> None:
             history(early, f"--initial-cluster={member.name}={member.peer_url},other=http://127.0.0.1:1"),
             history(early, "--bump-revision=10", "--mark-compacted"),
             history(early, "--bump-revision=11", "--mark-compacted"),
+            history(early, "--bump-revision=11"),
+            history(early, "--bump-revision=0"),
         ]
         assert len(set(different)) == len(different)
 

@@ -11,12 +11,14 @@ from pathlib import Path
 import grpc
 import pytest
 
+from raftctl.failure import INCOMPLETE
 from raftkv.admin.doctor.remedies import Remedy
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.testing import until
 from tests.integration.cluster.http_pages import get
+from tests.support.builders.founders import create_initial_data
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.remedies import (
     add_and_start,
@@ -25,6 +27,7 @@ from tests.support.remedies import (
     check_healthy,
     doctor,
     run,
+    save_unconfirmed,
     write,
 )
 
@@ -109,7 +112,7 @@ def test_the_operator_keeps_the_forced_side(tmp_path: Path) -> None:
             "superseded"
         ]
         found = advised(running.endpoints, "superseded", Remedy.KEEP_OTHER_HISTORY, Remedy.ADD_STRANGERS)
-        run(running, found["commands"][0].replace("superseded.db", f"{tmp_path}/saved.db"))
+        save_unconfirmed(running, found["commands"][0].replace("superseded.db", f"{tmp_path}/saved.db"))
         assert "only there" in run(running, f"raftctl get --from {tmp_path}/saved.db 'old side'")
         for member in old:
             member.stop()
@@ -180,6 +183,8 @@ def test_an_empty_cluster_does_not_supersede_the_only_member_with_data(tmp_path:
         survivor.stop()
         for member in lost:
             shutil.rmtree(member.data)
+            # They found a cluster only if the survivor has also started without its volume for a moment.
+            create_initial_data(member)
             member.start()
         put(lost[0], "empty side")
         survivor.start()
@@ -344,7 +349,7 @@ def test_a_superseded_member_ends_its_streams_and_serves_only_operators(tmp_path
                     list(channel.unary_stream(f"/etcdserverpb.{path}")(b"", timeout=CALL_SECONDS))
         with member.client(timeout=60) as client:
             assert client.admin.status().member_id == member.member_id
-            client.admin.save_snapshot(tmp_path / "saved.db")
+            assert client.admin.save_snapshot(tmp_path / "saved.db").may_be_stale
         assert run(running, f"raftctl member list --consistency s --endpoints {member.endpoint}").count("\n") == 3
         wait_log(member, "runbook.md#two-histories")
 
@@ -369,5 +374,5 @@ def test_root_can_log_in_to_save_a_superseded_history(tmp_path: Path) -> None:
         at = f"--endpoints {old[0].endpoint}"
         # The login needs a leader. After it, the member has certainly applied `auth enable`.
         save = f"raftctl snapshot save {tmp_path}/saved.db {at} --user root:s3cret"
-        until(lambda: attempt(running, save).status == 0, "root has saved a snapshot")
+        until(lambda: attempt(running, save).status == INCOMPLETE, "root has saved a snapshot")
         assert "user name is empty" in attempt(running, f"raftctl snapshot save {tmp_path}/other.db {at}").stderr

@@ -58,7 +58,7 @@ TABLE = """
     metrics anyone   /readyz/                   store_writable
     peer    member   /                          members version
     peer    member   /raftkvpb.Peer/            Messages Snapshot Vote Introduce Describe Probe DescribeArchiver
-    peer    member   /raftkvpb.Peer/            DescribeRestart Relay
+    peer    member   /raftkvpb.Peer/            DescribeRestart Relay Vouch
     peer    member   /raftkvpb.Peer/            ChangeMembers Reconcile Rejoin LeaseRenew CheckRenewal LeaseTimeToLive
     peer    member   /raftkvpb.Peer/            HashState SendStore ReadValue
 """

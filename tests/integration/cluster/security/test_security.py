@@ -187,11 +187,12 @@ def test_every_write_of_a_large_transaction_is_audited(root, tmp_path):
 
 def test_changes_from_peers_are_audited(member, root, tmp_path):
     header = root.call(rpcs.STATUS, pb.StatusRequest()).header
+    learner = root.admin.add_member("http://127.0.0.1:1", learner=True).id
     claims = PeerAuthenticator(header.cluster_id, 0xB, str).metadata(header.member_id)
-    add = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
+    update = {"ID": learner, "peerURLs": ["http://127.0.0.1:2"]}
     address = member.peer_url.removeprefix("http://")
-    codes(address, paths.CHANGE_MEMBERS, peer_pb2.MemberChange(add=add), 2, claims)
-    await_line(tmp_path / "audit", of("ChangeMembers", member="b", request={"add": add}, code="OK"))
+    codes(address, paths.CHANGE_MEMBERS, peer_pb2.MemberChange(update=update), 2, claims)
+    await_line(tmp_path / "audit", of("ChangeMembers", member="b", request={"update": update}, code="OK"))
     codes(address, paths.REJOIN, peer_pb2.RejoinRequest(name="x", cluster_id=header.cluster_id), 1)
     await_line(tmp_path / "audit", of("Rejoin", request={"name": "x"}, code="FailedPrecondition"))
 

@@ -52,10 +52,27 @@ def test_moving_member_away_resets_a_member_and_moving_it_back_restores_it(new_o
     assert exchange(new_one, "third") == b"first"
 
 
+def test_the_directory_member_is_refused_as_a_data_directory(new_one: Cluster) -> None:
+    member = new_one.members[0]
+    data = member.data
+    exchange(new_one, "first")
+    member.set_flag("--data-dir", str(data / "member"))
+    assert "give its parent as --data-dir" in refusal(member)
+    member.set_flag("--data-dir", str(data))
+    assert exchange(new_one, "second") == b"first"
+
+    for path in list((data / "member").iterdir()):
+        path.rename(data / path.name)
+    assert f"they belong in {data}/member: move them there" in refusal(member)
+    for path in set(data.iterdir()) - {data / "member"}:
+        path.rename(data / "member" / path.name)
+    assert exchange(new_one, "") == b"second"
+
+
 def test_a_restored_member_directory_replaces_the_data(new_one: Cluster, tmp_path: Path) -> None:
     data, copy = new_one.members[0].data, tmp_path / "copy"
     exchange(new_one, "good")
-    shutil.copytree(data / "member/store", copy)
+    assert raftctl("snapshot", "salvage", str(data), str(copy)).returncode == 0
     exchange(new_one, "bad")
     flags = (*restore_flags(new_one, 0), "--data-dir", str(tmp_path / "restored"))
     assert raftctl("snapshot", "restore", str(copy), *flags).returncode == 0
@@ -78,6 +95,14 @@ def test_the_data_of_etcd_is_refused_wherever_its_log_is(new_one: Cluster, log: 
     member = new_one.members[0]
     create(member.data, "member/snap/db", f"{log}/{ETCD_SEGMENT}")
     assert f"`raftctl snapshot restore {member.data}/member/snap/db" in refusal(member)
+
+
+@pytest.mark.parametrize("inner", ["", "member", "member/store"])
+def test_a_restore_from_a_data_directory_names_salvage(new_one: Cluster, tmp_path: Path, inner: str) -> None:
+    member, old = new_one.members[0], tmp_path / "old"
+    create(old, "member/store/manifest")
+    member.set_flag("--restore-from", str(old / inner))
+    assert f"`raftctl snapshot salvage {old} salvaged.db`" in refusal(member)
 
 
 def test_the_data_of_etcd_is_refused_beside_that_of_raftkv(new_one: Cluster) -> None:

@@ -15,19 +15,15 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.pb.peer_pb2 import KnownMembers
 from raftkv.raft import EntryKind
 from raftkv.replica.state.membership import Membership
-from raftkv.server.config.flags import parse
-from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.datadir.first_start import bootstrap
-from raftkv.server.datadir.identity import first_members
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import LoggedEntry, LoggedState, WalContents
 from raftkv.system.disk import OsDisk
 from raftkv.testing import until
+from tests.support.builders.founders import create_initial_data
 from tests.support.builders.restoring import raftctl
 from tests.support.faults.disk import WrappedDisk
 from tests.support.programs.processes import (
@@ -49,6 +45,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
 
 def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(new_three: Cluster) -> None:
     *early, late = new_three.members
+    create_initial_data(*early)
     for member in early:
         member.start()
     new_three.wait_ready(early[0])
@@ -86,6 +83,7 @@ def test_a_member_that_lost_its_data_does_not_start(three: Cluster) -> None:
 def test_a_refused_member_does_not_found_a_new_cluster_at_its_next_start(new_three: Cluster) -> None:
     """The only member that knows it is down by then, and the third one has never started."""
     knowing, wiped, empty = new_three.members
+    create_initial_data(knowing, wiped)
     knowing.start()
     wiped.start()
     new_three.wait_ready(knowing, wiped)
@@ -100,8 +98,8 @@ def test_a_refused_member_does_not_found_a_new_cluster_at_its_next_start(new_thr
     assert f"If that cluster is gone for good, delete {wiped.data}/member" in wiped.log().splitlines()[-1]
 
     shutil.rmtree(wiped.data / "member")
-    wiped.start()
-    new_three.wait_ready(wiped, empty)
+    shutil.rmtree(knowing.data)
+    new_three.start()
 
 
 def put_on_the_leader_and_one_follower(running: Cluster) -> tuple[Process, Process, Process]:
@@ -140,15 +138,6 @@ def test_an_acknowledged_write_is_lost_if_a_wiped_follower_votes(three: Cluster)
     three.wait_ready(behind)
     with behind.client() as client:
         assert client.get("key") is None
-
-
-def create_initial_data(member: Process) -> None:
-    """Create the data of a first start without asking the other members."""
-    identity, members = first_members(parse(member.arguments, {}))
-    directory = DataDir(str(member.data))
-    directory.lock()
-    bootstrap(OsDisk(), directory, identity, KnownMembers(initial_members=members))
-    directory.close()
 
 
 async def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
@@ -303,8 +292,7 @@ def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(new_thre
     ]
     assert b"\netcd_server_has_leader 0\n" in get("/metrics")[1]
     wait_log(member, f"at {other.peer_url}: [Errno {errno.ECONNREFUSED}]")
-    other.start()
-    new_three.wait_ready(member)
+    new_three.start()
     assert get("/readyz")[0] == 200
     assert b"\netcd_server_has_leader 1\n" in get("/metrics")[1]
 

@@ -25,6 +25,7 @@ from raftkv.store.engine import MANIFEST
 from raftkv.testing import until
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.store_files import Failpoints, store_of
+from tests.support.builders.founders import create_initial_data
 from tests.support.paths import ROOT
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 
@@ -224,6 +225,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
 def test_an_initial_member_that_starts_late_serves_no_empty_store(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, *SMALL_LOG) as three:
         *early, late = three.members
+        create_initial_data(*early)
         Failpoints(late).set("snapshot-receiving=delay(600)")
         for member in early:
             member.start()
@@ -244,6 +246,7 @@ def test_an_initial_member_that_loses_its_cluster_before_the_first_election_serv
     with Cluster(tmp_path, 3, *STABLE_LEADER) as three:
         # Only the member with the lowest ID would campaign before the election timeout.
         _, member, other = sorted(three.members, key=lambda one: member_id([one.peer_url], DEFAULT_TOKEN))
+        create_initial_data(member, other)
         member.start()
         other.start()
         wait_for(member, State.JOINING)

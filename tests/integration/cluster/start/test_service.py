@@ -50,14 +50,19 @@ def test_the_status_names_the_members_that_are_missing(new_three: Cluster) -> No
     first, second, third = new_three.members
     with service_manager(first) as manager:
         first.start()
-        waiting = receive(manager, f"^STATUS=waiting for other members: .*{peer_url(third)}")
-        assert "READY" not in "".join(waiting)
+        waiting = receive(manager, f"^STATUS=waiting for other members: m1, m2 are missing, .*{peer_url(third)}")
         second.start()
+        waiting += receive(manager, f"^STATUS=waiting for other members: m2 is missing, .*{peer_url(third)}")
+        assert "READY" not in "".join(waiting)
+        third.start()
         receive(manager, "^READY=1\nSTATUS=serving as")
+        assert first.responds("/readyz")
+        new_three.wait_ready()
         first.stop()
         receive(manager, "^STATUS=stopped$")
 
         second.kill()
+        third.kill()
         first.start()
         waiting = receive(manager, "^STATUS=waiting for a quorum: 1 of 3 voters can be reached; no connection to ")
         assert "READY" not in "".join(waiting)

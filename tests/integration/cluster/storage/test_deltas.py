@@ -7,7 +7,7 @@ from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.store.engine import MANIFEST
 from raftkv.testing import until
-from tests.integration.cluster.store_files import deltas, flip_bit, flush, store_of
+from tests.integration.cluster.store_files import deltas, flip_bit, flush
 from tests.support.builders.restoring import raftctl, restored
 from tests.support.programs.processes import STABLE_LEADER, Process, cluster, wait_compacted, wait_log
 
@@ -69,7 +69,7 @@ def test_a_snapshot_a_repair_and_a_scrub(tmp_path: Path) -> None:
         assert late.log().count("repaired the store from member") == 1
 
 
-def test_a_base_backup_and_a_restore_of_the_store(tmp_path: Path) -> None:
+def test_a_base_backup_and_a_salvage_of_the_store(tmp_path: Path) -> None:
     url, file = f"file://{tmp_path / 'archive'}", tmp_path / "backup.db"
     with cluster(tmp_path / "source", 1) as source:
         (member,) = source.members
@@ -83,6 +83,8 @@ def test_a_base_backup_and_a_restore_of_the_store(tmp_path: Path) -> None:
         assert deltas(member)
     done = raftctl("backup", "export", url, str(file))
     assert done.returncode == 0, done.stderr
-    for name, *arguments in (("archive", file), ("store", store_of(member), "--skip-hash-check")):
-        with restored(tmp_path / f"from-{name}", 1, *arguments) as copy:
+    done = raftctl("snapshot", "salvage", str(member.data), str(tmp_path / "salvaged.db"))
+    assert done.returncode == 0, done.stderr
+    for saved in (file, tmp_path / "salvaged.db"):
+        with restored(tmp_path / f"from-{saved.stem}", 1, saved) as copy:
             check(copy.client())

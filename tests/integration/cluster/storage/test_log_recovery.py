@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from signal import SIGTERM
 
 import pytest
 
@@ -23,7 +24,7 @@ from raftkv.testing.waiting import until
 from tests.support.faults.crashes import reboot
 from tests.support.programs.processes import wait_log
 from tests.support.programs.zygote import raftctl
-from tests.support.remedies import advised, wait_gone
+from tests.support.remedies import advised, refusal, wait_gone
 
 VALUE = b"an acknowledged value"
 
@@ -284,11 +285,40 @@ def test_a_cluster_recovers_by_itself_when_all_members_have_a_torn_write(cluster
         wait_recovered(member)
 
 
-def test_a_sole_member_truncates_and_warns(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_learner", [False, True])
+def test_a_sole_voter_does_not_serve_without_a_synced_write(tmp_path: Path, has_learner: bool) -> None:
     with Cluster(1) as cluster:
         member = cluster.leader()
+        with member.client(timeout=60) as client:
+            client.put("earlier", "kept")
+            if has_learner:
+                client.admin.add_member(["http://127.0.0.1:1"], learner=True)
+        member.signal(SIGTERM)
+        member.wait()
+        member.start()
+        member.wait_ready()
         lose_write(cluster, member, [], tmp_path / "store")
-        cluster.restart(member)
+        # Twice, because a refused start must not erase the evidence.
+        for _ in range(2):
+            assert refusal(member).endswith("start once with --force-new-cluster")
+        member.arguments.append("--force-new-cluster")
+        member.start()
         assert get(member) is None
+        with member.client() as client:
+            assert [(item.key, item.value) for item in client.scan()] == [("earlier", b"kept")]
+
+
+def test_a_sole_member_continues_after_a_torn_write() -> None:
+    with Cluster(1) as cluster:
+        member = cluster.leader()
+        put(member)
+        member.signal(SIGTERM)
+        member.wait()
+        with segment(member).open("r+b") as file:
+            file.seek(len(file.read(1 << 20).rstrip(b"\0")) + 512)
+            file.write(b"a sector of the next group")
+        reboot(member)
+        member.start()
+        assert get(member) == VALUE
         wait_log(member, "It is the only voter, so it continues without them")
         assert metric(member, "raftkv_log_recovering") == 0

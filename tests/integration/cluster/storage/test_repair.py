@@ -424,7 +424,9 @@ def test_a_learner_that_differs_is_repaired_and_its_old_store_can_be_restored(tm
         wait_log(learner, REPAIRED)
         assert not client.admin.alarms()
         kept = learner.data / "member/quarantine/0001-differed"
-        done = raftctl("snapshot", "restore", str(kept), f"--data-dir={tmp_path}/kept")
+        done = raftctl("snapshot", "salvage", str(kept), f"{tmp_path}/kept.db", "--accept-loss")
+        assert done.returncode == 8, done.stderr
+        done = raftctl("snapshot", "restore", f"{tmp_path}/kept.db", f"--data-dir={tmp_path}/kept")
         assert done.returncode == 0, done.stderr
         assert any(b"good" in path.read_bytes() for path in tmp_path.glob("kept/member/store/*.seg"))
 

@@ -92,7 +92,7 @@ def test_the_example_of_the_guide(new_one: Cluster, tmp_path: Path) -> None:
         client.put("balance", VALUE)
         client.admin.save_snapshot(tmp_path / "first.db")
     # The log of a restored member has no intact copy of the value.
-    with restored(tmp_path / "damaged", 1, tmp_path / "first.db") as damaged:
+    with restored(tmp_path / "damaged", 1, tmp_path / "first.db", "--bump-revision=0") as damaged:
         (member,) = damaged.members
         member.stop()
         damage_value(member)

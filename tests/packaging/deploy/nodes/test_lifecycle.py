@@ -286,7 +286,7 @@ def test_peer_tls_and_larger_volumes(new_release: contextlib.AbstractContextMana
 
 def test_restoring_again_and_again(new_release: contextlib.AbstractContextManager[Release]) -> None:
     with new_release as release:
-        space, remove = release.space, commands("Restore", 1)
+        space, remove = release.space, commands("Restore", 2)
         claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
         space.apply(
             {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "archive"}, "spec": claim}

@@ -427,6 +427,14 @@ def test_paths_that_would_do_harm_are_refused(source: Source, tmp_path: Path) ->
     assert salvage(str(tmp_path / "data"), str(tmp_path / "salvaged.db")).complete
 
 
+def test_a_file_that_appears_during_a_salvage_is_kept(source: Source, tmp_path: Path) -> None:
+    source.close()
+    file = tmp_path / "backup.db"
+    with pytest.raises(OfflineError, match="exists, and may be a better backup"):
+        salvage(str(source.root), str(file), progress=lambda *_: file.write_bytes(b"good"))
+    assert file.read_bytes() == b"good"
+
+
 def test_a_file_on_another_disk_helps_if_the_temporary_copy_is_damaged(
     source: Source, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -198,6 +198,11 @@ async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
         with world.restored(revision=3) as found:
             assert re.search("this state may be wrong.*`raftctl backup verify` shows why", "".join(found.notes))
+        (good := tmp_path / "good.db").write_bytes(b"good")
+        with pytest.raises(ArchiveError, match="may be a better backup: choose another name"):
+            export(world.bucket, BlockDecoder(), Target(revision=3), str(good))
+        assert good.read_bytes() == b"good"
+        assert export(world.bucket, BlockDecoder(), Target(revision=3), str(tmp_path / "new.db")).suspect
         with pytest.raises(ArchiveError, match=message):
             verify(world.bucket, BlockDecoder(), directory=str(tmp_path))
 

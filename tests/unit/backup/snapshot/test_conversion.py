@@ -10,7 +10,7 @@ import pytest
 from raftkv.backup.snapshot import EtcdFile, conversion
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.datadir.offline import hash_offline
-from raftkv.server.restore.new_data_dir import Plan, restore
+from raftkv.server.restore.new_data_dir import Plan, Skip, restore
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, hash_as_etcd, index, keyspace
@@ -51,7 +51,7 @@ def test_the_converted_store_equals_the_reopened_one(
 
 def test_no_second_index_is_built(path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(keyspace, "load_index")
-    assert restore(Plan(path, [f"--data-dir={tmp_path / 'restored'}"], bump_revision=100)).revision == 221
+    assert restore(Plan(path, [f"--data-dir={tmp_path / 'restored'}"], skip=Skip(100))).revision == 221
     assert hash_offline(path).revision == 121
 
 

@@ -12,6 +12,7 @@ from raftkv.replica.persistence.compaction import AutoCompactor
 from raftkv.replica.runtime.protocols import Proposer, RaftView
 from raftkv.store.auth import Caller
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.gaps import Gap
 
 pytestmark = pytest.mark.loop("virtual")
 
@@ -27,6 +28,7 @@ class GrowingKeyspace:
         self.schedule, self._stopped_at = b"", 0.0
         self.error: errors.EtcdError | None = None
         self.frozen: int | None = None
+        self.gaps: list[Gap] = []
 
     @property
     def role(self) -> Role:
@@ -80,6 +82,14 @@ async def test_the_configured_number_of_revisions_is_kept() -> None:
         await minutes(25)
         # At 10 minutes, the revision is only 11, so nothing is compacted.
         assert world.compactions == [(15, 4), (20, 9), (25, 14)]
+
+
+async def test_skipped_revisions_do_not_count_as_kept() -> None:
+    world = GrowingKeyspace("revision", "12")
+    world.gaps, world.frozen = [Gap(20, 1000), Gap(1002, 5000)], 5003
+    async with world:
+        await minutes(6)
+        assert world.compactions == [(5, 13)]
 
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "5m"), ("revision", "3")])

@@ -246,18 +246,35 @@ def test_the_error_for_an_invalid_environment_variable_names_it() -> None:
     assert "(from RAFTKV_ELECTION_TIMEOUT)" in message
 
 
+@pytest.mark.parametrize(
+    ("wrong", "right"),
+    [
+        ("DATADIR", "DATA_DIR"),
+        ("BACKUP_ULR", "BACKUP_URL"),
+        ("TRUSTED_CA", "TRUSTED_CA_FILE"),
+        ("AUDITLOG", "AUDIT_LOG"),
+    ],
+)
+def test_a_misspelt_variable_is_refused(wrong: str, right: str) -> None:
+    assert f"RAFTKV_{wrong}: did you mean RAFTKV_{right}?" in refusal(environ={f"RAFTKV_{wrong}": "x"})
+    assert parse([], {f"RAFTKV_{wrong}": "", f"ETCD_{wrong}": "x", "RAFTKV_DATA_DIR": "d"}).data_dir == "d"
+
+
+def test_the_variables_of_deployments_and_applications_are_not_refused() -> None:
+    names = "IMAGE FOLDERS PORT_A PYTHON PARTITION VERSION ENDPOINTS NAMESPACE HOST URL USER PASSWORD SERVICE_HOST"
+    assert parse([], {f"RAFTKV_{name}": "x" for name in names.split()}) == parse([], {})
+
+
 def test_unknown_environment_variables_cause_a_warning() -> None:
     environ = {
         "RAFTKV_NAME": "x",
-        "RAFTKV_NAMES": "x",
+        "RAFTKV_IMAGE": "x",
         "RAFTKV_SERVICE_HOST": "set by Kubernetes",
         "RAFTKV_PORT_2379_TCP": "set by Kubernetes",
         "HOME": "/",
     }
     environ |= {"ETCD_NAME": "x", "ETCD_LOGGER": "zap", "ETCD_SERVICE_HOST": "set by Kubernetes"}
-    assert environment_warnings(environ) == [
-        "unknown environment variable RAFTKV_NAMES: did you mean RAFTKV_NAME? (ignored)"
-    ]
+    assert environment_warnings(environ) == ["unknown environment variable RAFTKV_IMAGE: see `raftkv --help` (ignored)"]
 
 
 def test_the_variables_of_clients_are_not_taken_for_misspelt_settings() -> None:

@@ -49,9 +49,62 @@ def test_the_command_line_of_kubeadm_causes_no_warning() -> None:
     assert config.warnings == ()
 
 
-def test_variables_of_etcd_override_a_file_but_not_variables_of_raftkv(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("flag", "written", "same", "other"),
+    [
+        ("data-dir", "data", "./data/", "other"),
+        ("max-txn-ops", "16", "0x10", "17"),
+        ("snapshot-count", "0", "10000", "5"),
+        ("auto-rejoin", "false", "0", "true"),
+        ("scrub-interval", "1h", "60m", "1m"),
+        ("advertise-client-urls", "http://a:1,http://b:1", "http://b:1, http://a:1", "http://a:1"),
+    ],
+)
+def test_a_variable_of_etcd_must_not_contradict_a_named_file(
+    tmp_path: Path, flag: str, written: str, same: str, other: str
+) -> None:
+    file, name = tmp_path / "n.yaml", flag.upper().replace("-", "_")
+    file.write_text(f"{flag}: {written}\n")
+    named, variable = [f"--config-file={file}"], {f"ETCD_{name}": other}
+    parse(named, {f"ETCD_{name}": same})
+    for arguments, environ in ((named, variable), ([], variable | {"ETCD_CONFIG_FILE": str(file)})):
+        with pytest.raises(ConfigError) as refused:
+            parse(arguments, environ)
+        assert str(refused.value) == (
+            f"ETCD_{name} is '{other}', but --config-file {file}, line 1 has '{written}': "
+            f"unset ETCD_{name} to follow the file, or set RAFTKV_{name} to override it"
+        )
+    overridden = parse([f"--{flag}={other}"], {})
+    assert parse(named, variable | {f"RAFTKV_{name}": other}) == overridden
+    assert parse([*named, f"--{flag}={other}"], variable) == overridden
+
+
+def test_a_contradiction_shows_no_password(tmp_path: Path) -> None:
+    (tmp_path / "n.yaml").write_text("discovery-password: s3cret\nbackup-url: s3://a:s3cret@one\n")
+    environ = {"ETCD_DISCOVERY_PASSWORD": "s3cret2", "ETCD_BACKUP_URL": "s3://a:s3cret@two"}
+    with pytest.raises(ConfigError, match=r"@two.*@one") as refused:
+        parse([f"--config-file={tmp_path}/n.yaml"], environ)
+    assert "s3cret" not in str(refused.value)
+
+
+@pytest.mark.parametrize(("variable", "chosen"), [("DATA_DIR", "other"), ("NAME", "other.raftkv")])
+def test_a_variable_of_etcd_must_not_hide_the_data_of_a_file_without_a_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str, chosen: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("n.yaml").write_text("max-txn-ops: 1\n")
+    named = ["--config-file=n.yaml"]
+    assert parse(named, {f"ETCD_{variable}": "other"}).data_dir == chosen
+    Path("default.etcd/member").mkdir(parents=True)
+    with pytest.raises(ConfigError, match=f"ETCD_{variable} is 'other', but .* the data in 'default.etcd'"):
+        parse(named, {f"ETCD_{variable}": "other"})
+    assert parse(named, {}).data_dir == "default.etcd"
+    assert parse(named, {f"ETCD_{variable}": "other", f"RAFTKV_{variable}": "other"}).data_dir == chosen
+
+
+def test_variables_of_etcd_complete_a_file_and_yield_to_variables_of_raftkv(tmp_path: Path) -> None:
     file = tmp_path / "n.yaml"
-    file.write_text("name: file\nmax-txn-ops: 1\n")
+    file.write_text("name: file\n")
     environ = {"ETCD_NAME": "etcd", "ETCD_MAX_TXN_OPS": "2", "ETCD_CONFIG_FILE": str(file), "RAFTKV_NAME": "ours"}
     config = parse([], environ)
     assert (config.name, config.max_txn_ops) == ("ours", 2)
@@ -138,6 +191,8 @@ def test_a_file_may_have_empty_values_and_all_keys_of_etcds_sections(tmp_path: P
     file = tmp_path / "n.yaml"
     file.write_text("""
         listen-peer-urls: ""
+        listen-client-urls: https://localhost:2379
+        advertise-client-urls: https://localhost:2379
         socket-options: {reuse-port: true}
         client-transport-security:
           {cert-file: c, key-file: k, trusted-ca-file: ca, allowed-cn: [ann], skip-client-san-verification: false}

@@ -18,6 +18,14 @@ SECURE = ("--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=h
 PAIR = ("--cert-file=c", "--key-file=k")
 RSA_CIPHER = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
 PEER_PAIR = ("--peer-cert-file=c", "--peer-key-file=k")
+CA = (*PAIR, "--trusted-ca-file=a")
+PEER_CA = (*PEER_PAIR, "--peer-trusted-ca-file=a")
+LOCKED = (*SECURE, *CA, "--client-cert-auth")
+SECURE_METRICS = "--listen-metrics-urls=https://127.0.0.1:1"
+
+
+def beside_https(url: str) -> str:
+    return f"--listen-client-urls=https://127.0.0.1:1,{url}"
 
 
 @pytest.mark.parametrize(
@@ -33,7 +41,7 @@ PEER_PAIR = ("--peer-cert-file=c", "--peer-key-file=k")
         (["--client-crl-file=c"], "--client-crl-file checks client certificates, but none are required"),
         (["--peer-cert-allowed-cn=a"], "also set --peer-client-cert-auth"),
         (
-            [*PEER_PAIR, "--peer-client-cert-auth", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"],
+            [*PEER_CA, "--peer-client-cert-auth", "--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"],
             "mutually exclusive",
         ),
         (["--cert-file=", "--key-file=k"], "--cert-file and --key-file must both be present [key: k, cert: ]"),
@@ -42,15 +50,24 @@ PEER_PAIR = ("--peer-cert-file=c", "--peer-key-file=k")
         (["--client-cert-allowed-hostname=h"], "--client-cert-allowed-hostname checks client certificates"),
         (["--peer-crl-file=c"], "--peer-crl-file checks client certificates, but none are required"),
         (["--peer-cert-allowed-hostname=h"], "--peer-cert-allowed-hostname checks client certificates"),
-        ([*PAIR, "--client-cert-auth", "--peer-crl-file=c"], "--peer-crl-file checks client certificates"),
+        ([*LOCKED, "--peer-crl-file=c"], "--peer-crl-file checks client certificates"),
         (
-            [*PEER_PAIR, "--peer-client-cert-auth", "--client-crl-file=c"],
+            [*PEER_CA, "--peer-client-cert-auth", "--client-crl-file=c"],
             "--client-crl-file checks client certificates",
         ),
         (["--client-cert-auth"], "also requires --cert-file and --key-file"),
         (["--trusted-ca-file=a"], "also requires --cert-file and --key-file"),
         (["--peer-client-cert-auth"], "also requires --peer-cert-file and --peer-key-file"),
         (["--peer-trusted-ca-file=a"], "also requires --peer-cert-file and --peer-key-file"),
+        ([*SECURE, "--auto-tls", "--client-cert-auth"], "also requires --cert-file and --key-file"),
+        ([*SECURE, *PAIR, "--client-cert-auth"], "--client-cert-auth has no CA to verify certificates with"),
+        ([*PEER_PAIR, "--peer-client-cert-auth"], "set --peer-trusted-ca-file to the CA"),
+        ([*LOCKED, *PEER_PAIR, "--peer-client-cert-auth"], "set --peer-trusted-ca-file to the CA"),
+        ([*CA, "--client-cert-auth"], "no https URL, so http://localhost:2379 would serve everyone"),
+        ([*CA, "--client-cert-auth", "--auto-tls", "--fail-closed", SECURE_METRICS], "has no https URL"),
+        ([*LOCKED, "--listen-client-urls=unix://socket"], "no https URL, so unix://socket would"),
+        ([*LOCKED, "--listen-client-urls=unixs://socket:0"], "URL scheme must be http or https"),
+        (CA, "--trusted-ca-file requires client certificates, but --listen-client-urls has no https URL"),
         (["--tls-max-version=TLS1.2", "--cipher-suites=TLS_AES_128_GCM_SHA256"], "these suites require TLS1.3"),
         (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "min version (TLS1.3) is greater than max"),
         (["--tls-min-version=TLS1.1"], "--tls-min-version"),
@@ -68,10 +85,15 @@ def test_contradictory_settings_are_refused(arguments: list[str], words: str) ->
 @pytest.mark.parametrize(
     "arguments",
     [
-        [*PAIR, "--trusted-ca-file=a", "--client-crl-file=c", "--client-cert-allowed-hostname=h"],
-        [*PAIR, "--client-cert-auth", "--client-crl-file=c"],
+        [*SECURE, *CA, "--client-crl-file=c", "--client-cert-allowed-hostname=h"],
+        [*LOCKED, "--client-crl-file=c"],
+        [*LOCKED, beside_https("http://127.0.0.1:2,http://[::1]:2,http://localhost:3,unix://socket")],
+        [*LOCKED, beside_https("http://0.0.0.0:2")],
+        [*LOCKED, "--listen-metrics-urls=http://0.0.0.0:2"],
+        [*SECURE, *PAIR, beside_https("http://0.0.0.0:2")],
+        [*CA, SECURE_METRICS],
         [*PEER_PAIR, "--peer-trusted-ca-file=a", "--peer-crl-file=c", "--peer-cert-allowed-cn=a"],
-        [*PEER_PAIR, "--peer-client-cert-auth", "--peer-cert-allowed-hostname=h"],
+        [*PEER_CA, "--peer-client-cert-auth", "--peer-cert-allowed-hostname=h", "--listen-peer-urls=http://0.0.0.0:2"],
         ["--tls-min-version=TLS1.3"],
         ["--tls-min-version=TLS1.2", "--tls-max-version=TLS1.2"],
         ["--tls-max-version=TLS1.2", f"--cipher-suites={RSA_CIPHER},TLS_AES_128_GCM_SHA256"],
@@ -85,7 +107,19 @@ def test_consistent_settings_are_accepted(arguments: list[str]) -> None:
     parse(arguments, {})
 
 
+def test_variables_and_files_cannot_ask_for_certificates_in_vain(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"has no CA .*\(--client-cert-auth is from ETCD_CLIENT_CERT_AUTH\)"):
+        parse([*SECURE, *PAIR], {"ETCD_CLIENT_CERT_AUTH": "true", "ETCD_TRUSTED_CA_FILE": ""})
+    file = tmp_path / "n.yaml"
+    file.write_text(
+        "client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: a, client-cert-auth: true}"
+    )
+    with pytest.raises(ConfigError, match=r"has no https URL.*n\.yaml, line 1"):
+        parse([f"--config-file={file}"], {})
+
+
 TLS_FLAGS = (
+    *SECURE,
     *PAIR,
     *("--trusted-ca-file=ca", "--client-cert-auth", "--client-crl-file=crl", "--client-cert-allowed-hostname=h1,h2"),
     *("--peer-cert-file=pc", "--peer-key-file=pk", "--peer-trusted-ca-file=pca", "--peer-client-cert-auth"),
@@ -102,7 +136,6 @@ def test_every_flag_applies_to_its_listeners() -> None:
         certificate=Path("c"),
         key=Path("k"),
         client_ca=Path("ca"),
-        client_certificates=True,
         revoked=Path("crl"),
         allowed_hosts=("h1", "h2"),
         names_are_users=True,
@@ -114,7 +147,6 @@ def test_every_flag_applies_to_its_listeners() -> None:
         certificate=Path("pc"),
         key=Path("pk"),
         client_ca=Path("pca"),
-        client_certificates=True,
         revoked=Path("pcrl"),
         names_are_users=True,
         allowed_names=("n1",),
@@ -128,7 +160,7 @@ def test_every_flag_applies_to_its_listeners() -> None:
     assert listener_tls(config, "peer", "http://x:1") is None
     config = parse([*TLS_FLAGS, "--peer-cert-allowed-hostname=n2"], {})
     assert listener_tls(config, "peer", "https://x:1") == replace(peer, allowed_names=(), allowed_hosts=("n2",))
-    config = parse([*PAIR, "--trusted-ca-file=ca", *PEER_PAIR], {})
+    config = parse([*SECURE, *PAIR, "--trusted-ca-file=ca", *PEER_PAIR], {})
     optional = Tls(certificate=Path("c"), key=Path("k"), client_ca=Path("ca"))
     assert listener_tls(config, "client", "https://x:1") == optional
     assert listener_tls(config, "peer", "https://x:1") == Tls(certificate=Path("c"), key=Path("k"))
@@ -136,7 +168,8 @@ def test_every_flag_applies_to_its_listeners() -> None:
 
 def test_the_flags_apply_to_connections_to_other_members() -> None:
     expected = DialTls(certificate=Path("pcc"), key=Path("pck"), ca=Path("pca"), minimum=V12, maximum=V12)
-    assert dial_tls(parse(TLS_FLAGS, {})) == replace(expected, ciphers=(CIPHERS[RSA_CIPHER],))
+    # The member's own peer URL is http, but others may have changed to https already.
+    assert dial_tls(parse(TLS_FLAGS, {})) == replace(expected, ciphers=(CIPHERS[RSA_CIPHER],), revoked=Path("pcrl"))
     assert dial_tls(parse(PEER_PAIR, {})) == DialTls(certificate=Path("c"), key=Path("k"))
     assert dial_tls(parse(["--tls-min-version=TLS1.3"], {})) == DialTls(minimum=V13)
     automatic = parse(["--listen-peer-urls=https://127.0.0.1:1", "--peer-auto-tls"], {})

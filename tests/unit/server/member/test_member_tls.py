@@ -1,4 +1,4 @@
-"""When a member with --fail-closed records its revocation lists."""
+"""When a member records its revocation lists."""
 
 import asyncio
 import contextlib
@@ -27,7 +27,6 @@ async def test_both_lists_are_recorded_before_the_next_check(
     files = {"cert": certificate, "key": key, "trusted_ca": authority.file}
     config = Config(
         data_dir=str(tmp_path),
-        fail_closed=True,
         listen_client_urls=("https://127.0.0.1:0",),
         listen_peer_urls=("https://127.0.0.1:0",),
         **{f"{port}{name}_file": str(file) for port in ("", "peer_") for name, file in files.items()},

@@ -9,7 +9,6 @@ from raftkv.backup.archive import ArchiveError, BlockEncoder, Bucket, RestorePoi
 from raftkv.backup.archive.manifests import write_label, write_message
 from raftkv.backup.archive.names import BaseBackup, ManifestName
 from raftkv.backup.archive.pruning import Pruning
-from raftkv.backup.archive.revisions import REVISION_MARGIN
 from raftkv.pb.archive_pb2 import TimelineManifest
 from raftkv.pb.log_pb2 import Ancestry
 from raftkv.pb.peer_pb2 import RestoredState
@@ -17,6 +16,7 @@ from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import check_first_start
 from raftkv.server.restore.history import RestoreHistory
 from raftkv.server.restore.source import RestoreSource
+from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.mvcc.records import REVISION_LIMIT
 
 PARENT, CHILD, UNRELATED = (digit * 16 for digit in "123")
@@ -57,7 +57,9 @@ def token(bucket: Bucket, problem: str, **flags: Any) -> tuple[str]:
 def test_only_another_point_needs_no_token(bucket: Bucket) -> None:
     history(bucket).record(STATE, first_revision(bucket), 1)
     token(bucket, "already founded", restore_rev=5)
-    assert first_revision(bucket, RestoredState(timeline=PARENT, revision=4), restore_rev=4) == 10 + 2 * REVISION_MARGIN
+    assert (
+        first_revision(bucket, RestoredState(timeline=PARENT, revision=4), restore_rev=4) == 10 + 2 * SKIPPED_REVISIONS
+    )
 
 
 def test_an_unused_token_expires_if_the_cluster_comes_back(bucket: Bucket) -> None:
@@ -66,7 +68,7 @@ def test_an_unused_token_expires_if_the_cluster_comes_back(bucket: Bucket) -> No
     grow(bucket, CHILD, 30)
     live = token(bucket, "has changed since", restore_token=unused)
     for fresh in (live, token(bucket, "already founded")):
-        assert first_revision(bucket, restore_token=fresh) == 30 + REVISION_MARGIN
+        assert first_revision(bucket, restore_token=fresh) == 30 + SKIPPED_REVISIONS
 
 
 def test_pruning_revives_no_token_and_lowers_no_revision(bucket: Bucket) -> None:
@@ -76,7 +78,9 @@ def test_pruning_revives_no_token_and_lowers_no_revision(bucket: Bucket) -> None
     grow(bucket, CHILD, 777)
     pruning = Pruning(bucket, [CHILD], force=True)
     pruning.delete(pruning.plan())
-    assert first_revision(bucket, restore_token=token(bucket, "used up", restore_token=spent)) == 777 + REVISION_MARGIN
+    assert (
+        first_revision(bucket, restore_token=token(bucket, "used up", restore_token=spent)) == 777 + SKIPPED_REVISIONS
+    )
 
 
 def test_a_relative_in_another_archive_counts_but_another_timeline_does_not(bucket: Bucket) -> None:
@@ -86,8 +90,8 @@ def test_a_relative_in_another_archive_counts_but_another_timeline_does_not(buck
     first = asked.listing()
     grow(bucket, UNRELATED, REVISION_LIMIT)
     asked.check_not_growing(first, asked.listing())
-    assert first_revision(bucket) == 10 + REVISION_MARGIN
-    grow(other, CHILD, REVISION_LIMIT - REVISION_MARGIN)
+    assert first_revision(bucket) == 10 + SKIPPED_REVISIONS
+    grow(other, CHILD, REVISION_LIMIT - SKIPPED_REVISIONS)
     with pytest.raises(StartError, match=f"{CHILD} still grows"):
         asked.check_not_growing(first, asked.listing())
     with pytest.raises(ArchiveError, match="Lua"):
@@ -100,8 +104,8 @@ def test_an_old_copy_of_the_archive_is_not_taken_for_the_newest_point(bucket: Bu
     grow(original, PARENT, 20)
     with pytest.raises(ArchiveError, match=r"goes on to revision 20.*--restore-rev 10"):
         first_revision(bucket, backup_url=original.url)
-    assert first_revision(bucket, backup_url=original.url, restore_rev=10) == 20 + REVISION_MARGIN
-    assert first_revision(original, backup_url=bucket.url) == 20 + REVISION_MARGIN
+    assert first_revision(bucket, backup_url=original.url, restore_rev=10) == 20 + SKIPPED_REVISIONS
+    assert first_revision(original, backup_url=bucket.url) == 20 + SKIPPED_REVISIONS
 
 
 @pytest.mark.parametrize(

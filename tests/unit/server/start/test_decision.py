@@ -77,8 +77,8 @@ def cluster(names: str, listed: str = "abc", **options: Any) -> dict[str, Descri
     return {name: running(name, listed, leading=name == names[0], **options) for name in names}
 
 
-def empty(names: str, founders: str = "abc") -> dict[str, Description]:
-    return {name: Description(identity=identity(name, founders, "").message(), empty=True) for name in names}
+def empty(names: str, founders: str = "abc", **more: Any) -> dict[str, Description]:
+    return {name: Description(identity=identity(name, founders, "").message(), empty=True, **more) for name in names}
 
 
 def restoring(names: str) -> dict[str, Description]:
@@ -101,8 +101,12 @@ async def decided(
     name: str = "a",
     seconds: float = 3.0,
     callers: str = "",
+    **own: Any,
 ) -> Case:
-    """Make a survey for each of `rounds`, which has the answers by host. Members with data answer slowly."""
+    """Make a survey for each of `rounds`, which has the answers by host. Members with data answer slowly.
+
+    `own` are the fields of a survey that the member adds itself.
+    """
     config, answers = settings(listed, *flags, name=name), {}
 
     async def call(at: str, *_: Any, timeout: float) -> bytes:
@@ -119,7 +123,7 @@ async def decided(
     await asyncio.sleep(seconds)
     for by_host in rounds:
         answers = {url(host): answer for host, answer in by_host.items()}
-        survey = await surveyor.ask()
+        survey = replace(await surveyor.ask(), **own)
     return decide(config, directory, survey).case
 
 
@@ -135,6 +139,9 @@ ADDED = cluster("bc", "Abc", founders="bc")
 FORMER = replace(identity("a", "bc"), member_id=7)
 MOVED = {"b": running("b", "Abcd", founders="bcd"), "x": running("c", "Abcd", founders="bcd")}
 LATE = cluster("bc", "AbcDe", founders="abcde") | empty("d", "abcde")
+HELD, UNLISTED = Description.HAS_TIMELINE, Description.NOT_LISTED
+TIMELINE: dict[str, Any] = {"own": Description(archive=HELD), "timelines": ["0" * 16]}
+LISTING: dict[str, Any] = {"own": Description(archive=UNLISTED)}
 ROWS = [
     row(Case.NOT_ASKED, "empty", [], EMPTY),
     row(Case.FORCE_DELAYED, "during an election", [FORCE], data(), LEADERLESS),
@@ -150,6 +157,7 @@ ROWS = [
     row(Case.LOST, "even with a restore", [RESTORE], Directory(lost=LOST)),
     row(Case.REMOVED, "as in etcd", [], data(removed=True)),
     row(Case.DAMAGED_ALONE, "one member", [AUTO], data(damage=DAMAGE, alone=True)),
+    row(Case.LOST_WRITES, "the only voter", [AUTO], data(lost_writes=True)),
     row(Case.WRONG_DIRECTORY, "the flags of b", [], data(), name="b"),
     row(Case.INTACT, "other flags", [OTHER_TOKEN, RESTORE], data(), listed="axy"),
     row(Case.UNFINISHED_RESTORE, "no flag", [], PREPARED),
@@ -160,8 +168,20 @@ ROWS = [
     row(Case.RESTORE_BLOCKED, "one has data", [RESTORE, AUTO], EMPTY, LEADERLESS | restoring("b")),
     row(Case.RESTORE_READY, "after a loss", [RESTORE], Directory(took_part=True), restoring("bc")),
     row(Case.NEW_CLUSTER, "alone", [], EMPTY, {}, listed="a", seconds=0),
-    row(Case.NEW_CLUSTER, "two of three", [], EMPTY, empty("b")),
-    row(Case.NEW_CLUSTER, "all three", [AUTO], EMPTY, empty("bc")),
+    row(Case.NEW_CLUSTER, "all three", [], EMPTY, empty("bc")),
+    row(Case.NEW_CLUSTER, "all three, unattended", [AUTO], EMPTY, empty("bc")),
+    row(Case.TOO_FEW_FOUNDERS, "two of three", [], EMPTY, empty("b"), seconds=600),
+    row(Case.TOO_FEW_FOUNDERS, "four of five", [], EMPTY, empty("bcd", "abcde"), listed="abcde"),
+    row(Case.TOO_FEW_FOUNDERS, "one at a time", [], EMPTY, empty("b"), empty("c")),
+    row(Case.TOO_FEW_FOUNDERS, "the writers of its timeline may be down", [], EMPTY, empty("b"), **TIMELINE),
+    row(Case.ARCHIVED, "alone", [], EMPTY, {}, listed="a", **TIMELINE),
+    row(Case.ARCHIVED, "its own", [AUTO], EMPTY, empty("bc"), **TIMELINE),
+    row(Case.ARCHIVED, "that of a peer", [], EMPTY, empty("b", archive=UNLISTED) | empty("c", archive=HELD)),
+    row(Case.ARCHIVE_NOT_LISTED, "its own", [], EMPTY, empty("bc"), **LISTING),
+    row(Case.ARCHIVE_NOT_LISTED, "that of a peer", [], EMPTY, empty("b") | empty("c", archive=UNLISTED)),
+    row(Case.ADDED, "faster founders have begun the timeline", [], EMPTY, cluster("bc", "Abc"), **TIMELINE),
+    row(Case.ADDED, "its archive is silent", [], EMPTY, cluster("bc", "Abc"), **LISTING),
+    row(Case.REPLACEABLE, "beside its timeline", [AUTO], EMPTY, cluster("bc"), **TIMELINE),
     row(Case.NEW_CLUSTER, "its old cluster calls", [AUTO], EMPTY, cluster("bc"), listed="a", callers="bc"),
     row(Case.TOO_FEW_FOUNDERS, "two of four", [], EMPTY, empty("b", "abcd"), listed="abcd"),
     row(Case.TOO_FEW_FOUNDERS, "two of three, unattended", [AUTO], EMPTY, empty("b")),

@@ -56,7 +56,8 @@ async def test_the_whole_chain_is_checked_against_every_list(world, serial):
     async with serving(world.tls) as server:
         world.publish(world.root.revoke(), world.east.revoke(), world.west.revoke(bobs))
         assert [await ask(server, one) for one in (ann, bob)] == ["ann", "refused"]
-        world.publish(world.west.revoke(), world.root.revoke(world.east.file))
+    world.publish(world.west.revoke(), world.root.revoke(world.east.file))
+    async with serving(world.tls) as server:
         assert [await ask(server, one) for one in (ann, bob)] == ["refused", "bob"]
 
 
@@ -75,19 +76,21 @@ async def test_a_revoked_ca_is_refused_although_the_client_does_not_present_it(w
     [None, b"nowhere", b"-----BEGIN", b"BEGIN X509", b"-----END"],
     ids=["missing", "empty", "between the lists", "in a header", "in the second list"],
 )
-async def test_an_unreadable_list_keeps_the_last_good_one(world, caplog, cut_before):
-    (_, ann), (bobs, bob) = world.client(world.east, "ann"), world.client(world.west, "bob")
+async def test_an_unreadable_list_keeps_the_last_good_one(world, tmp_path, caplog, cut_before):
+    (anns, ann), (bobs, bob) = world.client(world.east, "ann"), world.client(world.west, "bob")
     world.publish(world.root.revoke(), world.west.revoke(bobs))
-    async with serving(world.tls) as server:
+    async with serving(ListenerTls(world.tls, revocations.Revocations(world.lists, tmp_path / "record"))) as server:
         if cut_before is None:
             world.lists.unlink()
         else:
             world.lists.write_bytes(world.lists.read_bytes().rpartition(cut_before)[0])
         assert [await ask(server, one) for one in (ann, bob)] == ["ann", "refused"]
-        assert caplog.text.count("still using the previous list") == 1
-        world.publish(world.west.revoke())
-        assert await ask(server, bob) == "bob"
-        assert caplog.text.count("still using the previous list") == 1
+        looks_valid = cut_before in (b"-----BEGIN", b"BEGIN X509")
+        warning = "lacks 1 of the revocations" if looks_valid else "still using the previous list"
+        assert caplog.text.count(warning) == 1
+        world.publish(world.west.revoke(bobs), world.east.revoke(anns))
+        assert await ask(server, ann) == "refused"
+        assert caplog.text.count(warning) == 1
 
 
 async def test_a_missing_list_does_not_delay_the_others(world):
@@ -151,12 +154,27 @@ async def test_a_record_keeps_every_entry(world, tmp_path, serial):
     assert await served(world, None, ann, bob) == ["ann", "bob"]
 
 
-async def test_only_with_a_record_does_an_entry_revoke_its_series(world, tmp_path):
+async def test_an_entry_revokes_its_series(world, tmp_path):
     first = 0xABC << 140
     (anns, _), (_, renewed) = world.client(world.east, "ann", first), world.client(world.east, "ann2", first + 7)
     world.publish(world.east.revoke(anns))
     assert await served(world, tmp_path / "record", renewed) == ["refused"]
-    assert await served(world, None, renewed) == ["ann2"]
+
+
+def test_a_missing_entry_is_named_although_another_ca_lists_its_serial(world, tmp_path, caplog):
+    (anns, _), (bobs, _) = world.client(world.east, "ann", 0x1F), world.client(world.west, "bob", 0x1F)
+    world.publish(world.east.revoke(anns), world.west.revoke(bobs))
+    assert revocations.Revocations(world.lists, tmp_path / "record").unlisted == set()
+    world.publish(world.west.revoke(bobs))
+    assert revocations.Revocations(world.lists, tmp_path / "record").unlisted == {0x1F}
+    assert caplog.text.count("which stay in force: serial 1f.") == 1
+
+
+def test_a_record_may_be_saved_by_an_editor(tmp_path, caplog):
+    record = tmp_path / "record"
+    record.write_bytes(b'\xef\xbb\xbfa "CN=east"\r\n\r\n b "CN=east" \r\n')
+    assert revocations.Revocations(None, record).serials == {0xA, 0xB}
+    assert "is damaged" not in caplog.text
 
 
 async def test_a_record_survives_damage_and_failed_writes(world, tmp_path, caplog):

@@ -67,7 +67,7 @@ async def test_a_changed_revocation_list_applies_immediately(world: TlsEndpoints
         world.authority.revoke(alice[0], bob[0], der=der)
         assert await ask(server, world.client(bob)) == "refused"
         world.authority.revoke(der=der)
-        assert await ask(server, world.client(alice)) == "alice"
+        assert await ask(server, world.client(alice)) == "refused"
 
 
 async def test_other_names_are_refused(world: TlsEndpoints) -> None:
@@ -171,8 +171,9 @@ def test_the_last_common_name_applies() -> None:
     assert common_name({"subject": ()}) == ""
 
 
-async def test_the_systems_authorities_are_the_default(world: TlsEndpoints, monkeypatch: pytest.MonkeyPatch) -> None:
-    """For listeners and for outgoing connections."""
+async def test_only_outgoing_connections_trust_the_systems_authorities(
+    world: TlsEndpoints, monkeypatch: pytest.MonkeyPatch
+) -> None:
     other = Authority(world.directory / "other")
     monkeypatch.setenv("SSL_CERT_DIR", str(world.directory / "none"))
 
@@ -181,9 +182,9 @@ async def test_the_systems_authorities_are_the_default(world: TlsEndpoints, monk
         writer.close()
 
     monkeypatch.setenv("SSL_CERT_FILE", str(world.authority.file))
-    async with serving(replace(world.tls, client_certificates=True, names_are_users=True)) as server:
-        assert await ask(server, world.client(world.authority.issue("alice"))) == "alice"
-        assert await ask(server, world.client(other.issue("alice"))) == "refused"
+    async with serving(replace(world.asking, client_ca=other.file)) as server:
+        assert await ask(server, world.client(world.authority.issue("alice"))) == "refused"
+        assert await ask(server, world.client(other.issue("alice"))) == "alice"
         assert await ask(server, world.client()) == "refused"
     async with serving(world.tls) as server:
         await dial(server, DialTls())
