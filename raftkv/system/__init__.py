@@ -26,6 +26,8 @@ The other modules are the same on every system:
 - `listening`: listening sockets, built on `sockets`.
 - `disk`: the file system as an interface, which the simulation replaces.
 - `stdio`, `logs`, `log_limit`, `progress_bars`: the output of a process.
+- `text`: reading what people type and save.
+- `quoting`: users' text in suggested commands.
 - `systemd`: notifications to the service manager, and priorities for its journal.
 - `failpoints`: named places at which tests inject faults.
 - `byte_rate`, `token_bucket`: limits on rates.
