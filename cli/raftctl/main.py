@@ -14,7 +14,7 @@ from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
 from raftctl.session import Session
 from raftctl.signals import interruptible, signal_behind
 from raftkv import ETCD_API_VERSION, __version__
-from raftkv.system.stdio import run_command
+from raftkv.system.stdio import print_lines, run_command
 
 
 class CommandEntry(NamedTuple):
@@ -135,7 +135,7 @@ def version(*_: str) -> None:
     if program_name() != "raftctl":
         # Installers read the version from the first line.
         print(f"{program_name()} version: {ETCD_API_VERSION}")
-    print(f"raftctl version: {__version__}\nAPI version: {ETCD_API_VERSION.rpartition('.')[0]}")
+    print(f"raftctl version: {__version__}", f"API version: {ETCD_API_VERSION.rpartition('.')[0]}", sep="\n")
 
 
 @raftctl.command("options")
@@ -154,7 +154,7 @@ def options(*_: str) -> None:
     formatter = context.make_formatter()
     formatter.write_text("Every command has these flags. Variables such as RAFTCTL_WRITE_OUT also set them.\n")
     formatter.write_dl([record for record in records if record])
-    click.echo(formatter.getvalue(), nl=False)
+    print_lines(formatter.getvalue().removesuffix("\n"))
 
 
 @raftctl.command("help", arguments="[COMMAND]")
@@ -176,7 +176,7 @@ def show_help(*words: str) -> None:
                 print(f"unknown command {word}", file=sys.stderr)
             break
         context = click.Context(found, info_name=name, parent=context)
-    print(context.get_help())
+    print_lines(context.get_help())
 
 
 @raftctl.command("completion", arguments=None)
@@ -192,7 +192,7 @@ def completion(*, shell: str) -> None:
     """
     from raftctl.completion import script
 
-    print(script(raftctl, shell))
+    print_lines(script(raftctl, shell))
 
 
 def main() -> None:
@@ -201,7 +201,7 @@ def main() -> None:
     # `os.environ`, which the COMMAND of `lock` and `watch` inherits.
     if "GRPC_VERBOSITY" not in os.environ:
         os.putenv("GRPC_VERBOSITY", "NONE")
-    sys.exit(run_command(_run, prefix="Error: "))
+    sys.exit(run_command(_run, prefix="Error: ", single_lines=True))
 
 
 def _run() -> int:
@@ -223,9 +223,8 @@ def _run() -> int:
             if session["debug"]:
                 import traceback
 
-                traceback.print_exception(error)
-        for line in (*error.notes, f"Error: {error}"):
-            _print_error(line)
+                print_lines("".join(traceback.format_exception(error)).removesuffix("\n"), sys.stderr)
+        print(*error.notes, f"Error: {error}", sep="\n", file=sys.stderr)
         if error.command:
             print(f"Run '{error.command} --help' for usage.", file=sys.stderr)
         return -signal_behind(error) or error.status
@@ -233,15 +232,6 @@ def _run() -> int:
         if number := signal_behind(error):
             return -number
         raise
-
-
-def _print_error(text: str) -> None:
-    # An error can quote a key or a value, which any client may have written.
-    if not text.isprintable() and sys.stderr.isatty():
-        from raftctl.printers.terminal import escaped
-
-        text = escaped(text)
-    print(text, file=sys.stderr)
 
 
 def _invoke(context: click.Context) -> None:

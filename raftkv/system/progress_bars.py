@@ -5,6 +5,8 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
+from raftkv.system import stdio, terminal
+
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
@@ -34,6 +36,7 @@ class ProgressBars:
         """
         if self._display is None:
             return
+        doing, detail = terminal.one_line(doing), terminal.one_line(detail)
         if doing not in self._tasks:
             self._tasks[doing] = self._display.add_task(doing, total=total, completed=done, detail=detail)
         self._display.update(self._tasks[doing], total=total, completed=done, detail=detail)
@@ -47,7 +50,9 @@ class ProgressBars:
         if self._display is None:
             print(text, file=sys.stderr, flush=True)
         else:
-            self._display.console.print(text, markup=False, emoji=False, highlight=False, soft_wrap=True)
+            self._display.console.print(
+                terminal.escaped(text), markup=False, emoji=False, highlight=False, soft_wrap=True
+            )
 
 
 @contextlib.contextmanager
@@ -71,7 +76,7 @@ def progress_bars(*, transient: bool = False) -> Iterator[ProgressBars]:
         TextColumn("{task.fields[detail]}", markup=False),
         TimeElapsedColumn(),
     )
-    console = Console(file=sys.stderr)
+    console = Console(file=stdio.unescaped(sys.stderr))
     # By default, rich would divert to the terminal what the command prints into a pipe.
     with Progress(
         *columns, console=console, transient=transient, redirect_stdout=False, redirect_stderr=False

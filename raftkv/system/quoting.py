@@ -4,15 +4,31 @@ import os
 import shlex
 
 
-def command(*words: "str | bytes | int | os.PathLike[str]") -> str:
-    r"""Return a line for a shell that runs exactly these words, and that is safe to print.
+class Operand:
+    """A word that a program must not take for a flag, such as a key, a name or a path."""
+
+    def __init__(self, value: str | bytes | os.PathLike[str]) -> None:
+        self.text = os.fsdecode(value)
+
+
+def command(*words: str | bytes | int | os.PathLike[str] | Operand) -> str:
+    r"""Return a line for a POSIX shell that runs exactly these words, and that is safe to print.
+
+    If an `Operand` begins with a hyphen, all of them move to the end, after `--`. So mark each positional argument that
+    follows one, and append no flag to the result. A placeholder in capitals, such as FILE, needs no quotes.
 
     >>> print(command("raftctl", "get", b"/a b/$(id)", "--rev", 7))
     raftctl get '/a b/$(id)' --rev 7
     >>> print(command("raftctl", "get", b"it's\n\xff"))
     raftctl get $'it\047s\012\377'
+    >>> print(command("raftctl", "revert", Operand("-k"), "--deleted"))
+    raftctl revert --deleted -- -k
     """
-    return " ".join(_word(str(word) if isinstance(word, int) else os.fsdecode(word)) for word in words)
+    operands = [word for word in words if isinstance(word, Operand)]
+    if any(one.text.startswith("-") for one in operands):
+        words = (*(word for word in words if not isinstance(word, Operand)), "--", *operands)
+    texts = (one.text if isinstance(one, Operand) else str(one) if isinstance(one, int) else one for one in words)
+    return " ".join(_word(os.fsdecode(text)) for text in texts)
 
 
 def _word(text: str) -> str:

@@ -3,6 +3,9 @@
 Python's own streams drop the rest of a partial write if they are unbuffered, lose data or end early if their descriptor
 is non-blocking, and are None if it is closed. `run_command` replaces them, so commands simply use `print`, `sys.stdout`
 and `sys.stdin`. As in Go, output needs no flush: bytes are written immediately, and text at the end of each line.
+
+Whatever they write to a terminal passes `terminal.escaped`, because it may contain text that any client has stored.
+Only `unescaped` leads around that.
 """
 
 import contextlib
@@ -37,6 +40,7 @@ class _Stream(io.RawIOBase):
         self._raw: Any = getattr(buffer, "raw", buffer)
         self.name = getattr(original, "name", description)
         self._description = description
+        self._is_terminal = self._raw is not None and bool(self._raw.isatty())
         self.error: OSError | None = None
 
     def fileno(self) -> int:
@@ -45,7 +49,7 @@ class _Stream(io.RawIOBase):
         return int(self._raw.fileno())
 
     def isatty(self) -> bool:
-        return self._raw is not None and bool(self._raw.isatty())
+        return self._is_terminal
 
     def _transfer(self, buffer: Any) -> int:
         """Read into `buffer` or write from it, and return the number of bytes, which may be fewer than it has."""
@@ -94,7 +98,58 @@ class _Diagnostics(_Output):
         return len(data)
 
 
-def run_command(command: Callable[[], int], *, prefix: str) -> int:
+class _Terminal(io.RawIOBase):
+    """An output that is a terminal. It escapes whatever the terminal would interpret."""
+
+    def __init__(self, output: _Output, encoding: str) -> None:
+        self.output = output
+        self.name = output.name
+        self._encoding = encoding
+
+    def fileno(self) -> int:
+        return self.output.fileno()
+
+    def isatty(self) -> bool:
+        return True
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        self.output.write(terminal.escaped(str(data, self._encoding, "surrogateescape")).encode(self._encoding))
+        return len(data)
+
+
+class _SingleLines(io.TextIOWrapper):
+    """Text for a terminal, in which only the end of a write can end a line."""
+
+    def write(self, text: str) -> int:
+        line = text.removesuffix("\n")
+        super().write(terminal.one_line(line) + text[len(line) :])
+        return len(text)
+
+
+def print_lines(text: str, stream: TextIO | None = None) -> None:
+    """Print a text of our own, such as the help, whose newlines begin lines. `stream` is by default stdout."""
+    print(*text.split("\n"), sep="\n", file=stream)
+
+
+def unescaped(stream: TextIO) -> TextIO:
+    """Return a standard stream for colors and movements of the cursor. The caller must escape the text between them."""
+    buffer = getattr(stream, "buffer", None)
+    if not isinstance(buffer, _Terminal):
+        return stream
+    return _Borrowed(buffer.output, stream.encoding, stream.errors, newline="\n", write_through=True)
+
+
+class _Borrowed(io.TextIOWrapper):
+    """Text for an output that stays open after this object is collected."""
+
+    def close(self) -> None:
+        pass
+
+
+def run_command(command: Callable[[], int], *, prefix: str, single_lines: bool = False) -> int:
     """Run `command` with reliable standard streams, and return the exit status of the process.
 
     That is the result of `command` or the code of its `SystemExit`, unless it is 0 although a stream has failed. A
@@ -103,6 +158,9 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
     signal if `command` returns its negative number.
 
     Text on standard input and output is UTF-8, regardless of the locale. Other bytes pass as surrogate escapes.
+
+    With `single_lines`, a terminal shows a newline within a text as an escape, so that a name cannot forge a line.
+    Several lines are then printed by `print_lines`, or as bytes.
     """
     _reserve_descriptors()
     source = _Input(sys.stdin, "standard input")
@@ -126,8 +184,10 @@ def run_command(command: Callable[[], int], *, prefix: str) -> int:
 
     previous_hook = threading.excepthook
     stdin = io.TextIOWrapper(io.BufferedReader(source), "utf-8", "surrogateescape")
-    stdout = _lines(output, "utf-8", "surrogateescape")
-    stderr = _lines(diagnostics, sys.stderr.encoding if sys.stderr else "utf-8", "backslashreplace")
+    stdout = _lines(output, "utf-8", "surrogateescape", single=single_lines)
+    stderr = _lines(
+        diagnostics, sys.stderr.encoding if sys.stderr else "utf-8", "backslashreplace", single=single_lines
+    )
     # On Windows, getpass echoes the password unless `stdin` is `__stdin__`.
     with (
         _replaced(sys, stdin=stdin, __stdin__=stdin, stdout=stdout, stderr=stderr),
@@ -157,8 +217,11 @@ def _first(error: BaseException) -> BaseException:
     return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
-def _lines(stream: _Output, encoding: str, errors: str) -> TextIO:
-    return io.TextIOWrapper(stream, encoding, errors, newline="\n", line_buffering=True)
+def _lines(stream: _Output, encoding: str, errors: str, *, single: bool) -> TextIO:
+    if not stream.isatty():
+        return io.TextIOWrapper(stream, encoding, errors, newline="\n", line_buffering=True)
+    kind = _SingleLines if single else io.TextIOWrapper
+    return kind(_Terminal(stream, encoding), encoding, errors, newline="\n", line_buffering=True)
 
 
 def _reserve_descriptors() -> None:

@@ -18,6 +18,8 @@ from raftctl.session import session
 from raftkv.admin.doctor.gather import OBSERVE_SECONDS, Observer
 from raftkv.admin.doctor.report import Finding, Report
 from raftkv.admin.wording import duration, size
+from raftkv.system import stdio
+from raftkv.system.terminal import one_line
 
 _STATUSES = {"healthy": 0, "warning": FOUND_WARNING, "critical": FOUND_CRITICAL}
 _COLORS = {"healthy": "green", "warning": "yellow", "critical": "red", "note": "blue"}
@@ -65,7 +67,10 @@ def doctor(*, observe: float, hash_all: bool, objects: str | None) -> None:
     if session().overrides_environment:
         for finding in report.findings:
             finding.commands[:] = map(session().command, finding.commands)
-    click.echo(json.dumps(dataclasses.asdict(report)) if session().form == "json" else _text(report))
+    if session().form == "json":
+        print(json.dumps(dataclasses.asdict(report)))
+    else:
+        click.echo(_text(report), stdio.unescaped(sys.stdout))
     raise click.exceptions.Exit(_STATUSES[report.health])
 
 
@@ -94,7 +99,7 @@ def _text(report: Report) -> str:
         for one in report.members
     ]
     table = columns([("MEMBER", "ENDPOINT", "ROLE", "STATE", "READ", "SYNC", "SIZE"), *rows], "<<<<>>>")
-    summary = click.style(report.summary, fg=_COLORS[report.health], bold=True)
+    summary = click.style(one_line(report.summary), fg=_COLORS[report.health], bold=True)
     return "\n\n".join([*(["\n".join(table)] if rows else []), *map(_finding, report.findings), summary])
 
 
@@ -103,7 +108,12 @@ def _finding(finding: Finding) -> str:
 
     def wrap(text: str, first: str, others: str) -> str:
         return textwrap.fill(
-            text, width, initial_indent=first, subsequent_indent=others, break_long_words=False, break_on_hyphens=False
+            one_line(text),
+            width,
+            initial_indent=first,
+            subsequent_indent=others,
+            break_long_words=False,
+            break_on_hyphens=False,
         )
 
     label = f"{finding.severity.capitalize()}:"
@@ -111,4 +121,4 @@ def _finding(finding: Finding) -> str:
     lines = [click.style(label, fg=_COLORS[finding.severity], bold=True) + click.style(summary, bold=True)]
     lines += [wrap(text, "  - ", "    ") for text in finding.evidence]
     lines.append(wrap(finding.advice, "  ", "  "))
-    return "\n".join(lines + [click.style(f"      {command}", fg="cyan") for command in finding.commands])
+    return "\n".join(lines + [click.style(f"      {one_line(command)}", fg="cyan") for command in finding.commands])

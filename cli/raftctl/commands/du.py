@@ -10,7 +10,7 @@ import click
 
 from raftctl.failure import Failure
 from raftctl.flags import Command, from_file
-from raftctl.printers import Row, write_line
+from raftctl.printers import Row, write_line, write_lines
 from raftctl.printers.columns import columns
 from raftctl.session import session
 from raftkv import errors
@@ -58,7 +58,7 @@ def du(prefix: str = "", *, depth: int, top: int, source: str | None, skip_hash_
         width = max(len(row[-1]) for row in rows)
         printer.table(headings, [(*row[:-1], row[-1].ljust(width)) for row in rows], None)
     else:
-        write_line("\n".join(columns([headings, *rows], ">" * (len(headings) - 1) + "<")))
+        write_lines(columns([headings, *rows], ">" * (len(headings) - 1) + "<"))
     if store:
         write_line(f"History and overhead: {size(rest)}, or {rest / store:.0%} of the {size(store)} in the store.")
 

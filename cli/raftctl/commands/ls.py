@@ -10,7 +10,7 @@ import click
 
 from raftctl.flags import INT, Command, from_file
 from raftctl.golang import name, raw
-from raftctl.printers import write_line
+from raftctl.printers import write_lines
 from raftctl.reading.blocking import iterating
 from raftctl.session import session
 from raftkv.admin.browse.tree import Caller, all_children
@@ -45,7 +45,7 @@ def ls(prefix: str = "", *, rev: int, source: str | None, skip_hash_check: bool)
     reader = session().async_client() if source is None else _file(source, raw(prefix), max(rev, 0), skip_hash_check)
     with iterating(_entries(reader, raw(prefix), max(rev, 0))) as pages:
         for page in filter(None, pages):
-            write_line("\n".join(line(key, count) for key, count in page))
+            write_lines(line(key, count) for key, count in page)
             is_empty = False
     if is_empty:
         print(f"No key begins with {name(raw(prefix))}." if prefix else "There are no keys.", file=sys.stderr)

@@ -12,14 +12,15 @@ import click
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import DURATION, Command
-from raftctl.printers import write_line
+from raftctl.printers import write_line, write_lines
 from raftctl.printers.columns import columns
 from raftctl.progress import waiting
 from raftctl.session import session
 from raftkv.admin.relays import cause
 from raftkv.admin.top import HEADINGS, LIMIT, MAX_SECONDS, SECONDS, Top, gather
-from raftkv.admin.wording import printable
 from raftkv.client import ClientError
+from raftkv.system import stdio
+from raftkv.system.terminal import one_line
 
 if TYPE_CHECKING:
     from rich.console import Console, Group
@@ -86,7 +87,7 @@ def top(*, since: float | None, until: float, limit: int) -> None:
                 measures = {name: [one._asdict() for one in loads] for name, loads in found.measures.items()}
                 write_line(json.dumps(found._asdict() | {"measures": measures}))
             else:
-                write_line("\n".join([*columns([HEADINGS, *found.rows()], "<>><<<"), found.summary(), *found.gaps()]))
+                write_lines([*columns([HEADINGS, *found.rows()], "<>><<<"), found.summary(), *found.gaps()])
 
     asyncio.run(run())
 
@@ -94,10 +95,16 @@ def top(*, since: float | None, until: float, limit: int) -> None:
 async def _refresh(found: Top, ask: Callable[[], Awaitable[Top]]) -> None:
     """Redraw the table until the task is cancelled. The last one stays on the screen."""
     # Imported here because it would slow down scripts.
+    from rich.console import Console
     from rich.live import Live
 
     problems: list[str] = []
-    with Live(auto_refresh=False) as live:
+    with Live(
+        console=Console(file=stdio.unescaped(sys.stdout)),
+        auto_refresh=False,
+        redirect_stdout=False,
+        redirect_stderr=False,
+    ) as live:
         # rich hides the cursor, which would stay hidden if the command is killed or suspended.
         live.console.show_cursor()
         while True:
@@ -106,7 +113,7 @@ async def _refresh(found: Top, ask: Callable[[], Awaitable[Top]]) -> None:
             try:
                 found, problems = await ask(), []
             except ClientError as error:
-                problems = [f"This table is out of date: {printable(cause(error).encode())}."]
+                problems = [f"This table is out of date: {cause(error)}."]
 
 
 def _screen(console: "Console", found: Top, problems: list[str]) -> "Group":
@@ -115,7 +122,7 @@ def _screen(console: "Console", found: Top, problems: list[str]) -> "Group":
     from rich.table import Table
     from rich.text import Text
 
-    warnings = [Text(line, "yellow") for line in (*found.gaps(), *problems)]
+    warnings = [Text(one_line(line), "yellow") for line in (*found.gaps(), *problems)]
     most = min(console.height, max(1, *map(len, found.measures.values())))
     for limit, length in [*((rows, _CELL_CHARACTERS) for rows in range(most, 0, -1)), (1, _CELL_CHARACTERS // 2)]:
         table = Table(box=None, pad_edge=False)
@@ -124,10 +131,10 @@ def _screen(console: "Console", found: Top, problems: list[str]) -> "Group":
                 heading, justify="right" if number in (1, 2) else "left", no_wrap=number < 3, overflow="fold"
             )
         for row in found.rows(limit):
-            cells = (cell if len(cell) <= length else f"{cell[: length - 3]}..." for cell in row)
+            cells = (cell if len(cell) <= length else f"{cell[: length - 3]}..." for cell in map(one_line, row))
             # Unlike a string, a `Text` is not parsed as markup.
             table.add_row(*map(Text, cells), style="" if row[0] else "dim")
-        screen = Group(table, Text(found.summary()), *warnings)
+        screen = Group(table, Text(one_line(found.summary())), *warnings)
         if len(console.render_lines(screen)) < console.height:
             break
     return screen

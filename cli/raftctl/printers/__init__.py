@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 
 from raftctl.golang import raw
 from raftkv.pb import rpc_pb2
+from raftkv.system import terminal
 
 Row = tuple[str, ...]
 _WRITE_BYTES = 64 << 10
@@ -72,7 +73,7 @@ def shown(data: bytes) -> str:
 
 
 def write(data: bytes) -> None:
-    """Write bytes to stdout. Values need not be valid UTF-8."""
+    """Write bytes to stdout. Values need not be valid UTF-8. Their newlines begin lines even in a terminal."""
     sys.stdout.buffer.write(data)
 
 
@@ -88,5 +89,20 @@ def write_all(pieces: Iterable[bytes]) -> None:
 
 
 def write_line(text: str) -> None:
-    """Write a line to stdout in UTF-8, regardless of the locale."""
-    write(raw(text) + b"\n")
+    """Write a line to stdout in UTF-8, regardless of the locale. A terminal shows a newline within it as an escape."""
+    write_lines((text,))
+
+
+def write_lines(lines: Iterable[str]) -> None:
+    """Write several lines, each as by `write_line`, at once."""
+    write(raw("\n".join([*map(displayed(), lines), ""])))
+
+
+def displayed() -> Callable[[str], str]:
+    """Return the function that converts a text to the form that it has within a line of stdout."""
+    return terminal.one_line if sys.stdout.isatty() else str
+
+
+def in_line() -> Callable[[bytes], bytes]:
+    """Like `displayed`, for bytes."""
+    return (lambda data: terminal.one_line(shown(data)).encode()) if sys.stdout.isatty() else bytes

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from raftctl.printers import Row
+from raftkv.system.terminal import one_line
 
 
 def columns(rows: Sequence[Row], alignments: str) -> list[str]:
@@ -11,5 +12,6 @@ def columns(rows: Sequence[Row], alignments: str) -> list[str]:
     >>> columns([("KEYS", "PREFIX"), ("7", "a/")], "><")
     ['KEYS  PREFIX', '   7  a/']
     """
+    rows = [tuple(map(one_line, row)) for row in rows]
     formats = [f"{side}{max(map(len, cells))}" for side, cells in zip(alignments, zip(*rows, strict=True), strict=True)]
     return ["  ".join(map(format, row, formats)).rstrip() for row in rows]

@@ -7,8 +7,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from raftctl import golang
-from raftctl.golang import raw
-from raftctl.printers import Printer, write, write_all, write_line
+from raftctl.printers import Printer, write_all, write_line, write_lines
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.descriptors import is_repeated
 from raftkv.protocol.enum_names import enum_name
@@ -49,12 +48,12 @@ class FieldsPrinter(Printer):
     """Prints fields with their names in Go."""
 
     def answer(self, response: Message, *lines: str) -> None:
-        write(raw("".join(f"{line}\n" for line in self._lines(response))))
+        write_lines(self._lines(response))
 
     def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
         self.answer(summary.header)
         write_all(self._key_value(kv).encode() for page in pages for kv in page.kvs)
-        write_line(f'"More" : {_text(summary.more)}\n"Count" : {summary.count}')
+        write_lines((f'"More" : {_text(summary.more)}', f'"Count" : {summary.count}'))
 
     def table(self, headings: object, rows: object, records: Any) -> None:
         if isinstance(records, Message):

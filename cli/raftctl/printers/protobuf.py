@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from google.protobuf.message import Message
 
-from raftctl.printers import Printer, write
+from raftctl.printers import Printer, in_line, write
 from raftkv.pb import rpc_pb2
 
 _ONLY_HEADER = (
@@ -25,7 +25,7 @@ class ProtobufPrinter(Printer):
         elif isinstance(response, rpc_pb2.WatchResponse):
             # etcdctl's client does not return the watch ID.
             response.ClearField("watch_id")
-        write(response.SerializeToString())
+        write(in_line()(response.SerializeToString()))
 
     def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
         # protobuf merges concatenated messages, so writing the parts in field order gives the bytes of one response.

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from google.protobuf.message import Message
 
 from raftctl import golang
-from raftctl.printers import Printer, Row, write, write_line
+from raftctl.printers import Printer, Row, in_line, write, write_line, write_lines
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 
@@ -14,12 +14,10 @@ class SimplePrinter(Printer):
     """Prints keys and values on separate lines."""
 
     def answer(self, response: Message, *lines: str) -> None:
-        for line in lines:
-            write_line(line)
+        write_lines(lines)
 
     def table(self, headings: Row, rows: Sequence[Row], records: object) -> None:
-        for row in rows:
-            write_line(", ".join(row))
+        write_lines(map(", ".join, rows))
 
     def keys(self, response: Message) -> None:
         if isinstance(response, rpc_pb2.PutResponse):
@@ -42,9 +40,10 @@ class SimplePrinter(Printer):
 
     def _kvs(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
         encode = golang.hexadecimal if self.hexadecimal else bytes
+        encode_key = encode if self.hexadecimal else in_line()
         lines = []
         for kv in kvs:
             if not self.value_only:
-                lines += [encode(kv.key), b"\n"]
+                lines += [encode_key(kv.key), b"\n"]
             lines += [encode(kv.value), b"\n"]
         write(b"".join(lines))

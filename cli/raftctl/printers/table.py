@@ -2,13 +2,14 @@
 
 from collections.abc import Sequence
 
-from raftctl.printers import Printer, Row, write_line
+from raftctl.printers import Printer, Row, displayed, write_line
 
 
 class TablePrinter(Printer):
     """Prints right-aligned cells and centered headings."""
 
     def table(self, headings: Row, rows: Sequence[Row], records: object) -> None:
+        rows = [tuple(map(displayed(), row)) for row in rows]
         widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
         top, middle, bottom = (
             left + between.join("─" * (width + 2) for width in widths) + right
