@@ -78,6 +78,8 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 		{ echo "differences between systems belong in raftkv/system" >&2; exit 1; }
 	@! grep -rnF '/raftkvpb.Peer/' raftkv cli --include='*.py' --exclude-dir=pb | grep -v '^raftkv/transport/peer/paths\.py:' || \
 		{ echo "the paths of the peer port belong in raftkv/transport/peer/paths.py" >&2; exit 1; }
+	@! grep -rnE 'shlex\.(quote|join)|from shlex import' raftkv cli --include='*.py' | grep -v '^raftkv/system/quoting\.py:' || \
+		{ echo "build suggested commands with raftkv.system.quoting.command" >&2; exit 1; }
 	@! grep -rnE '(memory|budget)\.used_bytes [-+]?= ' raftkv --include='*.py' || { echo "use MemoryBudget.reserve and release" >&2; exit 1; }
 	@! grep -rnE 'limits\.(max|reserve)_bytes (\*|/|<<|>> [0-9]\b)|\* [a-z_.]*limits\.(max|reserve)_bytes' raftkv --include='*.py' || \
 		{ echo "fractions of the memory budget belong in raftkv/load/policy.py" >&2; exit 1; }

@@ -14,6 +14,7 @@ from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure, UsageFailure
 from raftctl.session import SETTINGS, session
 from raftkv.protocol.duration import parse_duration
+from raftkv.system import stdio
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -333,4 +334,4 @@ def _has_switch(ctx: click.Context, command: click.Command | None, flag: str) ->
 def _print_help() -> None:
     context = click.get_current_context()
     if context.invoked_subcommand is None:
-        click.echo(context.get_help())
+        stdio.print_lines(context.get_help())

@@ -16,7 +16,7 @@ from pathlib import Path
 from raftkv.supervision.notifications import Subscribers
 from raftkv.supervision.rollout import Rollout, last_words
 from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
-from raftkv.system import files, logs, processes, signals
+from raftkv.system import files, logs, processes, quoting, signals
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ def start(directory: RunDirectory, installation: Launch) -> None:
             command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
         )
     if status:
-        raise OSError(f"`{' '.join(command)}` exited with status {status}: {last_words(directory.log)}")
+        raise OSError(f"`{quoting.command(*command)}` exited with status {status}: {last_words(directory.log)}")
 
 
 class _Daemon:

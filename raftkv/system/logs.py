@@ -12,11 +12,11 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, TextIO
 
-from raftkv.system import files, systemd
+from raftkv.system import files, systemd, terminal
 from raftkv.system.log_limit import LogLimit
 
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "error": logging.ERROR}
@@ -75,7 +75,7 @@ def say(line: str, level: int = logging.ERROR) -> None:
     It waits up to `EXIT_SECONDS` for the log, and as long again for the line.
     """
     flush(EXIT_SECONDS)
-    line = f"raftkv: {line}"
+    line = terminal.one_line(f"raftkv: {line}")
     line = systemd.with_priority(line, level) if systemd.is_journal(sys.stderr) else line
     # The log's thread may be stuck at another output.
     write = partial(print, line, file=sys.stderr, flush=True)
@@ -91,7 +91,7 @@ def say(line: str, level: int = logging.ERROR) -> None:
 
 def refuse(problem: object) -> int:
     """Say in one line why `raftkv` cannot go on, and return its exit status."""
-    say(" ".join(str(problem).split()))
+    say(terminal.joined(str(problem)))
     return 1
 
 
@@ -196,20 +196,23 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
 
 
 class TextFormatter(logging.Formatter):
-    """`time level module: message field=value …`, then the indented traceback if there is one."""
+    """`time level module: message field=value …`, then the traceback if there is one. Newlines are escaped."""
 
     def format(self, record: logging.LogRecord) -> str:
         name = record.name.removeprefix("raftkv.")
         level = _NAMES.get(record.levelno, record.levelname.lower())
         line = f"{timestamp(record.created)} {level:5} {name}: {record.getMessage()}"
         line += "".join(f" {field}={value!r}" for field, value in _fields(record).items())
-        traceback = self.formatException(record.exc_info).split("\n") if record.exc_info else ()
+        if record.exc_info:
+            line += f" {self.formatException(record.exc_info)}"
         # Messages and errors may quote a caller, who must not be able to begin a line or to control a terminal.
-        return "\n  ".join(map(_printable, (line, *traceback)))
+        return terminal.one_line(line)
 
 
-def _printable(text: str) -> str:
-    return text if text.isprintable() else "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+def json_line(fields: Mapping[str, object], separators: tuple[str, str] | None = None) -> str:
+    """Return a record as JSON that is one line for any reader. Some also end a line at U+0085 or U+2028."""
+    line = json.dumps(fields, ensure_ascii=False, separators=separators)
+    return line if line.isprintable() else json.dumps(fields, separators=separators)
 
 
 def _caller(record: logging.LogRecord) -> str:
@@ -232,6 +235,4 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             fields["stacktrace"] = self.formatException(record.exc_info)
-        line = json.dumps(fields, ensure_ascii=False)
-        # Some readers also end a line at U+0085 or U+2028.
-        return line if line.isprintable() else json.dumps(fields)
+        return json_line(fields)

@@ -5,7 +5,7 @@ import os
 import socket
 from typing import TextIO
 
-from raftkv.system import sockets
+from raftkv.system import sockets, terminal
 
 _PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
 """The priorities of syslog(3), by the lowest log level that has them. Lower levels have priority 7."""
@@ -26,12 +26,12 @@ def notify(status: str, *, ready: bool = False) -> None:
     """
     address = os.environ["NOTIFY_SOCKET"]
     # The text may quote other members. A newline would begin another assignment, and systemd drops long messages.
-    line = " ".join(status.split())[:900]
+    line = terminal.joined(status)[:900]
     message = "READY=1\n" * ready + f"STATUS={line}"
     with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as manager:
         # Allow a long wait: the service manager's queue may be full while the machine boots.
         manager.settimeout(30)
-        manager.sendto(message.encode(errors="replace"), "\0" + address[1:] if address[0] == "@" else address)
+        manager.sendto(message.encode(), "\0" + address[1:] if address[0] == "@" else address)
 
 
 def is_journal(stream: TextIO) -> bool:
@@ -46,7 +46,7 @@ def is_journal(stream: TextIO) -> bool:
     return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 
 
-def with_priority(text: str, level: int) -> str:
-    """Return `text` with the prefix from which the journal takes the priority of each line (sd-daemon(3))."""
+def with_priority(line: str, level: int) -> str:
+    """Return a line with the prefix from which the journal takes its priority (sd-daemon(3))."""
     priority = next((priority for lowest, priority in _PRIORITIES.items() if level >= lowest), 7)
-    return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
+    return f"<{priority}>{line}"

@@ -34,7 +34,7 @@ def joined(message: str) -> str:
 @functools.cache
 def _escapes() -> dict[int, str]:
     # JSON leaves these characters as they are, and stays valid with this form.
-    beyond = (*range(0x7F, 0xA0), *range(0x2028, 0x202F), *range(0x2066, 0x206A))
+    beyond = (*range(0x7F, 0xA0), *range(0x2028, 0x202F), *range(0x2066, 0x206A), *range(0xD800, 0xE000))
     return (
         {code: f"\\x{code:02x}" for code in range(0x20) if chr(code) not in "\t\n"}
         | {ord(one): f"\\{letter}" for one, letter in zip("\a\b\v\f\r", "abvfr", strict=True)}

@@ -16,6 +16,7 @@ import click
 
 from raftkv.supervision.process import ServerProcess, read_lines
 from raftkv.supervision.supervisor import Supervisor
+from raftkv.system import quoting
 from raftkv.system.backoff import Backoff
 from raftkv.system.signals import termination_signals
 from raftkv.system.stdio import StreamError
@@ -173,11 +174,12 @@ def _receive_signals() -> list[int]:
 
 def _welcome(group: MemberGroup, restart_seconds: float) -> str:
     installed = Path(sys.executable).with_name("raftctl")
+    raftctl = os.path.relpath(installed) if installed.exists() and not shutil.which("raftctl") else "raftctl"
     return _WELCOME.format(
         directory=group.directory.absolute(),
         members="\n".join(f"  {member.name}  {member.client_url}  PID {member.pid}" for member in group.members),
-        endpoints=group.endpoints,
-        raftctl=os.path.relpath(installed) if installed.exists() and not shutil.which("raftctl") else "raftctl",
+        endpoints=quoting.command(group.endpoints),
+        raftctl=quoting.command(raftctl),
         seconds=restart_seconds,
     )
 

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shlex
 from collections.abc import Sequence
 
 from raftctl.cluster.inventory import ROOT
@@ -13,6 +12,8 @@ from raftkv.client import Client, Permission
 from raftkv.client._core.endpoints import HTTPS
 from raftkv.pb import auth_pb2
 from raftkv.protocol.prefix import prefix_end
+from raftkv.system import quoting
+from raftkv.system.quoting import Operand
 
 
 def to_prefix(prefix: str, *, read_only: bool) -> Permission:
@@ -77,17 +78,23 @@ def other_access(client: Client, user: str, role: str, permissions: Sequence[Per
     """
     if role == ROOT:
         return []
-    found = {
-        f"has the role {other}": ["user", "revoke-role", user, other]
+    found: dict[str, list[str | Operand]] = {
+        f"has the role {other}": ["user", "revoke-role", Operand(user), Operand(other)]
         for other in client.auth.user_roles(user)
         if other != role
     }
     for one in client.auth.permissions(role):
         if one not in permissions:
             keys = f"the keys from {one.key!r} to {one.end!r}" if one.end else f"the key {one.key!r}"
-            span = ["--from-key", "--", one.key] if one.end == "\0" else ["--", one.key, *filter(None, [one.end])]
-            found[f"has {one.access} access to {keys}"] = ["role", "revoke-permission", role, *span]
-    commands = {right: session().command(f"raftctl {shlex.join(words)}") for right, words in found.items()}
+            end: list[str | Operand] = ["--from-key"] if one.end == "\0" else [Operand(one.end)] if one.end else []
+            found[f"has {one.access} access to {keys}"] = [
+                "role",
+                "revoke-permission",
+                Operand(role),
+                Operand(one.key),
+                *end,
+            ]
+    commands = {right: session().command(quoting.command("raftctl", *words)) for right, words in found.items()}
     return [f"{user} also {right}. To end that, run `{command}`" for right, command in commands.items()]
 
 

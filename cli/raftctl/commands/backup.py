@@ -3,7 +3,6 @@
 import contextlib
 import os
 import secrets
-import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -20,6 +19,7 @@ from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftkv.admin.wording import plural
 from raftkv.protocol.times import parse_time
+from raftkv.system import quoting, stdio
 from raftkv.system.progress_bars import progress_bars
 
 # `raftkv.backup.archive` is imported inside the functions, to keep --help and shell completion fast.
@@ -163,7 +163,7 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None, newe
     else:
         print(f"Replayed {plural(done.objects, 'object')} of timeline {last.timeline}")
         for span in done.spans:
-            print(f"  from {span.first}\n  to   {span.last}")
+            print(f"  from {span.first}", f"  to   {span.last}", sep="\n")
         if point is not None:
             print(f"Verified {point}: {plural(done.hashes, 'hash', 'hashes')} matched")
             if point.revision < last.last.revision:
@@ -227,17 +227,17 @@ def export_snapshot(
     flags += ["--restore-rev", str(done.point.revision)] if time is None else ["--restore-time", format_time(time)]
     flags += ["--restore-identity", identity] if identity else []
     command = _restore_command(path, done)
-    advice = _RESTORE_ADVICE.format(flags=shlex.join(flags), command=command)
+    advice = _RESTORE_ADVICE.format(flags=quoting.command(*flags), command=command)
     if session().form == "json":
         record = {"file": path, "timeline": done.timeline, **point_record(done.point)}
         sizes = {"totalKey": done.keys, "totalSize": done.size_bytes}
         restoring = {"bumpRevision": done.bump_revision, "restoreCommand": command}
         printer.table((), (), record | sizes | restoring)
-        print(advice, file=sys.stderr)
+        stdio.print_lines(advice, sys.stderr)
     else:
         print(f"Exported {done.point} of timeline {done.timeline}")
         print(f"Snapshot saved at {path}: {plural(done.keys, 'key')}, {golang.humanize(done.size_bytes)}")
-        print(f"\n{advice}")
+        stdio.print_lines(f"\n{advice}")
     if done.suspect:
         sys.stdout.flush()
         raise Failure(f"{path} was written, but may be wrong: run `raftctl backup verify` first", INCOMPLETE)
@@ -246,10 +246,10 @@ def export_snapshot(
 def _restore_command(path: str, done: "Exported") -> str:
     file = os.path.join(os.curdir, path) if path.startswith("-") else path
     # A fresh token keeps this restore apart from an earlier one of the same data.
-    flags = f"--initial-cluster-token restored-{secrets.token_hex(8)}"
+    flags = ["--initial-cluster-token", f"restored-{secrets.token_hex(8)}"]
     if done.bump_revision:
-        flags = f"--bump-revision {done.bump_revision} --mark-compacted {flags}"
-    return f"raftctl snapshot restore {shlex.quote(file)} {flags}"
+        flags = ["--bump-revision", str(done.bump_revision), "--mark-compacted", *flags]
+    return quoting.command("raftctl", "snapshot", "restore", file, *flags)
 
 
 @backup.command("prune", arguments="URL")

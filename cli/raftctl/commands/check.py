@@ -20,7 +20,9 @@ from raftctl.flags import DURATION, CommandGroup, switch
 from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv.client import AsyncClient, ClientError, ClientTls, Delete
+from raftkv.system import quoting
 from raftkv.system.progress_bars import progress_bars
+from raftkv.system.quoting import Operand
 from raftkv.transport.http.tls import DialTls
 
 VALUE = b"v" * 1024
@@ -155,10 +157,8 @@ def _size(name: str) -> Size:
 def _refuse_keys(prefix: str, endpoints: list[str]) -> None:
     with session().client(endpoints) as client:
         if when_ready(lambda: client.count(prefix)):
-            raise Failure(
-                f"--prefix {prefix} has keys: delete them (`raftctl del --prefix {prefix}`) or use another prefix",
-                INVALID_INPUT,
-            )
+            delete = session().command(quoting.command("raftctl", "del", "--prefix", Operand(prefix)))
+            raise Failure(f"--prefix {prefix} has keys: delete them (`{delete}`) or use another prefix", INVALID_INPUT)
 
 
 def _put(endpoints: list[str], prefix: str, count: int, clients: int, rate: int = 0) -> LoadResult:

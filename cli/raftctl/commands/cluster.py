@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shlex
 from collections.abc import Callable, Iterator, Sequence
 from functools import wraps
 from pathlib import Path
@@ -21,6 +20,7 @@ from raftctl.flags import CommandGroup, switch
 from raftctl.session import session
 from raftkv.client._core.credentials import KEY
 from raftkv.pb.members_pb2 import ReconcileRequest
+from raftkv.system import quoting
 from raftkv.transport.http.certificates import in_days
 
 _COPY_ALL = "Copy the folders of all members and users to their machines. Members need no restart."
@@ -95,7 +95,8 @@ def init(listed: str, *, path: Path, data_dir: str, san: tuple[str, ...]) -> Non
     inventory.add_members(members)
     directory = create(path, inventory)
     _print_start(directory, list(members))
-    print(f"When all members run:\n  raftctl --credentials {_quoted(directory.folder(ROOT))} member list")
+    members = quoting.command("raftctl", "--credentials", directory.folder(ROOT), "member", "list")
+    print("When all members run:", f"  {members}", sep="\n")
     print(f"Keep {path / 'ca'} private, and back it up. The certificates expire on {directory.expiry(ROOT)}.")
 
 
@@ -230,7 +231,7 @@ def renew(*, path: Path) -> None:
         directory.renew()
         _write(directory)
     _warn_of_users_without_folders(directory, found)
-    print(f"The new certificates expire on {directory.expiry(ROOT)}.\n{_COPY_ALL}")
+    print(f"The new certificates expire on {directory.expiry(ROOT)}.", _COPY_ALL, sep="\n")
 
 
 def _complete_name(context: click.Context, parameter: click.Parameter, begun: str) -> list[str]:
@@ -341,7 +342,7 @@ def _check_previous_step(directory: Directory, found: Survey, skipped: list[str]
             f"{name} has an older folder, or an expired certificate" if name in found.answers else f"{name} is silent"
             for name in behind
         )
-        override = directory.command(f"rotate-ca {step} --skip {','.join([*skipped, *behind])}")
+        override = directory.command(quoting.command("rotate-ca", step, "--skip", ",".join([*skipped, *behind])))
         raise Failure(
             f"not every member is known to have the previous step ({'; '.join(causes)}): copy their folders, start "
             f"them, and repeat this command. To go on without them, run `{override}`"
@@ -423,7 +424,8 @@ def _follow(directory: Directory, found: Survey, skipped: Sequence[str]) -> None
         warn(f"no report from {', '.join(silent)}, so {directory.path} may lack what only they know")
     for name in directory.inventory.removed:
         if name not in skipped and not directory.is_revoked(name):
-            warn(f"{name} was removed, but its certificates are valid: run `{directory.command(f'revoke {name}')}`")
+            revoke = directory.command(quoting.command("revoke", name))
+            warn(f"{name} was removed, but its certificates are valid: run `{revoke}`")
     for name in silent:
         if members[name].client_url in found.strangers:
             warn(f"a member of another cluster answers at the address of {name}. Do not copy this folder over its own")
@@ -460,10 +462,6 @@ def _rotation_steps(inventory: Inventory) -> tuple[str, str]:
 def _print_start(directory: Directory, names: list[str]) -> None:
     print("Copy each member's folder to its host, and start it there:")
     for name in names:
-        command = f"raftkv --config-file {_quoted(directory.folder(name) / CONFIG)}"
+        command = quoting.command("raftkv", "--config-file", directory.folder(name) / CONFIG)
         url, data_dir = directory.inventory.members[name].client_url, directory.inventory.data_dirs[name]
-        print(f"  {command}  # {url}, data in {data_dir}", flush=True)
-
-
-def _quoted(path: Path) -> str:
-    return shlex.quote(str(path))
+        print(f"  {command}  # {url}, data in {quoting.command(data_dir)}", flush=True)

@@ -15,6 +15,7 @@ from raftctl.session import MESSAGE_FORMATS, session
 from raftkv.client import rpcs
 from raftkv.client.rpcs import Q, Rpc
 from raftkv.pb import rpc_pb2
+from raftkv.system import quoting
 
 C = TypeVar("C", rpc_pb2.MemberRemoveResponse, rpc_pb2.MemberUpdateResponse, rpc_pb2.MemberPromoteResponse)
 CHANGE_FORMATS = ("json", "protobuf", "simple")
@@ -78,7 +79,7 @@ def member_add(name: str, *more: str, peer_urls: str, learner: bool) -> None:
       raftctl member add n4 --peer-urls http://10.0.0.4:2380 --learner
     """
     if more:
-        hint = f": did you mean --peer-urls {more[0]}?" if more[0].startswith("http") else ""
+        hint = f": did you mean --peer-urls {quoting.command(more[0])}?" if more[0].startswith("http") else ""
         raise Failure(f"unexpected argument {more[0]}{hint}", BAD_ARGUMENTS)
     urls = _urls(peer_urls)
     printer = session().printer(*CHANGE_FORMATS)
@@ -91,14 +92,22 @@ def member_add(name: str, *more: str, peer_urls: str, learner: bool) -> None:
         response,
         f"Member {added.ID:16x} added {'as learner ' * added.isLearner}to cluster {response.header.cluster_id:16x}",
         "",
-        f'ETCD_NAME="{name}"',
-        f'ETCD_INITIAL_CLUSTER="{cluster}"',
-        f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{peer_urls}"',
+        _variable("ETCD_NAME", name),
+        _variable("ETCD_INITIAL_CLUSTER", cluster),
+        _variable("ETCD_INITIAL_ADVERTISE_PEER_URLS", peer_urls),
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     )
     if session().form == "simple":
-        command = f"raftkv --name {name} --initial-advertise-peer-urls {peer_urls} --initial-cluster-state existing"
-        print(f"start it with: {command} --initial-cluster {cluster}", file=sys.stderr)
+        own = ("--name", name, "--initial-advertise-peer-urls", peer_urls)
+        command = quoting.command("raftkv", *own, "--initial-cluster-state", "existing", "--initial-cluster", cluster)
+        print(f"start it with: {command}", file=sys.stderr)
+
+
+def _variable(name: str, value: str) -> str:
+    """Return an assignment with Go's quotes, as etcdctl does. From a terminal, it may be pasted into a shell."""
+    quoted = golang.quote(golang.raw(value))
+    is_interpreted = sys.stdout.isatty() and any(one in quoted for one in "$`!\\")
+    return f"{name}={quoting.command(value) if is_interpreted else quoted}"
 
 
 @member.command("remove", arguments="MEMBER")

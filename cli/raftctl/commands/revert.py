@@ -13,7 +13,7 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, Command, GoType, force, match, skip_hash_check, switch
 from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
-from raftctl.printers import write_line
+from raftctl.printers import write_line, write_lines
 from raftctl.reading.changes import ClusterChanges
 from raftctl.reading.files import Snapshot, opened
 from raftctl.reading.ranges import Spool
@@ -26,7 +26,7 @@ from raftctl.session import session
 from raftkv.admin.wording import plural
 from raftkv.client import Client
 from raftkv.protocol.times import parse_time
-from raftkv.system import files
+from raftkv.system import files, quoting
 from raftkv.system.progress_bars import progress_bars
 
 
@@ -128,7 +128,7 @@ def revert(
         if deleted:
             target = (find_namespace if prefix else find_key)(client, file or cluster, selection, view, force=force)
         if target is None:
-            write_line(f"{name(selection.key)} exists, and is not being deleted.\nNothing to revert.")
+            write_lines((f"{name(selection.key)} exists, and is not being deleted.", "Nothing to revert."))
             return
         spool = stack.enter_context(contextlib.closing(Spool()))
         plan, rev = _plan(client, file, target, spool, delete_new=delete_new, force=force)
@@ -208,8 +208,8 @@ def _archive_url(source: str | None, **archive_flags: object) -> str | None:
     if source is not None and "://" in source:
         return source
     if source is not None and os.path.isdir(source):
-        url = files.url_of_path(os.path.abspath(source))
-        raise Failure(f"--from {source} is a directory: if it is an archive, use --from {url}", BAD_ARGUMENTS)
+        flag = quoting.command("--from", files.url_of_path(os.path.abspath(source)))
+        raise Failure(f"--from {source} is a directory: if it is an archive, use {flag}", BAD_ARGUMENTS)
     for flag, value in archive_flags.items():
         if value is not None:
             raise Failure(f"--{flag} needs an archive: give --from with the cluster's --backup-url", BAD_ARGUMENTS)

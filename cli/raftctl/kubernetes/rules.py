@@ -1,7 +1,7 @@
 """What the API server expects of a stored value, and the remedy if a value breaks such a rule. Without I/O."""
 
 import enum
-import shlex
+import json
 from typing import NamedTuple, cast
 
 from raftctl.kubernetes.compression import FRAME
@@ -9,6 +9,8 @@ from raftctl.kubernetes.encode import check_metadata
 from raftctl.kubernetes.encryption import Keyring, Provider, label, may_be_object
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, NotAnObject, decode, outline
 from raftctl.kubernetes.places import ROOT, group, is_built_in, locate, resource, storage_key
+from raftkv.system import quoting
+from raftkv.system.quoting import Operand
 
 
 class Rule(enum.Enum):
@@ -150,11 +152,11 @@ def finalizing_command(before: Json, after: Json) -> str | None:
         resource = f"{before['kind'].lower()}.{group(before)}".removesuffix(".")
         where = ["-n", str(metadata["namespace"])] if metadata.get("namespace") else []
         patch = ("--type=merge", "-p", '{"metadata":{"finalizers":null}}')
-        commands.append(shlex.join(["kubectl", "patch", resource, name, *where, *patch]))
+        commands.append(quoting.command("kubectl", "patch", Operand(resource), Operand(name), *where, *patch))
     if of_spec:
-        body = f'{{"apiVersion":"v1","kind":"Namespace","metadata":{{"name":"{name}"}}}}'
-        replace = shlex.join(["kubectl", "replace", "--raw", f"/api/v1/namespaces/{name}/finalize", "-f", "-"])
-        commands.append(f"echo {shlex.quote(body)} | {replace}")
+        body = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}, separators=(",", ":"))
+        replace = quoting.command("kubectl", "replace", "--raw", f"/api/v1/namespaces/{name}/finalize", "-f", "-")
+        commands.append(f"{quoting.command('echo', body)} | {replace}")
     return " && ".join(commands) or None
 
 

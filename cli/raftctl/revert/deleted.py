@@ -3,7 +3,6 @@
 Kubernetes first marks an object with a deletionTimestamp, and would delete a version with that mark again.
 """
 
-import shlex
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
 from typing import NamedTuple
@@ -20,6 +19,8 @@ from raftctl.reading.changes import Changes
 from raftctl.revert.plan import Change, Selection
 from raftkv.client import Client
 from raftkv.pb.kv_pb2 import Event, KeyValue
+from raftkv.system import quoting
+from raftkv.system.quoting import Operand
 
 _OLDER_SOURCE = "use --from with an archive or an older snapshot"
 OTHER_KEYS = (
@@ -80,11 +81,15 @@ def find_key(client: Client, changes: Changes, selection: Selection, view: View,
         elif not _is_terminating(present, view):
             return None
     if (found := _before_deletion(changes.history(selection.key), view)) is None:
-        word, marks = shlex.quote(key), "'^  deletion(Timestamp|GracePeriodSeconds):'"
-        edit = f", or run `raftctl get {word} -w yaml | grep -vE {marks} | raftctl put {word} -f -`" if item else ""
+        steps = (
+            _raftctl("get", Operand(selection.key), "-w", "yaml"),
+            quoting.command("grep", "-vE", "^  deletion(Timestamp|GracePeriodSeconds):"),
+            _raftctl("put", Operand(selection.key), "-f", "-"),
+        )
+        edit = f", or run `{' | '.join(steps)}`" if item else ""
         raise Failure(f"no version of {key} from before a deletion is retained: {_OLDER_SOURCE}{edit}")
     kv, revision = found
-    earlier = f"If it had a finalizer, choose an earlier revision from `raftctl history {key}`"
+    earlier = f"If it had a finalizer, choose an earlier revision from `{_raftctl('history', Operand(selection.key))}`"
     _refuse_hidden(kv, view, f"--rev {revision or kv.mod_revision}. {earlier}", force=force)
     return Deletion(selection, revision)
 
@@ -125,7 +130,8 @@ def find_namespace(client: Client, changes: Changes, selection: Selection, view:
             f"still terminating, wait until it is gone. If its history is compacted, {_OLDER_SOURCE}. {OTHER_KEYS}"
         )
     ((key, (kv, revision)),) = deleted.items()
-    instead = f"{_objects(key)} --rev N. Find the last revision before the deletion in `raftctl history {name(key)}`"
+    history = _raftctl("history", Operand(key))
+    instead = f"{_objects(key)} --rev N. Find the last revision before the deletion in `{history}`"
     _refuse_hidden(kv, view, instead, force=force)
     # Only globs that do not select the Namespace narrow its objects down.
     is_narrowed = not all(fnmatchcase(key, glob) for glob in selection.globs)
@@ -144,7 +150,11 @@ def _before_deletion(events: Iterable[Event], view: View) -> tuple[KeyValue, int
 
 def _objects(namespace: bytes) -> str:
     place = locate(namespace)
-    return f"--match '{name(place.root)}*/{name(place.name)}/*'"
+    return quoting.command("--match", b"%b*/%b/*" % (place.root, place.name))
+
+
+def _raftctl(*words: str | Operand) -> str:
+    return quoting.command("raftctl", *words)
 
 
 def _refuse_hidden(kv: KeyValue, view: View, instead: str, *, force: bool) -> None:

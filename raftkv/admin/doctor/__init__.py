@@ -9,6 +9,7 @@ rules     turns facts into a report without I/O, using `availability`, `repairs`
 culprits  adds the client that causes a load to the findings about it
 report    the findings, and the measurements of each member
 remedies  all the advice that a finding can give
+suggestions  the commands that several rules suggest
 
 See docs/guides/troubleshooting.md.
 """

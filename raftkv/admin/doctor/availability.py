@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.facts import Facts, MemberFacts
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
@@ -43,14 +44,6 @@ def _only_hidden(facts: Facts, one: MemberFacts) -> bool:
     return not one.seen.samples and not one.seen.before and bool(facts.listeners(one))
 
 
-def _remove(one: MemberFacts) -> str:
-    return f"raftctl member remove {one.member.id:x}"
-
-
-def _add(one: MemberFacts) -> str:
-    return f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}"
-
-
 def quorum(facts: Facts) -> Iterator[Finding]:
     """Report a cluster that cannot commit writes."""
     # Superseded members refuse reads, whether or not they have a quorum.
@@ -75,7 +68,7 @@ def quorum(facts: Facts) -> Iterator[Finding]:
     indexes = [(one.seen.status.raft_applied_index, one) for one in facts.members if one.seen.status]
     _, newest = max(indexes, key=lambda pair: pair[0], default=(0, None))
     restore = Remedy.RESTORE_NEWEST
-    save = f"raftctl snapshot save rescue.db --endpoints {newest.seen.endpoint if newest else 'ENDPOINT'}"
+    save = suggestions.at(newest.seen.endpoint if newest else "ENDPOINT", "snapshot", "save", "rescue.db")
     if newest and newest.seen.catching_up:
         evidence.append(f"{newest.name} has applied the most, but sends no snapshot, because it has restarted.")
         restore, save = Remedy.SALVAGE_NEWEST, "raftctl snapshot salvage DATA_DIR rescue.db --assume-committed"
@@ -101,13 +94,16 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         if reporters and not any(other.seen.superseded_by for other in reporters) and not _only_hidden(facts, one):
             evidence = [f"{listed(other.name for other in reporters)} last met another history at its peer URL."]
             summary = f"{name} does not respond, and its data belongs to another history."
-            commands = ["raftctl snapshot salvage DATA_DIR FILE", *([_remove(one), _add(one)] * has_quorum(facts))]
+            commands = [
+                "raftctl snapshot salvage DATA_DIR FILE",
+                *([suggestions.remove(one), suggestions.add(one)] * has_quorum(facts)),
+            ]
             advice = advise(Remedy.REPLACE_DISPLACED)
             yield Finding("warning", "displaced", [name], summary, evidence, advice, commands)
             continue
         if not one.member.client_urls:
             evidence = [f"It was added with the peer URLs {','.join(one.member.peer_urls)}, and has no name yet."]
-            commands = [_remove(one)] if has_quorum(facts) else []
+            commands = [suggestions.remove(one)] if has_quorum(facts) else []
             advice = advise(Remedy.START_ADDED, *([Remedy.REMOVE_ADDED] if commands else []))
             summary = f"Member {name} was added, but has never started."
             yield Finding("warning", "not-started", [name], summary, evidence, advice, commands)
@@ -140,7 +136,9 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             remedy = Remedy.START_AGAIN
         if has_quorum(facts):
             advice = advise(remedy, Remedy.REPLACE_LOST)
-            yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), _add(one)])
+            yield Finding(
+                "warning", code, [name], summary, evidence, advice, [suggestions.remove(one), suggestions.add(one)]
+            )
         else:
             yield Finding("critical", code, [name], summary, evidence, advise(remedy))
 
@@ -187,13 +185,13 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
             yield Finding("warning", "isolated", [name], summary, evidence, advice, ["raftctl member list -w table"])
         elif seen.catching_up:
             summary = f"{name} has restarted, and serves no data until it has caught up."
-            check = f"raftctl endpoint health --endpoints {seen.endpoint}"
+            check = suggestions.at(seen.endpoint, "endpoint", "health")
             yield Finding("warning", "starting", [name], summary, failure, advise(Remedy.WAIT_FOR_START), [check])
         else:
             evidence = [*failure, *(f"/readyz: {reason}." for reason in seen.unready)]
             advice = advise(Remedy.RESTART)
             summary = f"{name} knows the leader, but serves no linearizable reads."
-            check = f"raftctl endpoint health --endpoints {seen.endpoint}"
+            check = suggestions.at(seen.endpoint, "endpoint", "health")
             yield Finding("warning", "not-serving", [name], summary, evidence, advice, [check])
 
 

@@ -1,6 +1,5 @@
 """Rules about continuous backup. They repeat what the members have checked, and never read the archive."""
 
-import shlex
 from collections.abc import Iterator
 
 from raftkv.admin.doctor.backup_problems import DIAGNOSES
@@ -9,6 +8,7 @@ from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
 from raftkv.admin.wording import duration, listed, plural, size
+from raftkv.system import quoting
 
 OLD_SECONDS = 60
 """Age beyond --backup-interval from which the backup is reported. An archive that keeps up needs a few seconds."""
@@ -230,11 +230,12 @@ def _command(template: str, metrics: MetricsPage) -> str:
     """Return a command for the archive of the member that has these metrics."""
     recipients = _setting(metrics, "recipients")
     command = template.format(
-        url=shlex.quote(_setting(metrics, "url")), recipients=recipients and f" --recipient {shlex.quote(recipients)}"
+        url=quoting.command(_setting(metrics, "url")),
+        recipients=recipients and f" {quoting.command('--recipient', recipients)}",
     )
     if template.startswith("raftctl backup verify"):
         if any(metrics.total(_PROBLEM, kind=kind) for kind in _OTHER_TIMELINES):
-            command += f" --timeline {shlex.quote(_setting(metrics, 'timeline'))}"
+            command += f" {quoting.command('--timeline', _setting(metrics, 'timeline'))}"
         if recipients:
             command += " --identity KEY_FILE"
     return command

@@ -10,6 +10,7 @@ from raftkv.admin.doctor.facts import Certificate, Facts
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding
 from raftkv.admin.wording import duration, listed
+from raftkv.system import quoting
 
 EXPIRY_SECONDS = 30 * 86400
 """Time before its expiry from which a certificate is reported."""
@@ -78,7 +79,7 @@ def _from_directory(facts: Facts, copies: Copies, *, rotate: bool) -> tuple[list
     if not rotate:
         return [Remedy.RENEW_ALL], [copies.command("renew"), *copy]
     steps = ["switch", "finish"] if copies.step.signing < copies.step.newest else ["start", "switch", "finish"]
-    return [Remedy.ROTATE_CA], [one for step in steps for one in (copies.command(f"rotate-ca {step}"), *copy)]
+    return [Remedy.ROTATE_CA], [one for step in steps for one in (copies.command("rotate-ca", step), *copy)]
 
 
 def _from_elsewhere(due: list[tuple[str, Certificate]]) -> tuple[list[Remedy], list[str]]:
@@ -86,10 +87,11 @@ def _from_elsewhere(due: list[tuple[str, Certificate]]) -> tuple[list[Remedy], l
     for owner, found in due:
         if owner == _CLIENT:
             remedies.append(Remedy.RENEW_CA if found.use == _CA else Remedy.RENEW_CLIENT)
-            source = f"openssl x509 -in {found.place}"
+            source = quoting.command("openssl", "x509", "-in", found.place)
         else:
             remedies.append(Remedy.RENEW_MEMBER)
-            source = f"openssl s_client -connect {found.place.partition('://')[2]} </dev/null | openssl x509"
+            connect = quoting.command("openssl", "s_client", "-connect", found.place.partition("://")[2])
+            source = f"{connect} </dev/null | openssl x509"
         commands.append(f"{source} -noout -enddate")
     return list(dict.fromkeys(remedies)), commands
 

@@ -5,11 +5,11 @@ client's credentials and the directory around these are each compared with it.
 """
 
 import os
-import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.facts import Facts, MemberFacts
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
@@ -17,6 +17,8 @@ from raftkv.admin.wording import listed, plural
 from raftkv.client._core import endpoints
 from raftkv.client._core.causes import NO_RESPONSE
 from raftkv.protocol.tls_report import CertificateInfo, PortReport, series
+from raftkv.system import quoting
+from raftkv.system.quoting import Operand
 
 DEFAULT_DIRECTORY = "raftkv-cluster"
 _ROOT = "root"
@@ -165,10 +167,10 @@ class Copies:
             if not one.seen.responds and not one.seen.tls.report and one.seen.error != NO_RESPONSE
         ]
 
-    def command(self, words: str) -> str:
+    def command(self, *words: str) -> str:
         """Return a command of `raftctl cluster` for the directory, if that is known."""
         directory = self._facts.own.directory
-        return f"raftctl cluster {words}" + (f" --dir {shlex.quote(directory.path)}" if directory else "")
+        return quoting.command("raftctl", "cluster", *words, *(("--dir", directory.path) if directory else ()))
 
     def copy_commands(self, members: Iterable[MemberFacts]) -> list[str]:
         """Return the commands that copy the folders of those members that have reported their paths."""
@@ -180,9 +182,10 @@ class Copies:
             url = urlsplit(next(iter((*one.member.peer_urls, *one.member.client_urls)), ""))
             host = url.netloc.rpartition(":")[0]
             if target and not endpoints.is_local(url.netloc):
-                commands.append(f"scp -r {shlex.quote(source)}/* {shlex.quote(f'{host}:{target}')}")
+                copy = quoting.command("scp", "-r", Operand(source))
+                commands.append(f"{copy}/* {quoting.command(f'{host}:{target}')}")
             elif target and target != source:
-                commands.append(f"cp -R {shlex.quote(source)}/. {shlex.quote(target)}")
+                commands.append(_copy(source, target))
         return commands
 
     def own_copy_commands(self) -> list[str]:
@@ -191,7 +194,11 @@ class Copies:
         if own.directory or self.own_step is None or ":" in own.chain[0].subject:
             return []
         source = os.path.join(DEFAULT_DIRECTORY, "users", own.chain[0].subject)
-        return [f"cp -R {shlex.quote(source)}/. {shlex.quote(os.path.dirname(own.certificate_file) or '.')}"]
+        return [_copy(source, os.path.dirname(own.certificate_file) or ".")]
+
+
+def _copy(source: str, target: str) -> str:
+    return quoting.command("cp", "-R", Operand(f"{source}/."), Operand(target))
 
 
 def copy_caveats(members: Sequence[MemberFacts]) -> Iterator[str]:
@@ -231,7 +238,7 @@ def revoked_members(facts: Facts) -> Iterator[Finding]:
     for one in filter(copies.is_dropped, [] if facts.unlisted else facts.members):
         summary = f"{one.name} is still a member, but its certificates are revoked."
         evidence = ["The directory has no folder for it, so it was revoked without --replace."]
-        advice, command = advise(Remedy.REMOVE_REVOKED), f"raftctl member remove {one.member.id:x}"
+        advice, command = advise(Remedy.REMOVE_REVOKED), suggestions.remove(one)
         yield Finding("warning", "revoked-member", [one.name], summary, evidence, advice, [command])
 
 
@@ -254,7 +261,7 @@ def authentication_off(facts: Facts) -> Iterator[Finding]:
         summary = f"Authentication is off, so every certificate has full access at {listed(lenient)}."
     else:
         summary = "Authentication is off, so the members serve only root."
-    advice, command = advise(Remedy.ENABLE_AUTHENTICATION), copies.command("grant root --root")
+    advice, command = advise(Remedy.ENABLE_AUTHENTICATION), copies.command("grant", "root", "--root")
     severity: Severity = "critical" if evidence else "note"
     evidence = evidence or ["Only the cluster's directory shows whether other users have credentials."]
     yield Finding(severity, "authentication-off", [], summary, evidence, advice, [command])

@@ -4,6 +4,7 @@ import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
 
+from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.availability import has_quorum
 from raftkv.admin.doctor.facts import NEEDS_ROOT, Facts, MemberFacts, Observation
 from raftkv.admin.doctor.remedies import Remedy, advise
@@ -11,6 +12,7 @@ from raftkv.admin.doctor.report import Finding, Severity
 from raftkv.admin.wording import listed, plural, size
 from raftkv.client import Status
 from raftkv.system.files import INODE_BYTES
+from raftkv.system.quoting import Operand
 
 NEARLY_FULL = 0.8
 """Share of the quota from which a store is reported."""
@@ -78,7 +80,7 @@ def space(facts: Facts) -> Iterator[Finding]:
         used, quota = size_bytes(seen), quota_bytes(seen)
         if status is None or used is None:
             continue
-        compact, defragment = _compact(seen, status), f"raftctl defrag --endpoints {seen.endpoint}"
+        compact, defragment = _compact(seen, status), suggestions.at(seen.endpoint, "defrag")
         usage = f"{name} uses {size(used)}" + (f", {used / quota:.0%} of its quota of {size(quota)}." if quota else ".")
         near = quota is not None and used >= NEARLY_FULL * quota
         if "flush" in seen.missing_bytes:
@@ -258,10 +260,7 @@ def _differs(facts: Facts, suspects: list[MemberFacts], evidence: list[str], *, 
         (one,) = suspects
         summary = f"The data of {one.name} differs from that of the other members."
         advice = advise(Remedy.REPLACE_DIFFERING)
-        commands = [
-            f"raftctl member remove {one.member.id:x}",
-            f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}",
-        ]
+        commands = [suggestions.remove(one), suggestions.add(one)]
         if not quorum:
             advice = advise(Remedy.QUORUM_FIRST)
             commands = []
@@ -274,7 +273,12 @@ def _differs(facts: Facts, suspects: list[MemberFacts], evidence: list[str], *, 
         summary = "The members have different data, and it is not clear which is right."
         advice = advise(Remedy.RESTORE_CHOSEN)
         commands = [
-            *(f"raftctl snapshot save {one.name}.db --endpoints {one.seen.endpoint}" for one in responding),
+            *(suggestions.at(one.seen.endpoint, "snapshot", "save", _file(one)) for one in responding),
             "raftctl snapshot restore --help",
         ]
     return Finding("critical", "differs", names, summary, evidence, advice, commands)
+
+
+def _file(one: MemberFacts) -> Operand:
+    """Return a file for a member's snapshot. It is in the current directory, whatever the member's name."""
+    return Operand(f"{one.name.replace('/', '_')}.db")

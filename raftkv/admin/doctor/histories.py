@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.facts import Facts, MemberFacts, Observation
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
@@ -75,7 +76,7 @@ def superseded_histories(facts: Facts) -> Iterator[Finding]:
             f"The history {history} is superseded by {listed(others)}, and serves no keys or leases.",
             evidence,
             advise(*keep_other, Remedy.KEEP_SUPERSEDED_HISTORY, Remedy.ADD_STRANGERS),
-            [f"raftctl snapshot save superseded.db --endpoints {newest}", "raftctl snapshot salvage DATA_DIR FILE"],
+            [suggestions.at(newest, "snapshot", "save", "superseded.db"), "raftctl snapshot salvage DATA_DIR FILE"],
         )
 
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from itertools import permutations
 from statistics import median
 
+from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.facts import MIN_READS, Facts, MemberFacts, Observation
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding
@@ -135,5 +136,5 @@ def distant_leader(facts: Facts) -> Iterator[Finding]:
                 f"{best.name} usually reaches a majority within {duration(best_seconds)}.",
             ],
             advise(Remedy.CLOSER_LEADER, name=best.name),
-            [f"raftctl move-leader {best.member.id:x} --endpoints {leader.seen.endpoint}"],
+            [suggestions.at(leader.seen.endpoint, "move-leader", f"{best.member.id:x}")],
         )

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import re
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -13,17 +12,24 @@ from raftkv.protocol.status import Code
 from raftkv.system import sockets
 from raftkv.transport.http.tls import DialTls
 
-_SAMPLE = re.compile(r"^(\w+)(?:\{(.*)\})? (\S+)$", re.MULTILINE)
-_LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
-
 
 class MetricsPage:
     """One response to /metrics. It is empty if the member served none."""
 
     def __init__(self, text: str = "") -> None:
-        self._samples: dict[str, list[tuple[str, str]]] = {}
-        for name, labels, value in _SAMPLE.findall(text):
-            self._samples.setdefault(name, []).append((labels, value))
+        # Imported here because it is slow, and other users of this module read no metrics.
+        from prometheus_client.parser import text_string_to_metric_families
+
+        self._samples: dict[str, list[tuple[dict[str, str], float]]] = {}
+        # Given the types, the parser would append _total to the names of those counters of etcd that lack it.
+        untyped = "\n".join(line for line in text.split("\n") if not line.startswith("#"))
+        try:
+            for family in text_string_to_metric_families(untyped):
+                for sample in family.samples:
+                    self._samples.setdefault(sample.name, []).append((sample.labels, float(sample.value)))
+        except (ValueError, IndexError):
+            # This is another page, such as the error of a proxy.
+            self._samples.clear()
 
     def __bool__(self) -> bool:
         return bool(self._samples)
@@ -33,7 +39,7 @@ class MetricsPage:
 
     def samples(self, name: str) -> list[tuple[dict[str, str], float]]:
         """Return the labels and the value of each sample of a metric."""
-        return [(dict(_LABEL.findall(labels)), float(value)) for labels, value in self._samples.get(name, ())]
+        return [(dict(labels), value) for labels, value in self._samples.get(name, ())]
 
     def total(self, name: str, **labels: str) -> float:
         """Return the sum of the samples that have these labels; 0 if there are none."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.availability import has_quorum, lacks_data_for_quorum, voters, works
 from raftkv.admin.doctor.facts import Facts
 from raftkv.admin.doctor.remedies import Remedy, advise
@@ -35,7 +36,7 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
                 advise(Remedy.FOLLOW_LOG),
             )
         evidence = [f"/readyz: {reason.rpartition('raftkv: ')[2].rstrip('.')}." for reason in seen.unready]
-        check = f"raftctl endpoint health --endpoints {seen.endpoint}"
+        check = suggestions.at(seen.endpoint, "endpoint", "health")
         yield Finding(severity, code, [name], summary, evidence, advice, [check])
 
 
@@ -65,7 +66,7 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
             if silent := [other for other in missing if not other.seen.responds]:
                 values["silent"] = listed(other.name for other in silent)
                 remedies.append(Remedy.REMOVE_SILENT)
-                commands += [f"raftctl member remove {other.member.id:x}" for other in silent]
+                commands += map(suggestions.remove, silent)
             summary = f"No leader can be elected without {values['voters']}: {problem}"
             yield Finding(
                 "critical", "recovering", [one.name], summary, evidence, advise(*remedies, **values), commands

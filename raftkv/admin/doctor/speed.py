@@ -5,6 +5,7 @@ A busy machine delays some syncs, but a slow disk delays all of them. So warning
 
 from collections.abc import Iterator
 
+from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.facts import Facts, MemberFacts, Observation
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
@@ -58,7 +59,7 @@ def _transfer_commands(facts: Facts, one: MemberFacts) -> list[str]:
     others = [other for other in facts.members if other is not one and other.seen.serves and not _slow_now(other.seen)]
     if one is not facts.leader or not others:
         return []
-    return [f"raftctl move-leader {others[0].member.id:x} --endpoints {one.seen.endpoint}"]
+    return [suggestions.at(one.seen.endpoint, "move-leader", f"{others[0].member.id:x}")]
 
 
 def disks(facts: Facts) -> Iterator[Finding]:

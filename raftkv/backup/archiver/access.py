@@ -19,6 +19,7 @@ from raftkv.backup.archive.names import PROBE, changes_from
 from raftkv.backup.archiver.context import ArchiveContext
 from raftkv.backup.archiver.status import Problem, Refused
 from raftkv.pb.log_pb2 import TimelineMarker
+from raftkv.system import quoting
 
 logger = logging.getLogger(__name__)
 
@@ -206,7 +207,8 @@ class ArchiveAccess:
     @property
     def _init(self) -> str:
         recipients = ",".join(self._context.encoder.recipients)
-        return f"raftctl backup init {self._context.bucket.url}" + (f" --recipient {recipients}" if recipients else "")
+        flags = ("--recipient", recipients) if recipients else ()
+        return quoting.command("raftctl", "backup", "init", self._context.bucket.url, *flags)
 
     def _missing(self, what: str) -> Refusal:
         return Refusal(

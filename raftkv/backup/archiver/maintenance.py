@@ -30,6 +30,7 @@ from raftkv.backup.archiver.scrubber import ArchiveScrubber
 from raftkv.backup.archiver.status import Checked, Problem, Refused
 from raftkv.backup.archiver.timelines import TimelineSurvey
 from raftkv.backup.archiver.verifier import ArchiveVerifier
+from raftkv.system import quoting
 
 logger = logging.getLogger(__name__)
 
@@ -315,7 +316,7 @@ def _problems(
         context: the archive and the options.
         refuted: whether a verification has failed, although no verdict says so.
     """
-    url = context.bucket.url
+    url = quoting.command(context.bucket.url)
     found: dict[Problem, str | None] = dict.fromkeys((Problem.DAMAGED, Problem.MISMATCH, Problem.FUTURE))
     if timeline.damaged:
         found[Problem.DAMAGED] = (

@@ -11,6 +11,7 @@ from raftkv.backup.archive.targets import describe_timeline
 from raftkv.backup.archiver.context import ArchiveContext
 from raftkv.backup.archiver.status import Problem
 from raftkv.pb.archive_pb2 import TimelineManifest
+from raftkv.system import quoting
 
 PAGE_OBJECTS, ROUNDS_PER_SURVEY = 1000, 10
 """S3 lists 1,000 objects in one request. If other timelines have more, only every tenth round lists them too."""
@@ -130,7 +131,8 @@ class TimelineSurvey:
             )
             # A timeline without a manifest may be that of a successor.
             if known := [one.id for one in rivals if one.id in self._manifests]:
-                message += f". If nobody needs it, delete it with `raftctl backup prune {url} --timeline {known[0]}`"
+                prune = quoting.command("raftctl", "backup", "prune", url, "--timeline", known[0])
+                message += f". If nobody needs it, delete it with `{prune}`"
             found[Problem.UNRELATED] = message
         return found
 

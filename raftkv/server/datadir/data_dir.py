@@ -15,8 +15,9 @@ import stat
 import tempfile
 
 from raftkv.server.config import StartError
-from raftkv.system import directory_lock, files, platforms
+from raftkv.system import directory_lock, files, platforms, quoting
 from raftkv.system.disk import MORE_FILES, Disk, OsDisk
+from raftkv.system.quoting import Operand
 
 MEMBER = "member"
 TOOK_PART, FORCE_USED = "took-part", "force-used"
@@ -83,7 +84,8 @@ class DataDir:
         # Others may list the outer directory, because all data is in the inner one.
         for path, forbidden in ((self.root, stat.S_IWOTH), (self.path, stat.S_IRWXO)):
             if (mode := files.permission_bits(path)) & forbidden:
-                found.append(f"{path} is open to all users of this machine (mode {mode:o}): run `chmod o= {path}`")
+                close = quoting.command("chmod", Operand("o="), Operand(path))
+                found.append(f"{path} is open to all users of this machine (mode {mode:o}): run `{close}`")
         return found + platforms.durability_warnings()
 
     def lock(self, *, read_only: bool = False) -> None:

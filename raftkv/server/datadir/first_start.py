@@ -9,7 +9,6 @@ import errno
 import logging
 import os
 import random
-import shlex
 
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.pb import log_pb2, rpc_pb2
@@ -28,7 +27,9 @@ from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.wal import LoggedEntry, LoggedSnapshot, LoggedState, RefusedLog, Wal, WalContents, votes
 from raftkv.store.wal.log import SEGMENT_BYTES
+from raftkv.system import quoting
 from raftkv.system.disk import Disk, with_retries
+from raftkv.system.quoting import Operand
 from raftkv.transport.peer.histories import FORCED, agreed_id, history_id, is_agreed
 
 logger = logging.getLogger(__name__)
@@ -133,11 +134,11 @@ def open_store(
 def etcd_import_command(config: Config) -> str:
     """Return the command that imports the data of an etcd in `--data-dir` into a new directory beside it."""
     path = config.data_dir.rstrip("/")
-    words = [
+    words: list[str | Operand] = [
         "raftctl",
         "snapshot",
         "restore",
-        f"{path}/member/snap/db",
+        Operand(f"{path}/member/snap/db"),
         "--skip-hash-check",
         f"--data-dir={path.removesuffix('.etcd')}.raftkv",
     ]
@@ -150,7 +151,7 @@ def etcd_import_command(config: Config) -> str:
     ):
         if value != default:
             words.append(f"--{flag}={value}")
-    return shlex.join(words)
+    return quoting.command(*words)
 
 
 def check_store_exists(disk: Disk, data_dir: DataDir) -> None:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.state.membership import Membership
 from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Config, StartError, check_first_start
+from raftkv.system import quoting
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.histories import is_agreed, same_history
 
@@ -150,7 +151,8 @@ def ignored_settings(config: Config, identity: Identity, members: Sequence[rpc_p
     if sorted(url for _, urls in config.initial_cluster for url in urls) != known:
         found.append(f"--initial-cluster {ignored} the members are {', '.join(known)}")
     if own := _listed_elsewhere(config, identity, members):
-        update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
+        urls = ",".join(config.initial_advertise_peer_urls)
+        update = quoting.command("raftctl", "member", "update", f"{own.ID:x}", "--peer-urls", urls)
         moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
         found.append(f"--initial-advertise-peer-urls {ignored} {moved}")
     return found

@@ -9,7 +9,6 @@ Lines about unauthenticated callers are rationed, so that they cannot rotate oth
 
 import asyncio
 import contextlib
-import json
 import logging
 import os
 from collections import Counter
@@ -18,7 +17,7 @@ from functools import partial
 from typing import NamedTuple
 
 from raftkv.system import files
-from raftkv.system.logs import timestamp
+from raftkv.system.logs import json_line, timestamp
 from raftkv.system.timeouts import AUDIT_CLOSE_SECONDS
 from raftkv.system.token_bucket import TokenBucket
 
@@ -119,8 +118,7 @@ class _Lines(NamedTuple):
 
 
 def _encode(time: float, record: Record) -> bytes:
-    line = json.dumps({"ts": timestamp(time), **record}, ensure_ascii=False, separators=(",", ":"))
-    return line.encode("utf-8", "backslashreplace") + b"\n"
+    return json_line({"ts": timestamp(time), **record}, (",", ":")).encode() + b"\n"
 
 
 class AuditLog:

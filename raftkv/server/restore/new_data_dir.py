@@ -12,7 +12,6 @@ log there is no member, and a start is refused.
 import asyncio
 import contextlib
 import os
-import shlex
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -43,9 +42,10 @@ from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.mvcc.records import REVISION_LIMIT
 from raftkv.store.wal import Wal, WalError
 from raftkv.store.wal.log import SEGMENT_BYTES
-from raftkv.system import resources
+from raftkv.system import quoting, resources
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint
+from raftkv.system.quoting import Operand
 from raftkv.transport.peer.histories import RESTORED, history_id
 
 RESTORING = "restoring"
@@ -154,9 +154,10 @@ def directory_refusal(path: str) -> str:
     if data_dir and os.path.isdir(os.path.join(data_dir, "member", "snap")):
         return f"{path} holds etcd's data: start etcd, and give a file of `etcdctl snapshot save`"
     source = data_dir or (path if os.path.isfile(os.path.join(path, MANIFEST)) else "DATA_DIR")
+    salvage = quoting.command("raftctl", "snapshot", "salvage", Operand(source), Operand("salvaged.db"))
     return (
         f"{path} is a directory, but only a snapshot file can be restored. To make one with all writes of a stopped "
-        f"member, run `raftctl snapshot salvage {shlex.quote(source)} salvaged.db`"
+        f"member, run `{salvage}`"
     )
 
 

@@ -25,7 +25,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.store.mvcc.records import REVISION_LIMIT
-from raftkv.system import files
+from raftkv.system import files, quoting
 from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)
@@ -67,14 +67,15 @@ class RestoreSource:
         if self.archive is None:
             self._check_file_flags(config)
         elif os.path.isfile(path := files.path_of_url(self.location)):
-            raise StartError(f"{self.location} is a file, but a URL names an archive: use --restore-from {path}")
+            flag = quoting.command("--restore-from", path)
+            raise StartError(f"{self.location} is a file, but a URL names an archive: use {flag}")
 
     def _check_file_flags(self, config: Config) -> None:
         if os.path.isdir(self.location):
             if data_dir_of(self.location):
                 raise StartError(directory_refusal(self.location))
-            url = files.url_of_path(os.path.abspath(self.location))
-            raise StartError(f"{self.location} is a directory: if it is an archive, use --restore-from {url}")
+            flag = quoting.command("--restore-from", files.url_of_path(os.path.abspath(self.location)))
+            raise StartError(f"{self.location} is a directory: if it is an archive, use {flag}")
         if self.target != Target():
             raise StartError(
                 f"the file {self.location} has only one restore point: remove --restore-rev, --restore-time and "

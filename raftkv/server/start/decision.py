@@ -4,7 +4,6 @@
 a member that has lost its data has forgotten its votes, so it must never take part under its old ID again.
 """
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
@@ -25,6 +24,7 @@ from raftkv.server.start.cases import Case
 from raftkv.server.start.directory import Directory
 from raftkv.server.start.survey import Cluster, Survey
 from raftkv.store.engine import StoreDamaged
+from raftkv.system import quoting
 
 CALLERS_SECONDS = 2.0
 """Time within which running members try again to open their streams to this one."""
@@ -382,8 +382,8 @@ def describe_loss(config: Config, directory: Directory) -> str:
 
 def _ways_on(config: Config, timelines: Sequence[str]) -> str:
     """Return why no cluster is founded beside this member's archive, and what the operator can do."""
-    url = shlex.quote(config.backup_url)
-    named = " ".join(f"--timeline {one}" for one in timelines[:MAX_NAMED_TIMELINES])
+    url = quoting.command(config.backup_url)
+    named = " ".join(quoting.command("--timeline", one) for one in timelines[:MAX_NAMED_TIMELINES])
     return (
         f"{_ARCHIVED} holds a timeline. If the data of {config.data_dir} was only moved or not mounted, stop this "
         "member, and put the data back. If it is lost, restore it: give all members "

@@ -232,10 +232,9 @@ def test_a_caller_cannot_begin_a_line(output: Output, log_format: str, separator
     direct(output, log_format)
     name = f"ann{separator}forged"
     log("user %s", name, fields={"key": name}, exc_info=(ValueError, ValueError(name), None))
-    first, *traceback = output.lines()
-    assert all(line.isprintable() for line in (first, *traceback))
-    assert all(line.startswith("  ") for line in traceback)
+    (first,) = output.lines()
+    assert first.isprintable()
     if log_format == "json":
         assert (json.loads(first)["msg"], json.loads(first)["key"]) == (f"user {name}", name)
     else:
-        assert first.count("forged") == 2
+        assert first.count("forged") == 3
