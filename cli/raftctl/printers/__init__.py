@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from raftctl.golang import raw
 from raftkv.pb import rpc_pb2
-from raftkv.system import terminal
+from raftkv.system.terminal import one_line
 
 Row = tuple[str, ...]
 _WRITE_BYTES = 64 << 10
@@ -100,9 +100,9 @@ def write_lines(lines: Iterable[str]) -> None:
 
 def displayed() -> Callable[[str], str]:
     """Return the function that converts a text to the form that it has within a line of stdout."""
-    return terminal.one_line if sys.stdout.isatty() else str
+    return one_line if sys.stdout.isatty() else str
 
 
 def in_line() -> Callable[[bytes], bytes]:
     """Like `displayed`, for bytes."""
-    return (lambda data: terminal.one_line(shown(data)).encode()) if sys.stdout.isatty() else bytes
+    return (lambda data: one_line(shown(data)).encode()) if sys.stdout.isatty() else bytes

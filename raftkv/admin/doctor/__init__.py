@@ -8,8 +8,7 @@ rules     turns facts into a report without I/O, using `availability`, `repairs`
           `certificates`, `copies` and `backups` (with its table `backup_problems`)
 culprits  adds the client that causes a load to the findings about it
 report    the findings, and the measurements of each member
-remedies  all the advice that a finding can give
-suggestions  the commands that several rules suggest
+remedies  all the advice that a finding can give; `suggestions` has the commands that several rules share
 
 See docs/guides/troubleshooting.md.
 """

@@ -23,7 +23,7 @@ from raftctl.main import PLACES
 from tests.support import secrets
 from tests.support.programs.raftctl import BOUND_SECONDS, Result, environment
 
-_RAFTCTL_MODULES = (
+RAFTCTL_MODULES = (
     "raftkv.client",
     "raftctl.main",
     "raftctl.printers.formats",
@@ -122,6 +122,6 @@ def run(
 def raftctl(*arguments: str, stdin: bytes = b"", **variables: str) -> Result:
     """Run a command of raftctl, and search its errors for secrets."""
     secrets.check_markers(arguments)
-    result = run(("raftctl", *arguments), environment(**variables), preload=_RAFTCTL_MODULES, stdin=stdin)
+    result = run(("raftctl", *arguments), environment(**variables), preload=RAFTCTL_MODULES, stdin=stdin)
     secrets.search("raftctl", result.stderr)
     return result
