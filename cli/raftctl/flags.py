@@ -41,9 +41,16 @@ class _Bool(GoType):
         return (arguments[0] if arguments else ctx.command).shell_complete(ctx, incomplete)
 
 
+def _parse_positive(text: str) -> int:
+    if not (number := golang.parse_uint(text, 0)):
+        raise ValueError("0 is not in the range x>=1")
+    return number
+
+
 BOOL = _Bool("bool", golang.parse_bool)
-INT = GoType("int", golang.parse_int)
-UINT = GoType("uint", golang.parse_uint)
+INT = GoType("int", partial(golang.parse_int, base=0))
+UINT = GoType("uint", partial(golang.parse_uint, base=0))
+POSITIVE = GoType("uint", _parse_positive)
 DURATION = GoType("duration", partial(parse_duration, signed=True))
 _GLOBAL_TYPES = {"": BOOL, "FILE": click.Path(readable=False), "DIR": click.Path(readable=False)}
 """Types of global flags by their metavar. The shell completes paths, and the session checks them."""

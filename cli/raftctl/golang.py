@@ -2,6 +2,8 @@
 
 import re
 
+from raftkv.protocol.literals import parse_integer
+
 JSON_ESCAPES = str.maketrans({"&": "\\u0026", "<": "\\u003c", ">": "\\u003e", "\u2028": "\\u2028", "\u2029": "\\u2029"})
 """Table for `str.translate` with the characters that Go escapes so that JSON can be embedded in HTML."""
 _ESCAPES = {"a": 0x07, "b": 0x08, "t": 0x09, "n": 0x0A, "v": 0x0B, "f": 0x0C, "r": 0x0D, "\\": 0x5C, '"': 0x22}
@@ -11,6 +13,7 @@ _QUOTED = {code: b"\\x%02x" % code for code in (*range(0x20), 0x7F)} | {
 """The escapes of ASCII characters, except that of the backslash."""
 _OTHER_BYTES = bytes(code for code in range(256) if code not in _QUOTED)
 _NOT_ASCII = re.compile(r"[^\0-\x7f]")
+_DIGITS = {0: r"\w+", 10: "[0-9]+", 16: "[0-9a-fA-F]+"}
 _NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")
 
 
@@ -20,10 +23,10 @@ def raw(text: str) -> bytes:
 
 
 def parse_int(text: str, base: int = 10) -> int:
-    """Parse a signed 64-bit integer.
+    """Parse a signed 64-bit integer. With base 0, as for flags, its prefix selects the base.
 
-    >>> parse_int("-12"), parse_int("ff", 16)
-    (-12, 255)
+    >>> parse_int("-12"), parse_int("ff", 16), parse_int("0x_ff", 0)
+    (-12, 255, 255)
 
     Raises:
         ValueError: the text is not an integer, or out of range.
@@ -32,7 +35,7 @@ def parse_int(text: str, base: int = 10) -> int:
 
 
 def parse_uint(text: str, base: int = 10) -> int:
-    """Parse an unsigned 64-bit integer.
+    """Parse an unsigned 64-bit integer. With base 0, as for flags, its prefix selects the base.
 
     >>> parse_uint("ff", 16)
     255
@@ -45,10 +48,14 @@ def parse_uint(text: str, base: int = 10) -> int:
 
 def _parse(text: str, base: int, kind: str, sign: str, allowed: range) -> int:
     shown = quote(raw(text))
-    # Check the syntax first: int() would also accept underscores, whitespace, 0x and non-ASCII digits.
-    if not re.fullmatch(sign + ("[0-9]+" if base == 10 else "[0-9a-fA-F]+"), text):
-        raise ValueError(f"{shown} is not {kind if base == 10 else 'a hexadecimal number (without 0x)'}")
-    if (number := int(text, base)) not in allowed:
+    try:
+        # Check the syntax first: int() would also accept underscores, whitespace, 0x and non-ASCII digits.
+        if not re.fullmatch(sign + _DIGITS[base], text):
+            raise ValueError
+        number = int(text, base) if base else parse_integer(text)
+    except ValueError:
+        raise ValueError(f"{shown} is not {'a hexadecimal number (without 0x)' if base == 16 else kind}") from None
+    if number not in allowed:
         raise ValueError(f"{shown} does not fit in 64 bits")
     return number
 

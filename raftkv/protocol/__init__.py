@@ -10,6 +10,7 @@
 - `shared`: responses that share all but their first bytes.
 - `enum_names`: names of protobuf enum values.
 - `prefix`: the key range of a prefix.
+- `literals`: whole numbers in Go's notation, and text without control characters.
 - `duration`: durations in Go's notation.
 - `urls`: the URLs of members.
 - `times`: points in time, as flags accept them.

@@ -1,14 +1,47 @@
 """Parsing of endpoints. A target is an endpoint in normal form: host:port, https://host:port or unix:path."""
 
 import contextlib
+import csv
+import io
 import re
 from collections.abc import Iterable, Sequence
 
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.literals import without_controls
+from raftkv.system.text import decode
 
 HTTPS = "https://"
 RELAY_MARK = "#member="
 """Separates an endpoint from the ID of another member, to which it passes calls on."""
+
+
+def split_endpoints(text: str) -> list[str]:
+    r"""Return the endpoints in a list. As in etcdctl, it is CSV, but it may have several lines.
+
+    >>> split_endpoints('\ufeff"a:1", b:2\r\n\r\nc:3,\r\n')
+    ['a:1', 'b:2', 'c:3']
+
+    Raises:
+        ValueError: it has a stray quote or a control character, or is in another encoding. The message repeats no
+            part of it.
+    """
+    try:
+        rows = list(csv.reader(io.StringIO(_decoded(text), newline=""), skipinitialspace=True, strict=True))
+    except csv.Error as error:
+        raise ValueError(f"the list of endpoints is not CSV ({error}): write HOST:PORT,HOST:PORT") from None
+    return _trimmed(endpoint for row in rows for endpoint in row)
+
+
+def _decoded(text: str) -> str:
+    # Text such as "$(cat FILE)" still has the marks of its file. The path of a socket may have any bytes.
+    return decode(text.encode(errors="surrogateescape"), "the list of endpoints", any_bytes=True)
+
+
+def _trimmed(endpoints: Iterable[str]) -> list[str]:
+    try:
+        return [without_controls(endpoint) for endpoint in map(str.strip, endpoints) if endpoint]
+    except ValueError as error:
+        raise ValueError(f"an endpoint is not valid: {error}") from None
 
 
 def split_relayed(endpoint: str) -> tuple[str, int]:
@@ -64,6 +97,11 @@ def target(endpoint: str, *, tls: bool = False) -> str:
         # gRPC does not accept unix://path for a relative path, but etcd does.
         return "unix:" + endpoint.removeprefix("unix:").removeprefix("//")
     scheme, separator, address = endpoint.partition("://")
+    # Otherwise the rest of a list could pass as the path of its first URL, which is ignored.
+    if re.search(r"""[\s,;"']|://""", address if separator else endpoint):
+        raise ValueError(
+            f"endpoint {endpoint!r} is not valid: separate endpoints with commas, and put no quotes around the list"
+        )
     if not separator:
         scheme, address = "https" if tls else "http", endpoint.rstrip("/")
     if scheme.lower() not in ("http", "https") or (not separator and "/" in address):
@@ -72,7 +110,7 @@ def target(endpoint: str, *, tls: bool = False) -> str:
         # The zone of an IPv6 address is escaped in a URL (RFC 6874).
         address = re.split("[/?#]", address)[0].replace("%25", "%")
     host, colon, port = address.rpartition(":")
-    if not colon or not port.isdecimal():
+    if not colon or not (port.isascii() and port.isdecimal()):
         raise ValueError(f"endpoint {endpoint} has no port: write host:port or http://host:port")
     if not 0 < int(port) < 1 << 16:
         raise ValueError(f"endpoint {endpoint} is not valid: a port must be between 1 and 65535")
@@ -85,17 +123,17 @@ def target(endpoint: str, *, tls: bool = False) -> str:
 
 
 def targets(endpoints: str | Iterable[str], *, tls: bool = False) -> list[str]:
-    """Return the targets of one endpoint, a comma-separated list, or several, without duplicates.
+    """Return the targets of one endpoint, of a list for `split_endpoints`, or of several, without duplicates.
 
     Raises:
         TypeError: an endpoint is not text.
         ValueError: there is none, or one is not valid.
     """
-    endpoints = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+    endpoints = split_endpoints(endpoints) if isinstance(endpoints, str) else list(endpoints)
     if wrong := [endpoint for endpoint in endpoints if not isinstance(endpoint, str)]:
         raise TypeError(f'an endpoint must be a str, such as "localhost:2379", not {wrong[0]!r}')
     _refuse_credentials(endpoints)
-    found = [target(endpoint.strip(), tls=tls) for endpoint in endpoints if endpoint.strip()]
+    found = [target(endpoint, tls=tls) for endpoint in _trimmed(map(_decoded, endpoints))]
     if not found:
         raise ValueError("no endpoints given")
     return list(dict.fromkeys(found))

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from raftkv.client._core.endpoints import targets
 from raftkv.client._core.tls import ClientTls, File
+from raftkv.protocol.literals import without_controls
 
 DEFAULT_ENDPOINT = "localhost:2379"
 FIXTURE_VARIABLE = "RAFTCTL_FIXTURE_ENDPOINTS"
@@ -92,8 +93,7 @@ def configure(
         if credentials is not None:
             _check_variables(credentials, "`credentials`", overridden)
         elif folder:
-            source = "RAFTCTL_CREDENTIALS" if os.environ.get("RAFTCTL_CREDENTIALS") else "ETCDCTL_CREDENTIALS"
-            _check_variables(folder, source, overridden)
+            _check_variables(folder, _source("CREDENTIALS"), overridden)
         endpoints = _variable("ENDPOINTS") or listed or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
         tls = tls or _tls_from_environment(defaults)
         if not token:
@@ -135,9 +135,20 @@ def _check_variables(folder: File, source: str, overridden: Collection[str]) -> 
         check_same_cluster(folder, source, naming_variables(overridden))
 
 
+def _source(name: str) -> str:
+    """Return the full name of raftctl's variable if that is set, otherwise that of etcdctl's."""
+    return f"RAFTCTL_{name}" if os.environ.get(f"RAFTCTL_{name}") else f"ETCDCTL_{name}"
+
+
 def _variable(name: str) -> str:
-    """Return the variable of raftctl with this name, or that of etcdctl."""
-    return os.environ.get(f"RAFTCTL_{name}") or os.environ.get(f"ETCDCTL_{name}", "")
+    """Return the value of a variable. Only a password or a list may have control characters."""
+    text = os.environ.get(_source(name), "")
+    if name not in ("ENDPOINTS", "PASSWORD"):
+        try:
+            without_controls(text.partition(":")[0] if name == "USER" else text)
+        except ValueError as error:
+            raise ValueError(f"{_source(name)}: {error}") from None
+    return text
 
 
 def _tls_from_environment(defaults: ClientTls) -> ClientTls | None:
