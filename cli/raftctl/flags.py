@@ -12,7 +12,7 @@ import click
 
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure, UsageFailure
-from raftctl.session import SETTINGS, session
+from raftctl.session import SETTINGS, check_text, session
 from raftkv.protocol.duration import parse_duration
 from raftkv.system import stdio
 
@@ -176,6 +176,10 @@ def _argument_check(arguments: str, *, more: bool) -> Callable[..., tuple[str, .
             raise Failure(f"missing argument {required[len(words)]}", BAD_ARGUMENTS)
         if len(words) > len(names) and not more:
             raise Failure(f"unexpected argument {words[len(names)]}", BAD_ARGUMENTS)
+        for name, word in zip(names, words, strict=False):
+            # Users, roles and locks are stored data, which must stay reachable under any name.
+            if not name.startswith("NAME"):
+                check_text(name, name, word)
         return words
 
     return check
@@ -232,6 +236,7 @@ def _rewrite(arguments: Sequence[str], options: Sequence[click.Option], *, inter
             if not rest:
                 raise UsageFailure(f"{name} needs a value")
             value = rest.pop(0)
+        check_text(_name(option), option.metavar, value)
         out.append(f"{_name(option)}={value}")
     return out
 

@@ -20,6 +20,7 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 from raftkv.protocol.duration import parse_duration
+from raftkv.protocol.literals import without_controls
 
 if TYPE_CHECKING:
     from raftctl.printers import Printer
@@ -86,6 +87,22 @@ _TRUST = ("credentials", "cacert", "cert", "key", "insecure-transport", "insecur
 _LOGIN = ("user", "password", "auth-jwt-token")
 _CLUSTER = (*_ROUTE, *_TRUST, *_LOGIN)
 """The settings that belong to one cluster."""
+_ONE_LINE = {"DATA_DIR", "DIR", "DOMAIN", "FILE", "FOLDER", "HOST", "NAME", "PATH", "TOKEN", "URL", "URL,…", "URLS"}
+_ONE_LINE |= {"NAME=URL,…", "NAME[:PASSWORD]", "URL_OR_FILE", "[HOST:]PORT"}
+"""Metavars of names, paths, tokens and URLs. Keys, values and passwords may have any bytes."""
+
+
+def check_text(source: str, metavar: str | None, text: str) -> None:
+    """Check the value of the flag, variable or argument `source`.
+
+    Raises:
+        Failure: it is a name, path, token or URL, and has a control character.
+    """
+    if metavar in _ONE_LINE:
+        try:
+            without_controls(text.partition(":")[0] if metavar == "NAME[:PASSWORD]" else text)
+        except ValueError as error:
+            raise Failure(f"{source}: {error}", BAD_ARGUMENTS) from error
 
 
 class _Found(NamedTuple):
@@ -205,6 +222,7 @@ class Session:
         if name not in self._given and not self._prefix and not (self._is_confined and name in _CLUSTER):
             for source in (f"RAFTCTL_{variable}", f"ETCDCTL_{variable}"):
                 if text := os.environ.get(source):
+                    check_text(source, SETTINGS[name].metavar, text)
                     return _Found(text, source)
         return _Found(self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}")
 
@@ -257,12 +275,15 @@ class Session:
 
     def _written_endpoints(self) -> list[str]:
         """Return --endpoints, which is safe to print once this has checked it."""
-        from raftkv.client._core.endpoints import have_credentials
+        from raftkv.client._core.endpoints import have_credentials, split_endpoints
 
         text, source = self._find("endpoints")
-        written = [one.strip() for one in text.split(",") if one.strip()]
+        source = "DESTINATION" if self._prefix else source
+        try:
+            written = split_endpoints(text)
+        except ValueError as error:
+            raise Failure(f"{source}: {error}", BAD_ARGUMENTS) from error
         if have_credentials(written):
-            source = "DESTINATION" if self._prefix else source
             remedy = f"remove them, and use --{self._prefix}user"
             raise Failure(f"{source} contains credentials (USER:PASSWORD@): {remedy}", BAD_ARGUMENTS)
         return written
