@@ -3,10 +3,10 @@
 import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from decimal import Decimal
 from urllib.parse import urlsplit
 
 from raftkv.embed._settings import peer_urls
-from raftkv.server.config import flag_types
 from raftkv.server.config.flags import FLAGS
 from raftkv.supervision.run_directory import Launch
 
@@ -77,7 +77,11 @@ def with_settings(launch: Launch, settings: Mapping[str, str]) -> Launch:
 
 def as_flags(settings: Mapping[str, str]) -> list[str]:
     """Return the flags for settings of a launch, which records durations as numbers of seconds."""
-    return [f"{name}={value}{'s' * (FLAGS[name[2:]] is flag_types.DURATION)}" for name, value in settings.items()]
+    # Python writes small numbers with an exponent, which a duration must not have.
+    return [
+        f"{name}={Decimal(value):f}s" if FLAGS[name[2:]].metavar == "DURATION" else f"{name}={value}"
+        for name, value in settings.items()
+    ]
 
 
 def dropped(earlier: Launch, launch: Launch) -> list[str]:

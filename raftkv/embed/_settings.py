@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftkv import __version__
+from raftkv.protocol.literals import without_controls
 from raftkv.server.config import Config, ConfigError, flag_types
 from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, named_flags, parse
 from raftkv.server.config.generated import local_file
@@ -77,7 +78,8 @@ def read_folder(
     """
     path = str(Path(folder, "raftkv.yaml"))
     config, local = _parse([f"--config-file={path}"]), local_file(path)
-    own = {flag for flag, source in config.sources.items() if source.startswith(f"--config-file {local},")}
+    in_local = rf"--config-file {re.escape(local)}(, line \d+)?"
+    own = {flag for flag, source in config.sources.items() if re.fullmatch(in_local, source)}
     if unread := sorted(flag for flag in own if flag.startswith(_PROTECTIONS)):
         raise ValueError(
             f"{local} sets {', '.join(unread)}, which an embedded member does not take from a folder: remove that "
@@ -239,6 +241,10 @@ def _peer_urls(name: str, peers: Mapping[str, str] | str, schemes: Sequence[str]
     for peer, address in sorted(pairs):
         if not peer or not address or peer in urls:
             raise ValueError(f"peers={peers!r}: list each member once, as NAME=HOST:PORT")
+        try:
+            without_controls(f"{peer}={address}")
+        except ValueError as error:
+            raise ValueError(f"peers={peers!r}: {error}") from None
         urls[peer] = address if "://" in address else f"{schemes[0]}://{address}"
         if urls[peer].partition("://")[0] not in schemes:
             raise ValueError(f"peers has {peer}={address}: write HOST:PORT, because `tls` decides the scheme")

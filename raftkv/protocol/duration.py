@@ -43,4 +43,4 @@ def _quoted(text: str) -> str:
     # A member imports this module before it listens.
     import json
 
-    return json.dumps(text, ensure_ascii=False)
+    return json.dumps(text, ensure_ascii=not text.isprintable())

@@ -12,6 +12,10 @@ _CAUSES = {
 _MAX_INTEGER_LENGTH = 200
 
 
+class ControlCharacter(ValueError):
+    """A name, path, token or URL has a control character, a line separator or a BOM."""
+
+
 def parse_integer(text: str) -> int:
     """Return a whole number as Go's flags read it (`strconv.ParseInt` with base 0). The caller checks its range.
 
@@ -31,11 +35,10 @@ def without_controls(text: str) -> str:
     """Return a name, path, token or URL unchanged.
 
     Raises:
-        ValueError: it has a control character, a line separator or a BOM. The message repeats only that character,
-            because the text may be a secret.
+        ControlCharacter: it has one. The message repeats only that character, because the text may be a secret.
     """
     if found := _CONTROL.search(text):
         place = "its end" if found.end() == len(text) else f"position {found.end()}"
         remedy = _CAUSES.get(found[0], "remove it")
-        raise ValueError(f"the value has the control character {found[0]!r} at {place}: {remedy}")
+        raise ControlCharacter(f"the value has the control character {found[0]!r} at {place}: {remedy}")
     return text

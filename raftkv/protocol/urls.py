@@ -6,6 +6,9 @@ from urllib.parse import urlsplit
 
 def url_problem(url: str, *, listen: bool) -> str | None:
     """Return what is wrong with a URL, or None. A listen URL needs an IP address or localhost, as in etcd."""
+    # urlsplit silently drops some of these.
+    if " " in url or not url.isprintable():
+        return f"URL must not contain a space or a control character: {url!r} (separate URLs with commas)"
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
@@ -29,3 +32,15 @@ def url_problem(url: str, *, listen: bool) -> str | None:
         except ValueError:
             return f"expected IP in URL for binding ({url})"
     return None
+
+
+def listen_address(url: str) -> tuple[str, int]:
+    """Return the host and port of a valid listen URL. As in etcd, 0.0.0.0 and :: both mean all addresses: no host.
+
+    >>> listen_address("http://[::]:1"), listen_address("https://[fe80::1%25eth0]:2")
+    (('', 1), ('fe80::1%eth0', 2))
+    """
+    parts = urlsplit(url)
+    # The zone of an IPv6 address is escaped in a URL (RFC 6874).
+    host = (parts.hostname or "").replace("%25", "%")
+    return host if host in ("", "localhost") or not ip_address(host).is_unspecified else "", parts.port or 0

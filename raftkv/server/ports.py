@@ -6,9 +6,8 @@ The command binds the client URLs before it imports the server, so this module m
 import contextlib
 import socket
 from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
-from urllib.parse import urlsplit
 
+from raftkv.protocol.urls import listen_address
 from raftkv.server.config.flag_types import socket_path
 from raftkv.system.listening import listen, listen_unix
 
@@ -19,13 +18,8 @@ def bind(url: str) -> socket.socket:
     Raises:
         OSError: the address is in use, not local or not permitted.
     """
-    parts, path = urlsplit(url), socket_path(url)
-    return listen_unix(path) if path else listen(_host(parts.hostname), parts.port or 0)
-
-
-def _host(name: str | None) -> str:
-    """Return the host to bind. As in etcd, 0.0.0.0 and :: both stand for all addresses of IPv4 and IPv6."""
-    return name if name and (name == "localhost" or not ip_address(name).is_unspecified) else ""
+    path = socket_path(url)
+    return listen_unix(path) if path else listen(*listen_address(url))
 
 
 @contextlib.contextmanager

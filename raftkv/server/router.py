@@ -1,8 +1,10 @@
 """Routing of plain HTTP requests: `/v3/` goes to the JSON gateway, other paths to pages. Enforces --cors."""
 
+import html
+import posixpath
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import NamedTuple
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, quote
 
 from raftkv.server.origins import page_origin
 from raftkv.transport.grpc import Admission
@@ -31,6 +33,9 @@ class PageResponse(NamedTuple):
 Page = Callable[[Query], Awaitable[PageResponse]]
 
 _ANY_METHOD = "/metrics"
+_MAX_REDIRECTED_LENGTH = 1 << 10
+"""Maximum length of a path and query that a redirect repeats. Escapes make the response several times as large."""
+_QUERY_CHARACTERS = "%/?:@!$&'()*+,;="
 _NOT_FOUND = PageResponse(404, b"404 page not found\n", ONLY_TEXT)
 _WRONG_METHOD = PageResponse(405, b"Method Not Allowed\n", (*ONLY_TEXT, (b"allow", b"GET")))
 _ORIGIN_REFUSED = PageResponse(
@@ -83,6 +88,8 @@ class Router:
         is_websocket = isinstance(exchange, WebSocket)
         if request.method == "OPTIONS" and self._origins is not None and not is_websocket:
             await _respond(exchange, cors, PageResponse(200, b"", ()))
+        elif (path := self._canonical(request)) != request.path:
+            await _respond(exchange, cors, _redirect(request, path))
         elif self._gateway is not None and request.path.startswith(("/v3/", "/v3beta/")):
             if request.connection.certificate_user and self._auth_enabled():
                 await _respond(exchange, cors, _COMMON_NAME_IGNORED)
@@ -95,6 +102,15 @@ class Router:
             status, body, headers = await self._page(request)
             respond(exchange, status, body, (*cors, *headers))
 
+    def _canonical(self, request: Request) -> str:
+        """Return the path without empty segments, `.` and `..`, as Go's ServeMux cleans it."""
+        path = request.path
+        if not path.startswith("/") or len(path) + len(request.query) > _MAX_REDIRECTED_LENGTH:
+            return path
+        clean = posixpath.normpath("/" + path.lstrip("/"))
+        is_folder = path.endswith("/") or (clean == "/v3" and self._gateway is not None)
+        return f"{clean.rstrip('/')}/" if is_folder else clean
+
     async def _page(self, request: Request) -> PageResponse:
         page = self._pages.get(request.path)
         if page is None:
@@ -104,6 +120,15 @@ class Router:
         if refusal := self._page_refusal(request):
             return PageResponse(403, f"{refusal}\n".encode(), ONLY_TEXT)
         return await page(parse_qs(request.query.decode("latin-1"), keep_blank_values=True))
+
+
+def _redirect(request: Request, path: str) -> PageResponse:
+    """Return a redirect to a path of this port. With status 307, the client repeats its method and body."""
+    # Quoting also hides a backslash, with which a browser would read the path as another host.
+    location = quote(path) + (f"?{quote(request.query, safe=_QUERY_CHARACTERS)}" if request.query else "")
+    body = f'<a href="{html.escape(location)}">Temporary Redirect</a>.\n\n' if request.method == "GET" else ""
+    headers = ((b"content-type", b"text/html; charset=utf-8"), (b"location", location.encode()))
+    return PageResponse(307, body.encode(), headers)
 
 
 async def _respond(exchange: Exchange, cors: Headers, response: PageResponse) -> None:

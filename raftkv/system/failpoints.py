@@ -17,6 +17,7 @@ VARIABLE = "RAFTKV_FAILPOINTS"
 SETTING = os.environ.get(VARIABLE, "")
 """The value of RAFTKV_FAILPOINTS, which is empty in production. Frequent operations test it before they call
 `inject`."""
+_MAX_FILE_BYTES = 64 << 10
 _ERRORS = {"enospc": errno.ENOSPC, "edquot": errno.EDQUOT, "eio": errno.EIO}
 
 
@@ -46,9 +47,12 @@ def armed() -> list[tuple[str, str]]:
     """
     if not SETTING.startswith("@"):
         return parse(SETTING)
+    # A member imports this module before it listens.
+    from raftkv.system.text import decode, read_bytes
+
     try:
-        with open(SETTING[1:], encoding="utf-8") as file:
-            return parse(file.read())
+        with open(SETTING[1:], "rb") as file:
+            return parse(decode(read_bytes(file, VARIABLE, _MAX_FILE_BYTES), VARIABLE))
     except FileNotFoundError:
         return []
 

@@ -98,7 +98,7 @@ def target(endpoint: str, *, tls: bool = False) -> str:
         return "unix:" + endpoint.removeprefix("unix:").removeprefix("//")
     scheme, separator, address = endpoint.partition("://")
     # Otherwise the rest of a list could pass as the path of its first URL, which is ignored.
-    if re.search(r"""[\s,;"']|://""", address if separator else endpoint):
+    if re.search(r"""[\s,;"']""", endpoint) or "://" in address:
         raise ValueError(
             f"endpoint {endpoint!r} is not valid: separate endpoints with commas, and put no quotes around the list"
         )

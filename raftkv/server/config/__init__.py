@@ -3,6 +3,7 @@
 - `settings`: `Config`, which defines each setting once, and the checks between settings.
 - `flag_types`: parsers for the values.
 - `flags`: reads the three sources into a `Config`.
+- `config_file`: turns the configuration file into the text of each setting.
 - `generated`: tells a generated configuration file from the operator's own.
 - `etcd_flags`: the flags of etcd that are renamed, ignored or refused.
 - `tls_settings`: the checks between the TLS settings.

@@ -1,15 +1,29 @@
 """Types of settings: how the text of a flag, variable or file becomes a value."""
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, NamedTuple
 
 from raftkv.protocol.duration import parse_duration
+from raftkv.protocol.literals import parse_integer, without_controls
 from raftkv.protocol.urls import url_problem
 from raftkv.server.config.etcd_flags import FEATURE_GATES
 
+MAX_LENGTH = 128 << 10
+"""Maximum number of characters in a setting. Linux has the same limit for an argument or a variable."""
+
 _BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True)
 _BOOLEANS |= dict.fromkeys(("false", "f", "no", "n", "off", "0", ""), False)
+
+
+class Given(NamedTuple):
+    """The text of a setting. `source` names its origin in errors, unless it is the command line."""
+
+    text: str
+    source: str = ""
+    items: tuple[str, ...] = ()
+    """The parts of `text`, if a file has it as a list."""
 
 
 class FlagType(NamedTuple):
@@ -20,6 +34,21 @@ class FlagType(NamedTuple):
 
     metavar: str
     parse: Callable[[str], Any]
+    spell_number: Callable[[int], str] | None = None
+    """Returns the text for a number in a file, or raises ValueError. None: the number counts as text."""
+    takes_list: bool = False
+    """Whether a list in a file may stand for text with commas."""
+
+    def read(self, given: Given) -> Any:
+        """Return the value of a setting.
+
+        Raises:
+            ValueError: it is malformed.
+        """
+        if len(given.text) > MAX_LENGTH:
+            raise ValueError(f"the value is longer than the limit of {MAX_LENGTH:,} characters: shorten it")
+        # An item of a list in a file may contain a comma, as the common name "Example, Inc." does.
+        return _trimmed(given.items) if given.items and self is LIST else self.parse(given.text)
 
 
 def integer(minimum: int = 1, maximum: int | None = None, metavar: str = "N") -> FlagType:
@@ -29,14 +58,34 @@ def integer(minimum: int = 1, maximum: int | None = None, metavar: str = "N") ->
 
     def parse(text: str) -> int:
         try:
-            number = int(text, 16 if text.lower().startswith("0x") else 10)
-        except ValueError:
-            raise ValueError(f"{text!r} is not a number; expected a whole number{bounds}") from None
+            number = parse_integer(text.strip())
+        except ValueError as error:
+            octal = ", which is octal if it begins with 0" if re.fullmatch("0[0-9]+", text) else ""
+            raise ValueError(f"{error}; expected a whole number{bounds}{octal}") from None
         if number < minimum or (maximum is not None and number > maximum):
             raise ValueError(f"{number} is not in the range {inequation}")
+        if number >= 1 << 64:
+            raise ValueError(f"{number} does not fit in 64 bits")
         return number
 
-    return FlagType(metavar, parse)
+    return FlagType(metavar, parse, str)
+
+
+def duration(plausible: str) -> FlagType:
+    """Return the type of durations. In a file, a number without a unit is in nanoseconds, as etcd writes them.
+
+    Such a number is refused if it is above 0 and shorter than `plausible`, because then it was meant in another unit.
+    """
+
+    def spell_number(number: int) -> str:
+        if 0 < number / 1e9 < parse_duration(plausible):
+            raise ValueError(
+                f"{number} has no unit, so it means {number} nanoseconds, which is less than {plausible}: add a unit, "
+                f"as in {number}ms, {number}s or {number}h"
+            )
+        return f"{number}ns"
+
+    return FlagType("DURATION", parse_duration, spell_number)
 
 
 def choice(*choices: str, **aliases: str) -> FlagType:
@@ -53,13 +102,30 @@ def choice(*choices: str, **aliases: str) -> FlagType:
 
 def _boolean(text: str) -> bool:
     try:
-        return _BOOLEANS[text.strip().lower()]
+        return _BOOLEANS[text.strip().lower() or text]
     except KeyError:
         raise ValueError(f"{text!r} is neither true nor false") from None
 
 
 def _texts(text: str) -> tuple[str, ...]:
-    return tuple(filter(None, (part.strip() for part in text.split(","))))
+    return _trimmed(text.split(","))
+
+
+def _trimmed(items: Iterable[str]) -> tuple[str, ...]:
+    """Return the items that are not empty. Lists may be spread over lines, so whitespace around an item is no error."""
+    return tuple(without_controls(item) for item in map(str.strip, items) if item)
+
+
+def _origins(text: str) -> tuple[str, ...]:
+    origins = _texts(text)
+    for origin in origins:
+        if not (origin.isascii() and re.fullmatch(r"\*|null|[\w+.-]+://[^\s/?#]*", origin)):
+            raise ValueError(f"{origin!r} is not an origin: write SCHEME://HOST[:PORT] in ASCII, without a path, or *")
+    return origins
+
+
+def _retention(text: str) -> str:
+    return without_controls(text).removeprefix("+")
 
 
 def _urls(text: str, *, listen: bool, unix: bool = False) -> tuple[str, ...]:
@@ -77,7 +143,7 @@ def _members(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
 
     The name may be empty: generated lists have none for a member that was added but has not started.
     """
-    members: dict[str, tuple[str, ...]] = {}
+    members: dict[str, list[str]] = {}
     owners: dict[str, str] = {}
     for item in _texts(text) or (text,):
         name, separator, url = map(str.strip, item.partition("="))
@@ -87,8 +153,8 @@ def _members(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
         if url in owners:
             raise ValueError(f"initial cluster {text} has duplicate url {url} (of {owners[url]} and {name})")
         owners[url] = name
-        members[name] = (*members.get(name, ()), url)
-    return tuple(members.items())
+        members.setdefault(name, []).append(url)
+    return tuple((name, tuple(urls)) for name, urls in members.items())
 
 
 def _feature_gates(text: str) -> tuple[tuple[str, bool], ...]:
@@ -103,23 +169,31 @@ def _feature_gates(text: str) -> tuple[tuple[str, bool], ...]:
     return tuple(gates)
 
 
+def _list_of(metavar: str, parse: Callable[[str], Any]) -> FlagType:
+    return FlagType(metavar, parse, takes_list=True)
+
+
 # mypyc needs these annotations when it compiles the simulation: it then checks `settings` before this module.
-TEXT: FlagType = FlagType("TEXT", str)
-NAME: FlagType = FlagType("NAME", str)
-FILE: FlagType = FlagType("FILE", str)
-DIRECTORY: FlagType = FlagType("DIR", str)
+TEXT: FlagType = FlagType("TEXT", without_controls)
+NAME: FlagType = FlagType("NAME", without_controls)
+FILE: FlagType = FlagType("FILE", without_controls)
+DIRECTORY: FlagType = FlagType("DIR", without_controls)
+OPTIONS: FlagType = FlagType("TEXT", without_controls, takes_list=True)
+RETENTION: FlagType = FlagType("TEXT", _retention, str)
+UNUSED: FlagType = FlagType("TEXT", str, takes_list=True)
 COUNT: FlagType = integer(0)
 MILLISECONDS: FlagType = integer(metavar="MS")
 BYTES: FlagType = integer(metavar="BYTES")
 BOOLEAN: FlagType = FlagType("BOOLEAN", _boolean)
-DURATION: FlagType = FlagType("DURATION", parse_duration)
-LIST: FlagType = FlagType("LIST", _texts)
-LISTEN_URLS: FlagType = FlagType("URLS", partial(_urls, listen=True, unix=True))
-ADVERTISED_URLS: FlagType = FlagType("URLS", partial(_urls, listen=False, unix=True))
-PEER_LISTEN_URLS: FlagType = FlagType("URLS", lambda text: () if text == "none" else _urls(text, listen=True))
-PEER_ADVERTISED_URLS: FlagType = FlagType("URLS", partial(_urls, listen=False))
-INITIAL_CLUSTER: FlagType = FlagType("NAME=URL,…", _members)
-GATES: FlagType = FlagType("GATES", _feature_gates)
+DURATION: FlagType = duration("100ms")
+LIST: FlagType = _list_of("LIST", _texts)
+ORIGINS: FlagType = _list_of("LIST", _origins)
+LISTEN_URLS: FlagType = _list_of("URLS", partial(_urls, listen=True, unix=True))
+ADVERTISED_URLS: FlagType = _list_of("URLS", partial(_urls, listen=False, unix=True))
+PEER_LISTEN_URLS: FlagType = _list_of("URLS", lambda text: () if text == "none" else _urls(text, listen=True))
+PEER_ADVERTISED_URLS: FlagType = _list_of("URLS", partial(_urls, listen=False))
+INITIAL_CLUSTER: FlagType = _list_of("NAME=URL,…", _members)
+GATES: FlagType = _list_of("GATES", _feature_gates)
 
 
 def socket_path(url: str) -> str:

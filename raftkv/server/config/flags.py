@@ -5,17 +5,22 @@ file. etcd ignores its variables once it has a file, so those must not contradic
 Every error is one line that names the setting, where it comes from, and the remedy.
 """
 
+import contextlib
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, replace
-from typing import Any, NamedTuple
+from typing import Any
 
-from raftkv.server.config import etcd_flags, generated
+from raftkv.protocol.duration import parse_duration
+from raftkv.protocol.literals import ControlCharacter, parse_integer
+from raftkv.server.config import etcd_flags
 from raftkv.server.config import flag_types as kinds
+from raftkv.server.config.flag_types import Given
 from raftkv.server.config.settings import Config, ConfigError, check
 from raftkv.server.config.tls_settings import check_tls
 from raftkv.system.failpoints import VARIABLE
+from raftkv.system.terminal import one_line
 
 SETTINGS = {re.sub("_(ms|seconds)$", "", one.name).replace("_", "-"): one for one in fields(Config) if one.metadata}
 """The field of `Config` for each flag, in the order of the help text."""
@@ -37,7 +42,7 @@ _KINDS: dict[Any, kinds.FlagType] = {
 }
 FLAGS: dict[str, kinds.FlagType] = {
     **{flag: one.metadata["kind"] or _KINDS[one.type] for flag, one in SETTINGS.items()},
-    **dict.fromkeys((*etcd_flags.IGNORED, *etcd_flags.REFUSED), kinds.TEXT),
+    **dict.fromkeys((*etcd_flags.IGNORED, *etcd_flags.REFUSED), kinds.UNUSED),
     **dict.fromkeys((*etcd_flags.IGNORED_SWITCHES, *etcd_flags.REFUSED_SWITCHES), kinds.BOOLEAN),
     _HTTP_URLS: kinds.LISTEN_URLS,
 }
@@ -53,7 +58,8 @@ _FILE_VARIABLES = ("RAFTKV_CONFIG_FILE", "ETCD_CONFIG_FILE")
 _MIN_PROGRESS_SECONDS = 0.1
 _MISSPELT = 0.8
 """Similarity, from 0 to 1, at which a variable counts as a misspelt setting."""
-_YAML = "tag:yaml.org,2002:"
+_MAX_NAME_LENGTH = 100
+"""Characters of an unknown name that are compared with the known ones, and shown."""
 
 
 class HelpRequested(Exception):
@@ -68,13 +74,6 @@ class UnexpectedArgument(ConfigError):
     """The command line contains a word that is neither a flag nor its value."""
 
 
-class _Given(NamedTuple):
-    """The text of a setting. `source` names its origin in errors, unless it is the command line."""
-
-    text: str
-    source: str = ""
-
-
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     """Read the settings from arguments (without the program's name), the environment and, if one is named, a file.
 
@@ -84,29 +83,28 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
         VersionRequested: the arguments contain --version.
     """
     arguments = _read_arguments(argv)
-    paths = (arguments.pop("config-file", _Given("")).text, *map(environ.get, _FILE_VARIABLES))
-    path = next(filter(None, paths), SYSTEM_FILE)
+    path = _config_path(arguments.pop("config-file", Given("")), environ)
     # An empty variable counts as unset, as in etcd.
-    variables = {flag: _Given(environ[name], name) for name, flag in _VARIABLES.items() if environ.get(name)}
-    settings, warnings = ({}, []) if path == SYSTEM_FILE and not os.path.exists(path) else _read_files(path)
+    variables = {flag: Given(environ[name], name) for name, flag in _VARIABLES.items() if environ.get(name)}
+    settings, warnings = _read_files(path or SYSTEM_FILE)
     given = {**settings, **variables, **arguments}
-    if any(paths) and path != os.devnull:
+    if path and path != os.devnull:
         _check_agreement(settings, given)
         _check_same_data(path, settings, given)
     _check_variables(environ, given)
     values = {}
     first_start_problems = []
-    for flag, (text, source) in given.items():
-        if _means_default(flag, text):
+    for flag, one in given.items():
+        if _means_default(flag, one.text):
             continue
         try:
-            values[flag] = _value(flag, text)
+            values[flag] = _value(flag, one)
         except ValueError as error:
-            problem = " ".join(f"--{flag}: {error}".split())
-            if flag not in etcd_flags.FIRST_START_ONLY:
-                raise ConfigError(f"{problem} (from {source})" if source else problem) from error
+            problem = one_line(f"--{flag}: {error}")
+            if flag not in etcd_flags.FIRST_START_ONLY or isinstance(error, ControlCharacter):
+                raise _refusal(problem, one) from error
             first_start_problems.append(problem)
-    sources = {flag: source for flag, (_, source) in given.items() if source}
+    sources = {flag: one.source for flag, one in given.items() if one.source}
     try:
         config = replace(_build(values), sources=sources, first_start_problems=tuple(first_start_problems))
         config = replace(config, corrections=(*warnings, *config.corrections))
@@ -122,25 +120,25 @@ def named_flags(argv: Sequence[str]) -> list[str]:
     return list(_read_arguments(argv))
 
 
-def _of_etcd(given: Mapping[str, _Given]) -> dict[str, _Given]:
+def _of_etcd(given: Mapping[str, Given]) -> dict[str, Given]:
     return {flag: one for flag, one in given.items() if one.source.startswith("ETCD_")}
 
 
-def _check_agreement(settings: Mapping[str, _Given], given: Mapping[str, _Given]) -> None:
+def _check_agreement(settings: Mapping[str, Given], given: Mapping[str, Given]) -> None:
     """Refuse variables of etcd that would replace the `settings` of a file with other values."""
     conflicts = {
         one.source: f"{_shown(flag, one.text)}, but {settings[flag].source} has {_shown(flag, settings[flag].text)}"
         for flag, one in _of_etcd(given).items()
-        if flag in settings and _meaning(flag, one.text) != _meaning(flag, settings[flag].text)
+        if flag in settings and _meaning(flag, one) != _meaning(flag, settings[flag])
     }
     if conflicts:
         raise _contradiction(conflicts)
 
 
-def _check_same_data(path: str, settings: Mapping[str, _Given], given: Mapping[str, _Given]) -> None:
+def _check_same_data(path: str, settings: Mapping[str, Given], given: Mapping[str, Given]) -> None:
     """Refuse variables of etcd that lead away from the data that etcd, or the file alone, has in the default place."""
 
-    def data_dir(found: Mapping[str, _Given]) -> str:
+    def data_dir(found: Mapping[str, Given]) -> str:
         name = found["name"].text if "name" in found else Config().name
         return found["data-dir"].text if "data-dir" in found else _default_data_dir(name)
 
@@ -148,7 +146,7 @@ def _check_same_data(path: str, settings: Mapping[str, _Given], given: Mapping[s
     others = {flag: one for flag, one in given.items() if flag not in etcds}
     used, default = data_dir(given), data_dir({**settings, **others})
     if os.path.isdir(f"{default}/member") and os.path.realpath(used) != os.path.realpath(default):
-        text, variable = etcds.get("data-dir") or etcds["name"]
+        text, variable, _ = etcds.get("data-dir") or etcds["name"]
         raise _contradiction({variable: f"{text!r}, but --config-file {path} alone selects the data in {default!r}"})
 
 
@@ -158,16 +156,16 @@ def _contradiction(conflicts: Mapping[str, str]) -> ConfigError:
     return ConfigError(f"{found}: unset {', '.join(conflicts)} to follow the file, or set {renamed} to override it")
 
 
-def _meaning(flag: str, text: str) -> object:
+def _meaning(flag: str, given: Given) -> object:
     """Return a value that is equal for all spellings of a setting."""
-    if _means_default(flag, text):
+    if _means_default(flag, given.text):
         return getattr(Config(), SETTINGS[flag].name) if flag in SETTINGS else None
-    if FLAGS[flag] in (kinds.FILE, kinds.DIRECTORY):
-        return os.path.realpath(text)
     try:
-        value = FLAGS[flag].parse(text)
+        value = FLAGS[flag].read(given)
     except ValueError:
-        return text
+        return given.text
+    if FLAGS[flag] in (kinds.FILE, kinds.DIRECTORY):
+        return os.path.realpath(value)
     return frozenset(value) if isinstance(value, tuple) else value
 
 
@@ -175,10 +173,16 @@ def _shown(flag: str, text: str) -> str:
     return "***" if "password" in flag else repr(re.sub("(?<=://).*@", "***@", text))
 
 
-def _check_variables(environ: Mapping[str, str], given: Mapping[str, _Given]) -> None:
+def _check_variables(environ: Mapping[str, str], given: Mapping[str, Given]) -> None:
     for name, (flag, remedy) in etcd_flags.REFUSED_VARIABLES.items():
         if environ.get(name) and flag not in given:
             raise ConfigError(f"{name} is set, but raftkv would not restrict access because of it: {remedy}")
+    for name in environ:
+        if name.startswith(("\N{BOM}ETCD_", "\N{BOM}RAFTKV_")):
+            raise ConfigError(
+                f"the name of the variable {one_line(name[1:])} begins with a BOM: save the file that it comes from as "
+                "UTF-8 without a BOM"
+            )
     # Without the intended setting, the member could lack its data, its backup or its access rules. Names that resemble
     # etcd's are only logged, because its images and clients have many of their own.
     for name, close in _unknown_variables(environ):
@@ -193,23 +197,24 @@ def with_sources(problem: str, sources: Mapping[str, str]) -> str:
     return f"{problem} ({found})" if found else problem
 
 
-def _value(flag: str, text: str) -> Any:
+def _value(flag: str, given: Given) -> Any:
     """Parse a setting.
 
     Raises:
         ValueError: the setting is malformed, or raftkv can neither honour nor ignore it.
     """
-    value = FLAGS[flag].parse(text)
+    value = FLAGS[flag].read(given)
     if flag in etcd_flags.REFUSED:
         accepted, reason = etcd_flags.REFUSED[flag]
         if str(value).lower() not in accepted:
-            raise ValueError(f"{text} cannot be honoured: {reason}")
+            raise ValueError(f"{given.text} cannot be honoured: {reason}")
     return value
 
 
 def _means_default(flag: str, text: str) -> bool:
-    if text in ("0", "0s", "0ns"):
-        return flag in etcd_flags.DEFAULT_IF_ZERO
+    if flag in etcd_flags.DEFAULT_IF_ZERO:
+        with contextlib.suppress(ValueError):
+            return not (parse_duration if text.endswith(("s", "m", "h")) else parse_integer)(text[: kinds.MAX_LENGTH])
     return not text and flag in etcd_flags.DEFAULT_IF_EMPTY
 
 
@@ -232,10 +237,10 @@ def _unknown_variables(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
             yield name, close and f"{prefix}_{close}"
 
 
-def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
+def _read_arguments(argv: Sequence[str]) -> dict[str, Given]:
     """Return the flags on the command line.
 
-    As in Go programs, one dash is enough, and a boolean flag without a value is true.
+    As in Go programs, one dash is enough, a boolean flag without a value is true, and `--` ends the flags.
     """
     given = {}
     words = list(argv)
@@ -243,8 +248,11 @@ def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
         word = words.pop(0)
         name, equals, text = word.lstrip("-").partition("=")
         flag = etcd_flags.RENAMED.get(name, name)
-        if not word.startswith("-"):
-            raise UnexpectedArgument(f"got unexpected extra argument ({word}): settings are flags")
+        if word == "--" and not words:
+            break
+        if word == "--" or not word.startswith("-"):
+            extra = one_line(words[0] if word == "--" else word)
+            raise UnexpectedArgument(f"got unexpected extra argument ({extra}): settings are flags")
         if flag in ("help", "h"):
             raise HelpRequested
         if flag == "version":
@@ -258,70 +266,37 @@ def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
                 text = words.pop(0)
             else:
                 raise ConfigError(f"option '--{name}' requires an argument")
-        given[flag] = _Given(text)
+        given[flag] = Given(text)
     return given
 
 
-def _read_files(path: str) -> tuple[dict[str, _Given], list[str]]:
-    """Return the settings in a configuration file and in its local file, if there is one, and any warnings."""
-    if path == os.devnull:
-        # Supervisors pass this to hide the default file. Their members start faster without the parser.
-        return {}, []
-    settings, text = _read_file(path)
-    if os.path.lexists(local := generated.local_file(path)):
-        overrides, _ = _read_file(local)
-        settings |= overrides
-    lost = f"{generated.edit_warning(path)}, or the next copy of the folder erases them"
-    return settings, [lost] if generated.is_edited(text) else []
-
-
-def _read_file(path: str) -> tuple[dict[str, _Given], str]:
-    """Return the settings in a YAML file whose keys are names of flags, and its text. Empty keys are left out."""
-    import yaml
-
+def _config_path(argument: Given, environ: Mapping[str, str]) -> str:
+    """Return the configuration file that the user has named; empty: none."""
+    named = (argument, *(Given(environ.get(name, ""), name) for name in _FILE_VARIABLES))
+    given = next((one for one in named if one.text), argument)
     try:
-        with open(path, encoding="utf-8") as file:
-            contents = file.read()
-        root = yaml.compose(contents, yaml.SafeLoader)
-    except OSError as error:
-        raise ConfigError(f"cannot read --config-file {path}: {(error.strerror or str(error)).lower()}") from error
-    except (yaml.YAMLError, UnicodeDecodeError) as error:
-        raise ConfigError(f"--config-file {path} is not YAML: {' '.join(str(error).split())}") from error
-    settings = {} if root is None else dict(_file_settings(f"--config-file {path}", root))
-    for flag, (text, source) in settings.items():
-        # TLS files move with the configuration file. Other paths are relative to the working directory, as in etcd.
-        beside = os.path.join(os.path.dirname(path), text)
-        if flag.endswith("-file") and os.path.isfile(beside):
-            settings[flag] = _Given(beside, source)
-    return settings, contents
+        return str(kinds.FILE.read(given))
+    except ValueError as error:
+        raise _refusal(f"--config-file: {error}", given) from error
 
 
-def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[str, _Given]]:
-    """Yield the settings in a YAML node. etcd's files have the TLS settings in two sections."""
-    if node.id != "mapping":
-        what = f"{section} in {file}" if section else file
-        raise ConfigError(f"{what} must be a mapping of settings, such as `name: n1`")
-    for key_node, value in node.value:
-        key, source = key_node.value, f"{file}, line {key_node.start_mark.line + 1}"
-        if key_node.id != "scalar":
-            raise ConfigError(f"{source}: a key must be the name of a setting, as in `name: n1`")
-        if value.tag == _YAML + "null" or not value.value:
-            continue
-        if key in etcd_flags.SECTIONS and not section:
-            yield from _file_settings(file, value, key)
-            continue
-        if section:
-            key = etcd_flags.SECTION_KEYS.get(section, {}).get(key, etcd_flags.SECTIONS[section] + key)
-        flag = etcd_flags.RENAMED.get(key, key)
-        if flag not in FLAGS or flag in INTERNAL:
-            raise ConfigError(f"{source}: {_unknown('key', key, PUBLIC)}")
-        parts = value.value if value.id == "sequence" else [value]
-        if any(part.id != "scalar" for part in parts):
-            raise ConfigError(f"{source}: {key} must be a string, a number or a list of strings")
-        text = ",".join(part.value for part in parts)
-        # etcd writes durations as nanoseconds.
-        is_nanoseconds = value.tag == _YAML + "int" and FLAGS[flag] is kinds.DURATION
-        yield flag, _Given(f"{text}ns" if is_nanoseconds else text, source)
+def _read_files(path: str) -> tuple[dict[str, Given], list[str]]:
+    # Supervisors pass the null device to hide the default file. Their members start faster without the parser.
+    if path == os.devnull or (path == SYSTEM_FILE and not os.path.exists(path)):
+        return {}, []
+    from raftkv.server.config.config_file import read_files
+
+    return read_files(path, _type_of_key)
+
+
+def _type_of_key(key: str) -> kinds.FlagType:
+    if key not in FLAGS or key in INTERNAL:
+        raise ValueError(_unknown("key", key, PUBLIC))
+    return FLAGS[key]
+
+
+def _refusal(problem: str, given: Given) -> ConfigError:
+    return ConfigError(f"{problem} (from {given.source})" if given.source else problem)
 
 
 def _build(given: dict[str, Any]) -> Config:
@@ -342,7 +317,8 @@ def _build(given: dict[str, Any]) -> Config:
         )
     defaults = Config()
     if _HTTP_URLS in given:
-        given["listen-client-urls"] = given.get("listen-client-urls", defaults.listen_client_urls) + given[_HTTP_URLS]
+        urls = given.get("listen-client-urls", defaults.listen_client_urls) + given[_HTTP_URLS]
+        given["listen-client-urls"] = tuple(dict.fromkeys(urls))
     name = given.setdefault("name", defaults.name)
     given.setdefault("data-dir", _default_data_dir(name))
     advertised = given.setdefault("initial-advertise-peer-urls", defaults.initial_advertise_peer_urls)
@@ -369,7 +345,7 @@ def _default_data_dir(name: str) -> str:
 
 
 def _unknown(what: str, name: str, known: Sequence[str]) -> str:
-    return _suggest(what, name, _closest(name, known))
+    return _suggest(what, name[:_MAX_NAME_LENGTH], _closest(name[:_MAX_NAME_LENGTH], known))
 
 
 def _closest(name: str, known: Sequence[str], similarity: float = 0.6) -> str:
@@ -381,4 +357,4 @@ def _closest(name: str, known: Sequence[str], similarity: float = 0.6) -> str:
 
 def _suggest(what: str, name: str, close: str) -> str:
     hint = f"did you mean {close}?" if close else "see `raftkv --help`"
-    return f"unknown {what} {name}: {hint}"
+    return f"unknown {what} {one_line(name)}: {hint}"

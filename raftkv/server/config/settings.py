@@ -4,16 +4,21 @@ The flag, environment variable, key in the configuration file, default and help 
 `raftkv.server.config.flags` reads them.
 """
 
+import os
 import re
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from typing import TypeVar
 
 from raftkv.protocol.duration import parse_duration
+from raftkv.protocol.urls import listen_address
 from raftkv.server.config import flag_types as kinds
 
 T = TypeVar("T")
 
 MAX_ELECTION_TIMEOUT_MS = 50_000
+MAX_RETENTION_HOURS = 2_562_047
+"""The longest duration in Go, about 292 years."""
 RECOMMENDED_REQUEST_BYTES = 10 << 20
 RECOMMENDED_QUOTA_BYTES = 8 << 30
 
@@ -146,7 +151,7 @@ class Config:
         kinds.choice("periodic", "revision"),
     )
     auto_compaction_retention: str = _setting(
-        "0", "History to keep: hours (8), a duration (30m) or a number of revisions; 0: all of it."
+        "0", "History to keep: hours (8), a duration (30m) or a number of revisions; 0: all of it.", kinds.RETENTION
     )
     resume_timers: bool = _setting(False, "")
     """Whether leases and automatic compaction continue across starts, even after short runs."""
@@ -159,14 +164,22 @@ class Config:
         kinds.integer(-(2**63), 2**62 - 1, "BYTES"),
     )
     grpc_keepalive_min_time_seconds: float = _setting(
-        5.0, "Disconnect clients that send keepalive pings more often than this; 0s: no limit.", shown="5s"
+        5.0,
+        "Disconnect clients that send keepalive pings more often than this; 0s: no limit.",
+        kinds.duration("1ms"),
+        shown="5s",
     )
     enable_grpc_gateway: bool = _setting(True, "Serve the API as JSON under /v3/.")
     cors: tuple[str, ...] = _setting(
-        (), "Web origins that may use the client port from a browser, such as https://app.example; *: all."
+        (),
+        "Web origins that may use the client port from a browser, such as https://app.example; *: all.",
+        kinds.ORIGINS,
     )
     watch_progress_notify_interval_seconds: float = _setting(
-        600.0, "Interval of progress notifications for idle watchers that ask for them; at least 100ms.", shown="10m"
+        600.0,
+        "Interval of progress notifications for idle watchers that ask for them; at least 100ms.",
+        kinds.duration("10ms"),
+        shown="10m",
     )
     backup_url: str = _setting(
         "",
@@ -186,7 +199,7 @@ class Config:
         True, "Let the leader verify an unencrypted archive, by restoring it in its data directory."
     )
     backup_retention_seconds: float = _setting(
-        7 * 24 * 3600.0, "How far back the archive can be restored.", shown="168h"
+        7 * 24 * 3600.0, "How far back the archive can be restored.", kinds.duration("1m"), shown="168h"
     )
     backup_recipient: tuple[str, ...] = _setting((), "Public keys (age1…) for which the archive is encrypted.")
     restore_from: str = _setting(
@@ -208,6 +221,7 @@ class Config:
     auth_token: str = _setting(
         "simple",
         "Tokens for logged-in users: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
+        kinds.OPTIONS,
         group="Security",
     )
     fail_closed: bool = _setting(
@@ -272,7 +286,11 @@ class Config:
     )
     enable_pprof: bool = _setting(False, "Serve the stacks of all threads and tasks at /debug/stacks.")
     warning_apply_duration_seconds: float = _setting(
-        0.1, "Log requests that take longer than this, with a breakdown of the time.", shown="100ms", group="Logging"
+        0.1,
+        "Log requests that take longer than this, with a breakdown of the time.",
+        kinds.duration("1ms"),
+        shown="100ms",
+        group="Logging",
     )
     log_level: str = _setting(
         "info",
@@ -359,6 +377,44 @@ def check(config: Config) -> None:
             parse_duration(retention)
         except ValueError as error:
             raise ConfigError(f"--auto-compaction-retention: {error}, nor a number of hours") from error
+    elif config.auto_compaction_mode == "periodic" and float(retention) > MAX_RETENTION_HOURS:
+        raise ConfigError(
+            f"--auto-compaction-retention: {retention} has no unit, so it means hours, which is more than 292 years: "
+            "add a unit, as in 30m, or set --auto-compaction-mode to revision"
+        )
+    _check_addresses(config)
+
+
+def _check_addresses(config: Config) -> None:
+    """Raise ConfigError if two listen URLs overlap. The system would report that another program has the address."""
+    taken: dict[int | str, dict[str, str]] = {}
+    for flag, urls in (
+        ("--listen-client-urls", config.listen_client_urls),
+        ("--listen-peer-urls", config.listen_peer_urls),
+        ("--listen-metrics-urls", config.listen_metrics_urls),
+    ):
+        for url in urls:
+            host, port = _endpoint(url)
+            hosts = taken.setdefault(port, {})
+            other = (hosts.get(host) or hosts.get("")) if host else next(iter(hosts.values()), None)
+            if other and port:
+                what = f"port {port}" if isinstance(port, int) else "socket"
+                raise ConfigError(
+                    f"{other} and {flag} {url} both need the same {what}, which can serve only one URL: remove one "
+                    f"of them, or give it another {what.split()[0]}"
+                )
+            hosts[host] = f"{flag} {url}"
+
+
+def _endpoint(url: str) -> tuple[str, int | str]:
+    """Return the host, and the port or the socket's path, in a form that is the same for all spellings."""
+    if path := kinds.socket_path(url):
+        return "", os.path.realpath(path)
+    host, port = listen_address(url)
+    if not host:
+        return "", port
+    address = ip_address("127.0.0.1" if host == "localhost" else host)
+    return str(getattr(address, "ipv4_mapped", None) or address), port
 
 
 def check_first_start(config: Config) -> None:
@@ -380,13 +436,14 @@ def check_first_start(config: Config) -> None:
     if len(members) > 1 and not config.listen_peer_urls:
         raise ConfigError("--listen-peer-urls is none, so the other members could not reach this one: give it a URL")
     advertised = ",".join(config.initial_advertise_peer_urls)
+    listed, own = set(members[config.name]), set(config.initial_advertise_peer_urls)
     for url in members[config.name]:
-        if url not in config.initial_advertise_peer_urls:
+        if url not in own:
             raise ConfigError(
                 f"--initial-cluster has {config.name}={url} but missing from --initial-advertise-peer-urls={advertised}"
             )
     for url in config.initial_advertise_peer_urls:
-        if url not in members[config.name]:
+        if url not in listed:
             raise ConfigError(
                 f"--initial-advertise-peer-urls has {url} but missing from "
                 f"--initial-cluster={config.name}={','.join(members[config.name])}"

@@ -136,3 +136,24 @@ def test_the_spelling_of_settings_does_not_matter():
 def test_an_invalid_setting_is_refused_before_anything_starts(options, message):
     with pytest.raises((ValueError, TypeError), match=message):
         EmbeddedMember(**{"name": "a", "data_dir": "/data"} | options)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"peers": {"a": "127.0.0.1:1", "b\r": "127.0.0.1:2"}}, "control character"),
+        ({"peers": {"a": "127.0.0.1:1\n"}}, "control character"),
+        ({"flags": ["--backup-url=file:///b\r"]}, "control character"),
+        ({"peers": "a=127.0.0.1:1,b=127.0.0.1:2", "client_port": 1}, "both need the same port 1"),
+    ],
+)
+def test_control_characters_and_a_shared_port_are_refused(options, message):
+    with pytest.raises(ValueError, match=message):
+        launch(**options)
+
+
+def test_a_short_duration_can_be_kept():
+    settings = {
+        "--warning-apply-duration": launch(flags=["--warning-apply-duration=1us"]).settings["--warning-apply-duration"]
+    }
+    assert parse(with_settings(launch(), settings).arguments, {}).warning_apply_duration_seconds == 1e-6

@@ -180,7 +180,7 @@ def test_the_flags_apply_to_connections_to_other_members() -> None:
 
 def test_a_certificate_is_generated_only_for_a_port_that_needs_one() -> None:
     metrics = ("--listen-metrics-urls=https://127.0.0.1:1",)
-    peer = ("--listen-peer-urls=https://127.0.0.1:1", "--peer-auto-tls")
+    peer = ("--listen-peer-urls=https://127.0.0.1:2", "--peer-auto-tls")
     for arguments, generated in (
         ([], ()),
         ([*SECURE, "--auto-tls"], ("client",)),
