@@ -2,12 +2,9 @@
 
 import contextlib
 import re
-import shlex
 import sys
 from functools import partial
 from typing import Any, BinaryIO
-
-from yaml import MarkedYAMLError, YAMLError
 
 from raftctl.failure import Failure
 from raftctl.golang import name, raw
@@ -26,21 +23,8 @@ from raftctl.session import session
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.pb.kv_pb2 import KeyValue
-
-
-def parsed(text: bytes) -> Any:
-    """Return the value of a YAML document.
-
-    Raises:
-        ValueError: it is not YAML. The message quotes nothing, because the document may be a Secret.
-    """
-    try:
-        return load(text)
-    except MarkedYAMLError as error:
-        line = f" in line {error.problem_mark.line + 1}" if error.problem_mark else ""
-        raise ValueError(re.sub("['\"].*['\"]", "…", f"is not YAML: {error.problem}{line}")) from None
-    except (YAMLError, ValueError, RecursionError):
-        raise ValueError("is not YAML") from None
+from raftkv.system import quoting, yaml_reader
+from raftkv.system.text import InputError, read_bytes
 
 
 def edited(shown: Json, stored: bytes) -> bytes:
@@ -118,24 +102,26 @@ def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> 
     printer, view = session().printer(), session().view
     shown = _read(file)
     key, revision = key or storage_key(shown), int(shown["metadata"]["resourceVersion"])
+    named = name(raw(key))
     changed = Failure(
-        f"{key} was changed after revision {revision}, at which it was read. Read it again, and repeat the change"
+        f"{named} was changed after revision {revision}, at which it was read. Read it again, and repeat the change"
     )
     with session().client() as client:
         if (item := client.get(raw(key))) is None:
+            revert = quoting.command("raftctl", "revert", key, "--deleted")
             raise Failure(
-                f"{key} does not exist. If it was deleted, bring it back with `raftctl revert {shlex.quote(key)} "
-                "--deleted`. If the object is stored elsewhere, name its key: raftctl put KEY -f FILE"
+                f"{named} does not exist. If it was deleted, bring it back with `{revert}`. "
+                "If the object is stored elsewhere, name its key: raftctl put KEY -f FILE"
             )
         stored = key_value(item)
         plain = view.plain(stored).value
         try:
             if not _is_same_object(shown, plain):
-                raise Failure(f"{key} holds a different object than {file.name}")
+                raise Failure(f"{named} holds a different object than {file.name}")
             value = edited(shown, plain)
         except NotAnObject as error:
             remedy = ": give an --encryption-config with that key. If the cluster uses KMS, use kubectl"
-            raise Failure(f"{key} cannot be written: it is {error}{remedy if label(plain) else ''}") from error
+            raise Failure(f"{named} cannot be written: it is {error}{remedy if label(plain) else ''}") from error
         except ValueError as error:
             raise Failure(f"{file.name}: {error}") from error
         if stored.mod_revision != revision:
@@ -165,14 +151,14 @@ def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> 
 
 def _read(file: BinaryIO) -> Json:
     try:
-        shown = parsed(file.read())
-    except ValueError as error:
-        raise Failure(f"{file.name} {error}") from error
+        shown = load(read_bytes(file, file.name, yaml_reader.MAX_BYTES), file.name)
+    except InputError as error:
+        raise Failure(str(error)) from None
     named = isinstance(shown, dict) and all(isinstance(shown.get(name), str) for name in ("apiVersion", "kind"))
     metadata = shown.get("metadata") if named else None
     if not isinstance(metadata, dict) or not isinstance(metadata.get("name"), str):
         raise Failure(f"{file.name} is not a Kubernetes object: it needs apiVersion, kind and metadata.name")
-    if not str(metadata.get("resourceVersion", "")).isdecimal():
+    if not re.fullmatch("[0-9]{1,19}", str(metadata.get("resourceVersion"))):
         raise Failure(
             f"{file.name} has no metadata.resourceVersion, which guards against overwriting a newer object: "
             "change what raftctl get KEY -w yaml prints"

@@ -28,11 +28,6 @@ PROTOBUF = Fallback(
 UVLOOP = Fallback(
     "uvloop", "uvloop cannot be imported, which slows down all requests", "run `pip install --force-reinstall uvloop`"
 )
-PYYAML = Fallback(
-    "PyYAML",
-    "PyYAML runs without libyaml, which slows down the YAML output of raftctl and the console",
-    "run `pip install --force-reinstall --only-binary PyYAML PyYAML`",
-)
 
 
 @cache
@@ -49,10 +44,3 @@ def of_member() -> tuple[Fallback, ...]:
         except ImportError:
             found.append(UVLOOP)
     return tuple(found)
-
-
-def of_installation() -> tuple[Fallback, ...]:
-    """Return the fallbacks of a member, and those that slow down only the tools."""
-    import yaml
-
-    return of_member() if hasattr(yaml, "CSafeDumper") else (*of_member(), PYYAML)

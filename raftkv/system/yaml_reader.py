@@ -7,6 +7,7 @@ Errors quote nothing of a document, which may hold secrets.
 """
 
 import base64
+import codecs
 import json
 import math
 import os
@@ -21,9 +22,9 @@ from raftkv.system.text import InputError, read_bytes
 
 MAX_BYTES = 16 << 20
 """Maximum size of a document, and of its text after aliases are expanded."""
-MAX_VALUES = 500_000
+MAX_VALUES = 300_000
 """Maximum number of keys and values, after aliases are expanded."""
-MAX_DEPTH = 200
+MAX_DEPTH = 150
 """Maximum nesting of mappings and lists."""
 MAX_DIRECTIVES = 1_000
 """Maximum number of %TAG directives. libyaml compares each with all earlier ones."""
@@ -48,12 +49,16 @@ _INTEGERS = (
     (re.compile("[+-]?[0-9]{1,20}"), 10),
 )
 _FLOAT = re.compile(r"[+-]?(?:\.[0-9]+|[0-9]++(?:\.[0-9]*)?)(?:[eE][+-]?[0-9]+)?")
+_LOOSE_UNDERSCORE = re.compile("(?<![0-9])_|_(?![0-9])")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
-_JSON_START = re.compile(rb"(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)?[\0 \t\r\n]*+\{")
+_JSON_START = re.compile(r"[ \t\r\n]*+(?=\{)")
 _DIRECTIVE = re.compile(rb"%\0?T\0?A\0?G\0?[ \t]")
 _TAG = "tag:yaml.org,2002:"
+_COLLECTION_TAGS = (None, "!", *(_TAG + name for name in ("map", "omap", "pairs", "seq", "set")))
 _TAGGED_TYPES = {"null": (type(None),), "bool": (bool,), "int": (int,), "float": (int, float), "timestamp": (str,)}
 
+NO_LIBYAML = "PyYAML was built without libyaml: run `pip install --force-reinstall --only-binary PyYAML PyYAML`"
+_SECOND_DOCUMENT = "a second document begins: give each document its own file"
 _TOO_DEEP = f"it is nested deeper than the limit of {MAX_DEPTH} levels: flatten it"
 _TOO_MANY = (
     f"it exceeds the limit of {MAX_VALUES:,} keys and values, or of {MAX_BYTES:,} bytes, with its aliases expanded: "
@@ -80,7 +85,11 @@ class Node:
             return {key: node.plain(typed=typed) for key, node in self.value.items()}
         if isinstance(self.value, list):
             return [node.plain(typed=typed) for node in self.value]
-        return self.value if typed else self.text
+        if not typed:
+            return self.text
+        # Go writes a whole number to JSON without a fraction, so 1e3 is valid where an integer is needed.
+        is_whole = isinstance(self.value, float) and self.value.is_integer() and abs(self.value) < 2**63
+        return int(self.value) if is_whole else self.value
 
 
 def read_file(path: str | os.PathLike[str], source: str) -> bytes:
@@ -112,11 +121,16 @@ def parse(data: bytes, source: str) -> Node:
     raise InputError(f"{source}, line {line}: {problem}" if line else f"{source}: {problem}")
 
 
+def encoding(data: bytes) -> str:
+    """Return the encoding in which libyaml reads a document."""
+    return {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(data[:2], "utf-8")
+
+
 def parse_number(text: str) -> int | float | None:
     """Return the number that go-yaml reads; None: the text is not a number."""
-    if text[:1] not in "+-.0123456789":
+    if text[:1] not in "+-.0123456789" or (text[:1] == "." and _LOOSE_UNDERSCORE.search(text)):
         return None
-    digits = re.sub("(?<=[0-9])_(?=[0-9])", "", text) if text[:1] == "." else text.replace("_", "")
+    digits = text.replace("_", "")
     # go-yaml also accepts a sign after the prefix of a binary number.
     if digits.startswith(("0b+", "0b-")):
         digits = f"{digits[2]}0b{digits[3:]}"
@@ -139,20 +153,30 @@ class _Refusal(Exception):
 def _parse_json(data: bytes) -> Node | None:
     """Return a JSON object, or None to leave the document to libyaml, whose errors have a line."""
     # The JSON parser cannot be stopped at a limit. Every value follows one of these characters.
-    if not _JSON_START.match(data) or sum(map(data.count, b"[{,:")) >= MAX_VALUES:
+    if sum(map(data.count, b"[{,:")) >= MAX_VALUES:
         return None
+    decoder = json.JSONDecoder(
+        object_pairs_hook=tuple, parse_int=_json_number, parse_float=_json_number, parse_constant=_json_number
+    )
     try:
-        found = json.loads(
-            data, object_pairs_hook=tuple, parse_int=_json_number, parse_float=_json_number, parse_constant=_json_number
-        )
-        return _json_node(found, 1)
+        text = data.decode(encoding(data)).removeprefix("\ufeff")
+        if not (start := _JSON_START.match(text)):
+            return None
+        found, end = decoder.raw_decode(text, start.end())
+        node = _json_node(found, 1)
     except (ValueError, RecursionError):
         return None
+    # Comments and empty documents may follow. The line breaks keep the numbers of their lines.
+    if rest := text[end:].rstrip():
+        second = _parse_yaml(("\n" * text.count("\n", 0, end) + rest).encode())
+        if second.value is not None:
+            raise _Refusal(_SECOND_DOCUMENT, second.line)
+    return node
 
 
 def _json_number(text: str) -> Node:
     if (number := parse_number(text)) is None:
-        raise ValueError("not a number")
+        raise _Refusal("a number is infinite or NaN: quote it")
     return Node(number, text, 0)
 
 
@@ -174,6 +198,8 @@ def _json_node(value: Any, depth: int) -> Node:
 
 
 def _parse_yaml(data: bytes) -> Node:
+    if not hasattr(yaml, "CSafeLoader"):
+        raise _Refusal(NO_LIBYAML)
     if any(islice(_DIRECTIVE.finditer(data), MAX_DIRECTIVES, None)):
         raise _Refusal(f"it has more than the limit of {MAX_DIRECTIVES:,} %TAG directives: remove them")
     try:
@@ -183,6 +209,9 @@ def _parse_yaml(data: bytes) -> Node:
         raise _Refusal(f"byte {error.position + 1} is not text ({error.reason}): {remedy}") from None
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 0
+        # libyaml looks ahead, so it can reach its own limit first.
+        if "nesting" in str(error.problem):
+            raise _Refusal(_TOO_DEEP, line) from None
         start = error.context_mark.line + 1 if error.context_mark else line
         context = f" {error.context} from line {start}" if start != line else ""
         remedy = "check the quotes and brackets, and indent with spaces"
@@ -190,7 +219,7 @@ def _parse_yaml(data: bytes) -> Node:
 
 
 class _Composer:
-    """Builds nodes from events. An alias shares the contents of its anchor, but counts as a copy towards the limits."""
+    """Builds nodes from events. Aliases and merges share nodes, but count as copies towards the limits."""
 
     def __init__(self, next_event: Callable[[], Any]) -> None:
         self._next = next_event
@@ -208,7 +237,7 @@ class _Composer:
             node = self._node(self._next(), 0)
             if node.value is not None:
                 if found.value is not None:
-                    raise _Refusal("a second document begins: give each document its own file", node.line)
+                    raise _Refusal(_SECOND_DOCUMENT, node.line)
                 found = node
             self._next()
         return found
@@ -257,7 +286,7 @@ class _Composer:
                 return _tagged(event.tag.removeprefix(_TAG), text, line)
             return Node(text if event.style else _plain_value(text), text, line)
         self._count(1, 0, depth + 1, line)
-        if event.tag not in (None, _TAG + "map", _TAG + "seq"):
+        if event.tag not in _COLLECTION_TAGS:
             _refuse_tag(line)
         if isinstance(event, yaml.MappingStartEvent):
             return Node(self._mapping(depth + 1), "", line)
@@ -273,24 +302,32 @@ class _Composer:
             key = self._node(event, depth)
             node = self._node(self._next(), depth)
             node.line = key.line
-            if isinstance(key.value, dict | list):
-                raise _Refusal("a key is a mapping or a list: quote text that begins with { or [", key.line)
             if (
                 key.text == "<<"
                 and isinstance(event, yaml.ScalarEvent)
                 and (event.implicit[0] or event.tag == _TAG + "merge")
             ):
                 added = _merged(node)
+                self._count(len(added), 0, depth, key.line)
                 # go-yaml lets a merge replace the keys before it, and the specification of YAML does not.
                 if any(_differ(own.get(name) or merged.get(name), one) for name, one in added.items()):
                     raise _Refusal("<< would replace a key before it: use one <<, as the first key", key.line)
                 merged |= added
-            elif _differ(earlier := own.get(key.text), node):
-                assert earlier is not None
-                raise _Refusal(f"a key occurs twice, first in line {earlier.line}: remove one", key.line)
+            elif _differ(own.get(name := _key_name(key)), node):
+                raise _Refusal(f"a key occurs twice, first in line {own[name].line}: remove one", key.line)
             else:
-                own[key.text] = node
+                own[name] = node
         return merged | own if merged else own
+
+
+def _key_name(key: Node) -> str:
+    """Return a key as a string. As in kubectl, `on` becomes `true`, and 0x10 becomes 16."""
+    if isinstance(key.value, str | int):
+        return key.value if isinstance(key.value, str) else json.dumps(key.value)
+    # kubectl would drop digits of other numbers, such as 1.10.
+    if isinstance(key.value, float) and f"{key.value:g}" == key.text:
+        return key.text
+    raise _Refusal("a key is not a string: quote it", key.line)
 
 
 def _merged(node: Node) -> dict[str, Node]:

@@ -3,7 +3,6 @@
 import shutil
 from pathlib import Path
 
-import yaml
 from cryptography import x509
 
 from raftctl.cluster.comparison import ahead
@@ -14,6 +13,7 @@ from raftctl.cluster.survey import survey
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftkv.client._core.credentials import CA, CERTIFICATE, KEY, read_credentials
 from raftkv.protocol.tls_report import CertificateInfo
+from raftkv.system import yaml_reader
 
 _LIST_BEGIN = b"-----BEGIN X509 CRL-----"
 
@@ -33,7 +33,7 @@ def recover(path: Path, folder: Path) -> Directory:
             for port in PORTS
             for one in x509.load_pem_x509_certificates((folder / port / CA).read_bytes())
         }
-    except (OSError, ValueError, KeyError, TypeError, yaml.YAMLError, x509.ExtensionNotFound) as error:
+    except (OSError, ValueError, KeyError, TypeError, AttributeError, x509.ExtensionNotFound) as error:
         remedy = f"name a copy of a member's folder, with {CONFIG}, client and peer"
         raise Failure(f"cannot use {folder} ({error}): {remedy}", BAD_ARGUMENTS) from error
     inventory.lost = sorted({generation for _, generation in lost})
@@ -54,7 +54,7 @@ def recover(path: Path, folder: Path) -> Directory:
 
 
 def _inventory(folder: Path) -> Inventory:
-    settings = yaml.safe_load((folder / CONFIG).read_bytes())
+    settings = yaml_reader.parse(yaml_reader.read_file(folder / CONFIG, CONFIG), CONFIG).plain(typed=False)
     name, data_dir = settings["name"], Path(settings["data-dir"])
     members = {
         member: Address.of_peer_url(url)

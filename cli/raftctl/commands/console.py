@@ -6,7 +6,7 @@ import json
 
 import click
 
-from raftctl.edit import check_edit, edited, parsed
+from raftctl.edit import check_edit, edited
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, switch
 from raftctl.kubernetes.check import Check
@@ -23,6 +23,7 @@ from raftkv.admin.console.site import bind, run_until_signal, serve
 from raftkv.admin.relays import list_members
 from raftkv.client import Client
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.system import yaml_reader
 
 
 @click.command("console", cls=Command)
@@ -85,10 +86,7 @@ class _Objects:
             return None
 
     def from_yaml(self, key: bytes, text: str, stored: bytes) -> bytes:
-        try:
-            shown = parsed(text.encode())
-        except ValueError as error:
-            raise ValueError(f"the text {error}") from error
+        shown = yaml_reader.parse(text.encode(), "the text").plain()
         return edited(shown, self._view.keyring.decrypt(key, stored))
 
     def checked(self, key: bytes, value: bytes, stored: bytes) -> bytes:

@@ -34,6 +34,9 @@ from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import Field, fields, message_class
 from raftkv.pb.descriptors import is_repeated
 
+_PATH_CHARACTERS = 1000
+"""Maximum length of a path. Each value has a copy of its parent's."""
+
 
 def encode(shown: Json, stored: bytes) -> bytes:
     """Return an object, as `decode` shows it, in the form in which the store holds it.
@@ -79,7 +82,8 @@ class _Path:
         return self.text
 
     def field(self, name: str) -> "_Path":
-        return _Path(f"{self.text}.{name}" if self.text else name, self.unknown)
+        name = name if name.isprintable() else repr(name)
+        return _Path((f"{self.text}.{name}" if self.text else name)[-_PATH_CHARACTERS:], self.unknown)
 
     def item(self, number: int) -> "_Path":
         return _Path(f"{self.text}[{number}]", self.unknown)
@@ -140,11 +144,7 @@ def _fill_object(message: Any, shown: Json, root: _Path) -> None:
 
 def _json(value: Any) -> bytes:
     """Return JSON as Go writes it."""
-    try:
-        text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
-    except TypeError as error:
-        # YAML has tags for other types, such as !!binary.
-        raise ValueError(str(error)) from None
+    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
     return text.translate(JSON_ESCAPES).encode()
 
 
@@ -205,7 +205,7 @@ def _scalar(field: Field, value: Any, path: _Path) -> Any:
         try:
             return base64.b64decode(_expect(str, value, path), validate=True)
         except binascii.Error:
-            raise ValueError(f"{path}: {value!r} is not base64") from None
+            raise ValueError(f"{path}: {value!r:.200} is not base64") from None
     if kind == FieldDescriptor.TYPE_DOUBLE:
         return float(_expect((int, float), value, path))
     if kind in _INTEGER_BITS:
@@ -224,7 +224,7 @@ def _expect(kind: type | tuple[type, ...], value: Any, path: _Path) -> Any:
     """
     if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
         names = " or ".join(_KINDS[one] for one in (kind if isinstance(kind, tuple) else (kind,)))
-        raise ValueError(f"{path}: {value!r} is not {names}")
+        raise ValueError(f"{path}: {value!r:.200} is not {names}")
     return value
 
 
@@ -246,7 +246,7 @@ def _set_micro_time(message: Any, value: Any, path: _Path) -> None:
         moment = datetime.fromisoformat(_expect(str, value, path))
         since = moment - EPOCH.replace(tzinfo=UTC)
     except (TypeError, ValueError):
-        raise ValueError(f"{path}: {value!r} is not a time such as 2026-01-31T12:00:00Z") from None
+        raise ValueError(f"{path}: {value!r:.200} is not a time such as 2026-01-31T12:00:00Z") from None
     message.seconds = since // timedelta(seconds=1)
     message.nanos = since.microseconds * 1000
 

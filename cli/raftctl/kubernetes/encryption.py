@@ -136,12 +136,14 @@ def read_keyring(path: Path) -> Keyring:
     Raises:
         Failure: the file is invalid. The error has no cause, because a traceback would quote the file.
     """
-    import yaml
+    from raftkv.system import yaml_reader
+    from raftkv.system.text import InputError
 
+    source = f"--encryption-config {path}"
     resources: dict[str, list[Provider]] = {}
     try:
         # Without types, a key that is named 1 keeps that name.
-        match yaml.load(path.read_bytes(), yaml.BaseLoader):
+        match yaml_reader.parse(yaml_reader.read_file(path, source), source).plain(typed=False):
             case {"kind": "EncryptionConfiguration" | "EncryptionConfig", "resources": list(entries)}:
                 for number, entry in enumerate(entries):
                     names, providers = _entry(entry, f"resources[{number}]")
@@ -149,15 +151,14 @@ def read_keyring(path: Path) -> Keyring:
                         resources.setdefault(name if name == "*." else name.removesuffix("."), []).extend(providers)
                 return Keyring(str(path), resources)
         problem = "it is not an EncryptionConfiguration"
-    except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        problem = f"{f'line {mark.line + 1}' if mark else 'it'} is not YAML"
+    except InputError as error:
+        raise Failure(str(error), BAD_ARGUMENTS) from None
     except OSError as error:
         problem = str(error.strerror).lower()
     except ValueError as error:
         problem = str(error)
     remedy = "give the file that the API server has as --encryption-provider-config"
-    raise Failure(f"--encryption-config {path}: {problem}: {remedy}", BAD_ARGUMENTS)
+    raise Failure(f"{source}: {problem}: {remedy}", BAD_ARGUMENTS)
 
 
 def _entry(entry: Any, where: str) -> tuple[list[str], list[Provider]]:

@@ -30,7 +30,7 @@ def canonical(text: str) -> str:
     """
     match = _FORM.fullmatch(text)
     if match is None or not text:
-        raise ValueError(f"{text!r} is not a quantity such as 100m or 1Gi")
+        raise ValueError(f"{text!r:.200} is not a quantity such as 100m or 1Gi")
     sign, whole, fraction, suffix = match.groups("")
     whole = whole.lstrip("0") or "0"
     digits = whole + fraction
@@ -46,9 +46,9 @@ def canonical(text: str) -> str:
     elif _EXPONENT.fullmatch(suffix):
         exponent = int(suffix[1:])
     else:
-        raise ValueError(f"{text!r} is not a quantity: unknown suffix {suffix!r}")
+        raise ValueError(f"{text!r:.200} is not a quantity: unknown suffix {suffix!r:.200}")
     if abs(exponent) > _MAX_EXPONENT:
-        raise ValueError(f"{text!r} is not a quantity: the exponent is beyond ±{_MAX_EXPONENT}")
+        raise ValueError(f"{text!r:.200} is not a quantity: the exponent is beyond ±{_MAX_EXPONENT}")
     scale = exponent - len(fraction)
     short = len(digits) <= 18 and scale >= -9
     if short and scale % 3 == 0 and not digits.endswith("000") and digits[0] != "0":
@@ -70,8 +70,8 @@ def _decimal(sign: str, amount: Fraction, *, exponential: bool) -> str:
     number, exponent = int(_nanos(amount) * 10**9), -9
     if not number:
         return "0"
-    while number % 10 == 0:
-        number, exponent = number // 10, exponent + 1
+    zeros = len(digits := str(number)) - len(digits.rstrip("0"))
+    number, exponent = number // 10**zeros, exponent + zeros
     while exponent % 3:
         number, exponent = number * 10, exponent - 1
     suffix = _DECIMAL_SUFFIXES.get(exponent, "")

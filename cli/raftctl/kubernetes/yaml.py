@@ -1,4 +1,4 @@
-"""Reads YAML as Kubernetes does, and writes it as kubectl does.
+"""Reads objects and writes YAML as kubectl does.
 
 Kubernetes uses go-yaml v2. Like PyYAML it follows YAML 1.1, in which a plain `no` is a boolean, but the two disagree
 about other plain scalars and about the order of keys. docs/reference/compatibility.md lists where the output
@@ -7,7 +7,6 @@ differs from kubectl's.
 
 import functools
 import io
-import math
 import re
 from collections import deque
 from collections.abc import Callable
@@ -17,39 +16,22 @@ import yaml
 from yaml.representer import SafeRepresenter
 from yaml.resolver import Resolver
 
-try:
-    from yaml import CSafeDumper as FastestSafeDumper
-except ImportError:  # PyYAML was built without libyaml.
-    from yaml import SafeDumper as FastestSafeDumper  # type: ignore[assignment]
+from raftctl.failure import Failure
+from raftkv.system.yaml_reader import (
+    CONSTANTS,
+    MAX_BYTES,
+    NO_LIBYAML,
+    encoding,
+    parse,
+    parse_number,
+    without_surrogates,
+)
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-_CONSTANTS = {".nan": math.nan, ".NaN": math.nan, ".NAN": math.nan} | {
-    form: value
-    for value, words in (
-        (True, ("y", "yes", "true", "on")),
-        (False, ("n", "no", "false", "off")),
-        (None, ("~", "null")),
-        (math.inf, (".inf", "+.inf")),
-        (-math.inf, ("-.inf",)),
-    )
-    for word in words
-    for form in (word, word.title(), word.upper())
-}
-"""Plain text that YAML 1.1 does not read as a string."""
-
 _ESCAPED = re.compile(r"[\x85\u2028\u2029\U00010000-\U0010ffff]")
 """Characters that PyYAML might not escape: line breaks that a parser could change, and emoji, which kubectl escapes."""
-_SURROGATE = re.compile(r"[\ud800-\udfff]")
-"""Half of a surrogate pair. JSON can contain one, but YAML cannot. Kubernetes reads it as U+FFFD."""
-
-_INTEGERS = (
-    (re.compile("[+-]?0[0-7]+"), 8),
-    (re.compile("[+-]?0([xX][0-9a-fA-F]+|[bB][01]+|[oO][0-7]+)"), 0),
-    (re.compile("[+-]?[0-9]{1,20}"), 10),
-)
-_FLOAT = re.compile(r"[+-]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][+-]?[0-9]+)?")
 _TIME = re.compile(r"[0-9]{4}(-[0-9]{1,2}){2}([Tt ][0-9:.,+Z -]+)?|[+-]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?")
 """Text that a parser of YAML 1.1 may read as a date, or as a number in base 60."""
 
@@ -97,9 +79,9 @@ def _string(text: str) -> yaml.ScalarEvent:
         style = '"'
     elif "\n" in text:
         style = "|"
-    elif text in _CONSTANTS or _parse_number(text) is not None or _TIME.fullmatch(text):
+    elif text in CONSTANTS or parse_number(text) is not None or _TIME.fullmatch(text):
         style = '"'
-    text = _SURROGATE.sub("\ufffd", text)
+    text = without_surrogates(text)
     return yaml.ScalarEvent(None, None, (_is_implied(_STRING_TAG, text), True), text, style=style)
 
 
@@ -150,57 +132,57 @@ def _add_events(value: Any, events: list[yaml.Event]) -> None:
         events.append(_other_scalar(value) if isinstance(value, bytes) else _small_scalar(value))
 
 
+class _Output(io.StringIO):
+    """The text of a document. It has a bound, because indentation can make a small value take gigabytes."""
+
+    def __init__(self, events: list[yaml.Event]) -> None:
+        super().__init__()
+        self._events = events
+
+    @functools.cached_property
+    def _limit(self) -> int:
+        # An escape has up to ten characters.
+        return MAX_BYTES + 10 * sum(len(getattr(event, "value", "")) for event in self._events)
+
+    def write(self, text: str) -> int:
+        if self.tell() > MAX_BYTES and self.tell() > self._limit:
+            raise RecursionError("the value is nested too deeply for its size")
+        return super().write(text)
+
+
 def dump(value: Any) -> str:
     """Return a JSON value, or bytes, as a YAML document without the markers of its start and end.
 
     libyaml writes it, of which go-yaml is a port. It gets cached events, because objects repeat most of their names and
     values, and PyYAML's own conversion of them takes several times as long as libyaml.
+
+    Raises:
+        RecursionError: the value is nested too deeply.
+        Failure: libyaml is missing.
     """
+    if not hasattr(yaml, "CSafeDumper"):
+        raise Failure(NO_LIBYAML)
     events: list[yaml.Event] = [*_START]
     _add_events(value, events)
     events += _END
-    stream = io.StringIO()
+    stream = _Output(events)
     # This loop runs in C, unlike that of `yaml.emit`.
-    deque(map(FastestSafeDumper(stream, allow_unicode=True).emit, events), maxlen=0)
+    deque(map(yaml.CSafeDumper(stream, allow_unicode=True).emit, events), maxlen=0)
     text = stream.getvalue()
     # Remove the end-of-document marker that PyYAML adds after some scalars. It would cut short a list that is printed
     # item by item.
     return text.removesuffix("...\n") if text.endswith("\n...\n") else text
 
 
-def load(document: bytes) -> Any:
-    """Return the JSON value of a YAML document, read as Kubernetes reads it.
+def load(document: bytes, source: str) -> Any:
+    """Return the JSON value of a document. `source` names it in errors.
 
     Raises:
-        yaml.YAMLError: the document is not YAML, or a mapping has a key twice.
+        InputError: the document cannot be read.
     """
-    return yaml.load(document, _Loader)
-
-
-class _Loader(yaml.SafeLoader):
-    """PyYAML, but with the plain scalars of go-yaml: 1e3 is a number, and times are strings."""
-
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        found = {}
-        for key, value in node.value:
-            if not isinstance(key.value, str) or key.value in found:
-                raise yaml.MarkedYAMLError(
-                    problem="a key occurs twice, or is not a string", problem_mark=key.start_mark
-                )
-            found[key.value] = self.construct_object(value, deep=True)
-        return found
-
-    def construct_plain(self, node: yaml.ScalarNode) -> Any:
-        text = node.value
-        if not text or text in _CONSTANTS:
-            return _CONSTANTS.get(text)
-        number = _parse_number(text)
-        return text if number is None else number
-
-
-_PLAIN_TAG = "tag:raftkv,2026:plain"
-_Loader.yaml_implicit_resolvers = {None: [(_PLAIN_TAG, re.compile(""))]}
-_Loader.add_constructor(_PLAIN_TAG, _Loader.construct_plain)
+    # kubectl ends the last line, which a block of text would otherwise lose in an editor that trims files.
+    end = "\n".encode(encoding(document))
+    return parse(document if document.endswith(end) else document + end, source).plain()
 
 
 def _compare(left: str, right: str) -> int:
@@ -231,23 +213,10 @@ def _leading_number(text: str, value: int) -> tuple[int, int]:
     """Return the number at the start of `text`, preceded by the digit `value`, and its length."""
     length = 0
     while length < len(text) and text[length].isdecimal():
-        value = value * 10 + ord(text[length]) - ord("0")
+        value = (value * 10 + ord(text[length]) - ord("0")) % 2**64
         length += 1
     # Wrap around as go-yaml's signed 64-bit integer does.
     return (value + 2**63) % 2**64 - 2**63, length
 
 
 _ORDER: Callable[[str], Any] = functools.cmp_to_key(_compare)
-
-
-def _parse_number(text: str) -> int | float | None:
-    """Return the number that go-yaml reads; None: the text is not a number."""
-    if text[0] not in "+-.0123456789":
-        return None
-    digits = re.sub("(?<=[0-9])_(?=[0-9])", "", text) if text[0] == "." else text.replace("_", "")
-    # go-yaml also accepts a sign after the prefix of a binary number.
-    digits = re.sub("^0b([+-])", r"\g<1>0b", digits)
-    for pattern, base in _INTEGERS:
-        if pattern.fullmatch(digits) and -(2**63) <= (integer := int(digits, base)) < 2**64:
-            return integer
-    return number if _FLOAT.fullmatch(digits) and math.isfinite(number := float(digits)) else None

@@ -45,7 +45,7 @@ def versions() -> str:
     # When run as `etcd`, print etcd's line first: some installers read the version from the first line.
     if os.path.basename(sys.argv[0]) == "etcd":
         lines.reverse()
-    warnings = [f"Warning: {fallback}" for fallback in fallbacks.of_installation()]
+    warnings = [f"Warning: {fallback}" for fallback in fallbacks.of_member()]
     return "\n".join([*lines, f"Python {platform.python_version()}", *warnings])
 
 
