@@ -14,7 +14,7 @@ from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity, outline
 from raftctl.kubernetes.rules import stored_form
 from raftctl.kubernetes.schema import RELEASE
-from raftctl.kubernetes.yaml import dump
+from raftctl.kubernetes.yaml import dump, load
 from raftctl.printers.view import View
 from raftctl.session import session
 from raftctl.signals import Interrupted
@@ -23,7 +23,6 @@ from raftkv.admin.console.site import bind, run_until_signal, serve
 from raftkv.admin.relays import list_members
 from raftkv.client import Client
 from raftkv.pb.kv_pb2 import KeyValue
-from raftkv.system import yaml_reader
 
 
 @click.command("console", cls=Command)
@@ -86,8 +85,7 @@ class _Objects:
             return None
 
     def from_yaml(self, key: bytes, text: str, stored: bytes) -> bytes:
-        shown = yaml_reader.parse(text.encode(), "the text").plain()
-        return edited(shown, self._view.keyring.decrypt(key, stored))
+        return edited(load(text.encode(), "the text"), self._view.keyring.decrypt(key, stored))
 
     def checked(self, key: bytes, value: bytes, stored: bytes) -> bytes:
         keyring = self._view.keyring

@@ -21,7 +21,7 @@ def document(kv: KeyValue, *, item: bool = False, revision: bool = True) -> str:
     try:
         return _decoded(kv, decode(kv.value, kv.mod_revision if revision else 0), item=item)
     except (NotAnObject, RecursionError) as error:
-        reason = str(error) if isinstance(error, NotAnObject) else "not a Kubernetes object"
+        reason = str(error) if isinstance(error, NotAnObject) else "nested too deeply to show as YAML"
     shown = text_or_bytes(kv.value)
     return _comment(kv, reason) + dump([shown] if item else shown)
 

@@ -145,8 +145,10 @@ def read_keyring(path: Path) -> Keyring:
         # Without types, a key that is named 1 keeps that name.
         match yaml_reader.parse(yaml_reader.read_file(path, source), source).plain(typed=False):
             case {"kind": "EncryptionConfiguration" | "EncryptionConfig", "resources": list(entries)}:
-                for number, entry in enumerate(entries):
-                    names, providers = _entry(entry, f"resources[{number}]")
+                found = [_entry(entry, f"resources[{number}]") for number, entry in enumerate(entries)]
+                if sum(len(names) * len(providers) for names, providers in found) > yaml_reader.MAX_VALUES:
+                    raise ValueError(f"it has more than {yaml_reader.MAX_VALUES:,} pairs of a resource and a key")
+                for names, providers in found:
                     for name in names:
                         resources.setdefault(name if name == "*." else name.removesuffix("."), []).extend(providers)
                 return Keyring(str(path), resources)

@@ -32,6 +32,7 @@ V = TypeVar("V")
 
 _ESCAPED = re.compile(r"[\x85\u2028\u2029\U00010000-\U0010ffff]")
 """Characters that PyYAML might not escape: line breaks that a parser could change, and emoji, which kubectl escapes."""
+_DIGITS = re.compile(r"\d+")
 _TIME = re.compile(r"[0-9]{4}(-[0-9]{1,2}){2}([Tt ][0-9:.,+Z -]+)?|[+-]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?")
 """Text that a parser of YAML 1.1 may read as a date, or as a number in base 60."""
 
@@ -202,21 +203,21 @@ def _compare(left: str, right: str) -> int:
             while before and left[before - 1].isdecimal():
                 before -= 1
             start = 1 if left[before:at].strip("0") else 0
-        numbers = [_leading_number(key[at:], start) for key in (left, right)]
+        numbers = [_number_at(key, at, start) for key in (left, right)]
         if numbers[0] != numbers[1]:
             return -1 if numbers[0] < numbers[1] else 1
         return -1 if one < other else 1
     return len(left) - len(right)
 
 
-def _leading_number(text: str, value: int) -> tuple[int, int]:
-    """Return the number at the start of `text`, preceded by the digit `value`, and its length."""
-    length = 0
-    while length < len(text) and text[length].isdecimal():
-        value = (value * 10 + ord(text[length]) - ord("0")) % 2**64
-        length += 1
+def _number_at(text: str, at: int, value: int) -> tuple[int, int]:
+    """Return the number that begins at `at`, preceded by the digit `value`, and its length."""
+    digits = found[0] if (found := _DIGITS.match(text, at)) else ""
+    # Earlier digits make no difference, because 10**64 is a multiple of 2**64.
+    for digit in digits[-64:]:
+        value = value * 10 + ord(digit) - ord("0")
     # Wrap around as go-yaml's signed 64-bit integer does.
-    return (value + 2**63) % 2**64 - 2**63, length
+    return (value + 2**63) % 2**64 - 2**63, len(digits)
 
 
 _ORDER: Callable[[str], Any] = functools.cmp_to_key(_compare)
