@@ -7,18 +7,14 @@ from raftkv.admin.browse.json_text import formatted_json
 from raftkv.admin.wording import size
 from raftkv.pb.kv_pb2 import KeyValue
 
-TEXT_BYTES = 64 << 10
-"""Maximum size of a text that is compared line by line, which can take quadratic time."""
+MAX_LINE_CHARACTERS = 64 << 10
+"""Maximum length of a line that a diff shows. A longer one would bury the other changes."""
 
 
 def lines(kv: KeyValue) -> list[str]:
     """Return the lines of a value that a diff compares: indented JSON, or else its `stored_lines`."""
-    if (
-        len(kv.value) <= TEXT_BYTES
-        and kv.value.lstrip().startswith((b"{", b"["))
-        and (text := formatted_json(kv.value))
-    ):
-        return text.split("\n")
+    if kv.value.lstrip().startswith((b"{", b"[")) and (text := formatted_json(kv.value)):
+        return _split(text)
     return stored_lines(kv)
 
 
@@ -28,9 +24,11 @@ def stored_lines(kv: KeyValue) -> list[str]:
         text = None if b"\0" in kv.value or label(kv.value) else kv.value.decode()
     except UnicodeDecodeError:
         text = None
-    if text is not None and len(kv.value) <= TEXT_BYTES:
-        return text.split("\n")
-    return [fingerprint(kv.value, "binary" if text is None else "text")]
+    return [fingerprint(kv.value, "binary")] if text is None else _split(text)
+
+
+def _split(text: str) -> list[str]:
+    return [one if len(one) <= MAX_LINE_CHARACTERS else fingerprint(one.encode(), "text") for one in text.split("\n")]
 
 
 def fingerprint(value: bytes, kind: str) -> str:

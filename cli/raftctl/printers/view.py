@@ -3,16 +3,15 @@
 YAML and the types of Kubernetes are imported only for a value that needs them, because they would slow down every get.
 """
 
-import difflib
 import re
 from collections.abc import Callable, Iterator
-from itertools import islice
 
 from raftctl.failure import warn
 from raftctl.golang import name
 from raftctl.kubernetes.encryption import Keyring, label, may_be_object
 from raftctl.printers import Printer
 from raftctl.printers.values import fingerprint, lines, stored_lines
+from raftkv.admin.browse.diff import hunks
 from raftkv.pb.kv_pb2 import Event, KeyValue
 
 _SECRET_KIND = re.compile(rb'"kind":\s*"Secret"|[\x06Ff]Secret')
@@ -64,7 +63,7 @@ class View:
                 return
             # The same object can have several encodings, and fields that we do not know.
             old, new = _unless_secret(before, stored_lines), _unless_secret(after, stored_lines)
-        for line in islice(difflib.unified_diff(old, new, lineterm=""), 2, None):
+        for line in hunks(old, new):
             yield line if line.isprintable() else "".join(map(_escaped, line))
 
     def author(self, event: Event) -> tuple[str, str] | None:

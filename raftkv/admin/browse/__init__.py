@@ -3,5 +3,6 @@
 tree      lists keys as folders
 usage     adds up keys and bytes by prefix
 history   finds the versions and the deletions of a key
+diff      compares two lists of lines
 json_text formats JSON values as lines that a diff can compare
 """

@@ -2,14 +2,17 @@
 
 import json
 import re
+from operator import itemgetter
 
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
-_MAX_JSON_DEPTH = 64
+MAX_JSON_DEPTH = 64
 """Maximum nesting of JSON that is formatted. Indentation multiplies the size of a value."""
+MAX_JSON_LINES = 200_000
+"""Maximum number of lines of formatted JSON."""
 
 
 def formatted_json(value: bytes) -> str | None:
-    """Return JSON with one field or element per line, or None for any other value.
+    """Return JSON with one field or element per line, or None for any other value, and past the limits.
 
     Only the space between tokens changes. Parsing and encoding it again would round numbers and drop repeated names.
     """
@@ -17,10 +20,11 @@ def formatted_json(value: bytes) -> str | None:
         json.loads(text := value.decode())
     except (ValueError, RecursionError):
         return None
-    pieces, depth = [], 0
-    for token in _JSON_TOKEN.findall(text):
+    pieces, depth, lines = [], 0, 1
+    for token in map(itemgetter(0), _JSON_TOKEN.finditer(text)):
         depth += (token in ("{", "[")) - (token in ("}", "]"))
-        if depth > _MAX_JSON_DEPTH:
+        lines += token in ("{", "[", ",", "}", "]")
+        if depth > MAX_JSON_DEPTH or lines > MAX_JSON_LINES:
             return None
         if token in ("{", "[", ","):
             pieces += [token, "\n", "  " * depth]

@@ -1,9 +1,9 @@
 """Keys and values as text for the browser, without losing a byte."""
 
-import difflib
 import re
 from typing import Protocol
 
+from raftkv.admin.browse.diff import hunks
 from raftkv.admin.browse.json_text import formatted_json
 from raftkv.admin.console.site import SiteError
 from raftkv.client._core import scope
@@ -81,7 +81,7 @@ def diff(key: bytes, old: bytes | None, new: bytes | None, objects: ObjectFormat
     if len(set(formatted.values())) == len(texts):
         texts = formatted
     before, after = ([] if value is None else texts[value].split("\n") for value in (old, new))
-    return list(difflib.unified_diff(before, after, lineterm=""))[2:]
+    return list(hunks(before, after))
 
 
 def parse(key: bytes, text: str, stored: bytes, objects: ObjectFormat | None) -> bytes:
