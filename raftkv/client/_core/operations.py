@@ -10,6 +10,7 @@ from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client._results import Item, Range
 from raftkv.client.codecs import Value
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.wire import MAX_TXN_NESTING, NESTING_REMEDY
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -124,7 +125,8 @@ class Operation(ABC, Generic[W_co]):
         """Convert the response, for a transaction in `scope` that has ended at `revision`."""
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in vars(self).items())})"
+        arguments = (f"{name}={value!r}" for name, value in vars(self).items() if not name.startswith("_"))
+        return f"{type(self).__name__}({', '.join(arguments)})"
 
 
 class Get(Operation[Never], Generic[V]):
@@ -289,6 +291,7 @@ class Txn(Operation[W_co]):
 
     Raises:
         TypeError: an element is not a condition or not an operation.
+        ValueError: it contains more than 48 levels of transactions.
 
     Example:
         default = Txn(when=[Key("colour").missing], then=[Put("colour", "red")])
@@ -312,6 +315,10 @@ class Txn(Operation[W_co]):
             )
         if others := [one for one in self.then + self.otherwise if not isinstance(one, Operation)]:
             raise TypeError(f"{others[0]!r} is not an operation: use Get, GetRange, Put, Delete or Txn")
+        inner = [one._levels for one in self.then + self.otherwise if isinstance(one, Txn)]
+        self._levels: int = max(inner, default=-1) + 1
+        if self._levels > MAX_TXN_NESTING:
+            raise ValueError(f"the transaction is nested too deeply: {NESTING_REMEDY}")
 
     def request(self, scope: Scope[Any]) -> pb.TxnRequest:
         return pb.TxnRequest(

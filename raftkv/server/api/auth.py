@@ -1,5 +1,6 @@
 """etcdserverpb.Auth: users, roles, permissions and logins. Passwords are hashed before anything is proposed."""
 
+import re
 from collections.abc import Awaitable, Callable
 
 from raftkv import errors
@@ -8,7 +9,7 @@ from raftkv.protocol.overload import LOGIN_SUFFIX
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.auth.password_checker import Origin
-from raftkv.server.api.messages import RequestLimits, decode, encode
+from raftkv.server.api.messages import MAX_NAME_BYTES, RequestLimits, check_limit, decode, encode
 from raftkv.server.interceptors.access import authenticate, caller, propose_once
 from raftkv.server.interceptors.drain import requires_leader
 from raftkv.store.auth.passwords import check_hash
@@ -22,6 +23,14 @@ def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitab
         return service.propose(operation, request, context)
 
     return change
+
+
+def _check_new_name(kind: str, name: str) -> None:
+    """Raise StatusError for the name of a user or role that is not created. Stored names may be anything."""
+    check_limit(f"the name of the {kind}", len(name.encode()), MAX_NAME_BYTES)
+    if found := re.search(r"[\x00-\x1f\x7f-\x9f]", name):
+        problem = f"the name of the {kind} contains the control character {found[0]!r}"
+        raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: {problem}: remove it")
 
 
 def _origin(context: Context, *, logged_in: bool = False) -> Origin:
@@ -52,7 +61,6 @@ class AuthService:
     user_delete = _change("user_delete")
     user_grant_role = _change("user_grant_role")
     user_revoke_role = _change("user_revoke_role")
-    role_add = _change("role_add")
     role_delete = _change("role_delete")
     role_grant_permission = _change("role_grant_permission")
     role_revoke_permission = _change("role_revoke_permission")
@@ -81,6 +89,7 @@ class AuthService:
     async def user_add(self, request: bytes, context: Context) -> list[bytes]:
         """Add a user. The log contains the hash of the password, never the password."""
         wanted = decode(rpc_pb2.AuthUserAddRequest, request)
+        _check_new_name("user", wanted.name)
         await self._check_root_early(context)
         if not wanted.options.no_password:
             wanted.hashedPassword = await self._hash(wanted.password, wanted.hashedPassword, context)
@@ -88,6 +97,11 @@ class AuthService:
             raise errors.NoPasswordUser
         wanted.password = ""
         return await self.propose("user_add", wanted.SerializeToString(), context)
+
+    def role_add(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
+        """Add a role."""
+        _check_new_name("role", decode(rpc_pb2.AuthRoleAddRequest, request).name)
+        return self.propose("role_add", request, context)
 
     async def user_change_password(self, request: bytes, context: Context) -> list[bytes]:
         """Change a user's password."""

@@ -5,7 +5,7 @@ from google.protobuf.message import Message
 from raftkv.pb import rpc_pb2
 from raftkv.pb.peer_pb2 import MemberChange
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.api.messages import decode
+from raftkv.server.api.messages import MAX_MEMBER_BYTES, check_limit, decode
 from raftkv.transport.grpc import Context
 
 NAME_WAIT_SECONDS = 3.0
@@ -24,6 +24,7 @@ class ClusterService:
 
     async def member_add(self, request: bytes, context: Context) -> list[bytes]:
         """Add a voter or a learner, with a new ID."""
+        check_limit("the list of peer URLs", len(request), MAX_MEMBER_BYTES)
         change = MemberChange(add=decode(rpc_pb2.MemberAddRequest, request))
         changed = await self._replica.member_changes.change(change)
         return self._encode(rpc_pb2.MemberAddResponse(member=changed.member, members=changed.members))
@@ -36,6 +37,7 @@ class ClusterService:
 
     async def member_update(self, request: bytes, context: Context) -> list[bytes]:
         """Change the peer URLs of a member."""
+        check_limit("the list of peer URLs", len(request), MAX_MEMBER_BYTES)
         change = MemberChange(update=decode(rpc_pb2.MemberUpdateRequest, request))
         changed = await self._replica.member_changes.change(change)
         return self._encode(rpc_pb2.MemberUpdateResponse(members=changed.members))

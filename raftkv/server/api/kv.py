@@ -14,6 +14,8 @@ from typing import Final, TypeVar
 from raftkv import errors
 from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.wire import NESTING_REMEDY
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.state.entries import Proposal
 from raftkv.server.api.messages import RequestLimits, decode
@@ -78,7 +80,12 @@ class KVService:
         """Run a transaction. A read-only one does not go through the log."""
         if not self._consensus.has_room(len(request)):
             return self._when_room(self.txn, request, context)
-        proposal = self._prepare("txn", request, context)
+        try:
+            proposal = self._prepare("txn", request, context)
+        except StatusError:
+            # protobuf has one error for both causes, and clients' libraries do not send malformed requests.
+            text = f"raftkv: the transaction is nested too deeply, or malformed: {NESTING_REMEDY}"
+            raise StatusError(Code.INVALID_ARGUMENT, text) from None
         if proposal.compare_and_put is not None:
             context.writes, proposal.allocation = True, context.allocation
             return self._submit(proposal, len(request), proposal.compare_and_put.check(self._max_txn_ops))

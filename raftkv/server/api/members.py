@@ -8,7 +8,7 @@ from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api import relay, top
-from raftkv.server.api.messages import decode
+from raftkv.server.api.messages import MAX_LISTED_MEMBERS, MAX_MEMBER_BYTES, check_limit, decode
 from raftkv.server.interceptors.samples import Samples
 from raftkv.store.watch.stream import WatchStream
 from raftkv.transport.grpc import Context
@@ -23,7 +23,12 @@ class MembersService:
 
     async def reconcile(self, request: bytes, context: Context) -> list[bytes]:
         """Make at most one change towards the listed members, and return what remains."""
-        response = await self._replica.reconciler.step(decode(ReconcileRequest, request))
+        wanted = decode(ReconcileRequest, request)
+        check_limit("the list", len(wanted.members), MAX_LISTED_MEMBERS, "members")
+        check_limit("the plan", len(wanted.expected), 4 * MAX_LISTED_MEMBERS, "steps")
+        for member in wanted.members:
+            check_limit("a member with its name and URLs", member.ByteSize(), MAX_MEMBER_BYTES)
+        response = await self._replica.reconciler.step(wanted)
         return [self._replica.status.header(revision=0), response.SerializeToString()]
 
     async def relay(self, request: bytes, context: Context) -> list[bytes]:

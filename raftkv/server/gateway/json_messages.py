@@ -25,15 +25,13 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.pb.descriptors import is_repeated
-from raftkv.protocol.wire import LENGTH_DELIMITED, decode_varint, split_tag
-from raftkv.server.gateway.json_text import InvalidJson, JsonNumber, dumps, parse_first_value
+from raftkv.protocol.wire import LENGTH_DELIMITED, MAX_DEPTH, decode_varint, split_tag
+from raftkv.server.gateway.json_text import TOO_DEEP, InvalidJson, JsonNumber, dumps, parse_first_value
 from raftkv.server.gateway.rope import Rope
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
-MAX_DEPTH = 100
-"""Maximum depth of nested messages, the same as protobuf's."""
 CHUNK_BYTES = 32 << 10
 """Size of the encoded fields that are converted to JSON at once."""
 LARGE_BYTES = 4 << 10
@@ -143,7 +141,7 @@ def _fill(message: Message, value: Any, depth: int) -> None:
     if type(value) is not tuple:
         raise _unexpected(value)
     if not depth:
-        raise InvalidJson("exceeded max depth")
+        raise InvalidJson(TOO_DEEP)
     fields, seen = _fields(message.DESCRIPTOR), set()
     for name, item in value:
         field = fields.get(name)

@@ -5,6 +5,9 @@ import re
 from collections.abc import Iterator
 from typing import Any, NoReturn
 
+from raftkv.protocol.wire import NESTING_REMEDY
+
+TOO_DEEP = f"exceeded max depth: {NESTING_REMEDY}"
 _DELIMITERS = re.compile(rb'["\\{}\[\]]')
 _PARTIAL_ESCAPE = re.compile(r"u[0-9A-Fa-f]{0,4}")
 _PARTIAL_NUMBER = re.compile(r"[-+.0-9eE]+\Z")
@@ -66,7 +69,7 @@ def parse_first_value(body: bytes) -> Any:
     except json.JSONDecodeError as error:
         raise InvalidJson(f"invalid JSON: {error}") from error
     except RecursionError as error:
-        raise InvalidJson("exceeded max depth") from error
+        raise InvalidJson(TOO_DEEP) from error
 
 
 def _may_become_valid(text: str) -> bool:

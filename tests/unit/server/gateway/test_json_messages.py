@@ -59,7 +59,7 @@ REFUSED = [
     ('{"sort_order":true}', "proto: invalid value for enum field sortOrder: true"),
     ('{"key":"YQ==","key":null}', 'proto: duplicate field "key"'),
     ('{"range_end":"YQ==","rangeEnd":"YQ=="}', 'proto: duplicate field "rangeEnd"'),
-    ("[" * 100_000, "exceeded max depth"),
+    ("[" * 100_000, "exceeded max depth: nest at most 48 levels of transactions within a transaction"),
     ('{"limit":' + "9" * 10_000 + "}", "proto: invalid value for int64 field limit: " + "9" * 10_000),
 ]
 
