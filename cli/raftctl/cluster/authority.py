@@ -9,7 +9,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from raftctl.failure import Failure
 from raftkv.protocol import tls_report
 from raftkv.transport.http.certificates import CLOCK_SKEW, Key, in_days, new_key, unsigned
 
@@ -58,20 +57,15 @@ class Authority:
         series: int = 0,
         lifetime: datetime.timedelta = CERTIFICATE_LIFETIME,
     ) -> x509.Certificate:
-        """Return a client certificate that does not outlast the CA.
+        """Return a client certificate that does not outlast the CA, which must not have expired.
 
         Args:
             name, key: the holder's common name and key.
             hosts: the hosts for which it is also a server certificate.
             series: the series of its serial number; 0: none.
             lifetime: the time for which it is valid.
-
-        Raises:
-            Failure: the CA has expired.
         """
         expires = min(in_days(0) + lifetime, self.certificate.not_valid_after_utc)
-        if expires <= in_days(0):
-            raise Failure(f"the CA expired on {expires:%Y-%m-%d}: replace it with `raftctl cluster rotate-ca start`")
         serial = x509.random_serial_number() | 1
         if series:
             serial += series - tls_report.series(serial)

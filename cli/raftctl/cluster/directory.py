@@ -7,12 +7,11 @@ atomically, and the inventory first, so the next command completes an interrupte
 import contextlib
 import datetime
 import os
-import shlex
 import shutil
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -24,14 +23,16 @@ from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftkv.client import ClientTls
 from raftkv.client._core.credentials import CA, CERTIFICATE, ENDPOINTS, KEY
 from raftkv.server.config import generated
-from raftkv.system import files
+from raftkv.system import files, quoting
+from raftkv.system.pem import read as read_pem
+from raftkv.system.text import InputError, decode, read_bytes
 from raftkv.transport.http.certificates import Key, general_name, in_days, key_pem, new_key, pem
-
-T = TypeVar("T")
 
 DEFAULT_PATH = Path("raftkv-cluster")
 PORTS = ("client", "peer")
 """Each port has its own CA, because every certificate that the peer port trusts has full access."""
+MAX_FILE_BYTES = 16 << 20
+"""Maximum size of the inventory, which is about 300,000 certificates, or of a generated configuration file."""
 _INVENTORY = "ca/inventory.json"
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 """Hosts under which clients reach a member through a forwarded port."""
@@ -63,7 +64,7 @@ class Directory:
 
     def command(self, words: str) -> str:
         """Return the command line of `raftctl cluster` that applies `words` to this directory."""
-        return f"raftctl cluster {words}" + f" --dir {shlex.quote(str(self.path))}" * (self.path != DEFAULT_PATH)
+        return f"raftctl cluster {words}" + f" {quoting.command('--dir', self.path)}" * (self.path != DEFAULT_PATH)
 
     def expiry(self, name: str) -> str:
         """Return the day on which a user's certificate expires."""
@@ -102,7 +103,7 @@ class Directory:
     def check_unedited(self, name: str) -> None:
         """Raise Failure if a member's configuration file has been edited. `write` does not update such a file."""
         path = self.folder(name) / CONFIG
-        if path.exists() and not generated.is_intact(path.read_text(encoding="utf-8", errors="replace")):
+        if path.exists() and not _is_intact(path):
             remedy = f"Then delete the edited file, and run `{self.command('sync')}`"
             raise Failure(f"{generated.edit_warning(str(path))}. {remedy}")
 
@@ -204,6 +205,8 @@ class Directory:
                 contents[self._retired(f"{identity.owner}-{identity.port}.key")] = key_pem(key)
             key = new_key()
             contents[key_file] = key_pem(key)
+        if (expiry := signer.certificate.not_valid_after_utc) <= in_days(0):
+            raise Failure(f"the CA expired on {expiry:%Y-%m-%d}: replace it with `{self.command('rotate-ca start')}`")
         series = self.inventory.series(identity.common_name)
         certificate = signer.issue(identity.common_name, key, identity.hosts, series=series)
         self.inventory.issued.setdefault(identity.owner, []).append(certificate.serial_number)
@@ -292,7 +295,9 @@ def opened(path: Path) -> Iterator[Directory]:
                 files.lock(lock.fileno())
             except BlockingIOError:
                 raise Failure(f"another command is changing {path}: try again when it has ended") from None
-            yield Directory(path, _read(path / _INVENTORY, Inventory.decode))
+            with _reading(path / _INVENTORY):
+                inventory = Inventory.decode(_text(path / _INVENTORY))
+            yield Directory(path, inventory)
 
 
 @contextlib.contextmanager
@@ -303,15 +308,31 @@ def _reporting(path: Path) -> Iterator[None]:
         raise Failure(f"cannot use {error.filename or path}: {(error.strerror or str(error)).lower()}") from error
 
 
-def _read(path: Path, decode: Callable[[bytes], T]) -> T:
+@contextlib.contextmanager
+def _reading(path: Path) -> Iterator[None]:
     try:
-        return decode(path.read_bytes())
+        yield
+    except InputError as error:
+        raise Failure(f"{error}, or restore it from a copy") from error
     except (TypeError, ValueError) as error:
         raise Failure(f"{path} is damaged: restore it from a copy") from error
 
 
+def _text(path: Path) -> str:
+    with path.open("rb") as file:
+        return decode(read_bytes(file, str(path), MAX_FILE_BYTES), str(path))
+
+
+def _is_intact(configuration_file: Path) -> bool:
+    try:
+        return generated.is_intact(_text(configuration_file))
+    except InputError:
+        return False
+
+
 def _certificate(path: Path) -> x509.Certificate:
-    return _read(path, x509.load_pem_x509_certificate)
+    with _reading(path):
+        return x509.load_der_x509_certificate(read_pem(path, "certificate").blocks[0].der)
 
 
 def _covers(certificate: x509.Certificate, hosts: Iterable[str]) -> bool:
@@ -325,7 +346,8 @@ def _authority_file(directory: Path, port: str, generation: int) -> Path:
 
 
 def _key(path: Path) -> Key:
-    key = _read(path, lambda data: load_pem_private_key(data, None))
+    with _reading(path):
+        key = load_pem_private_key(read_pem(path, "private key").text, None)
     if not isinstance(key, Key):
         raise Failure(f"{path} has a key that raftctl did not create: move it away")
     return key
@@ -340,7 +362,7 @@ def _make_private(folder: Path) -> None:
 
 def _write(path: Path, data: bytes) -> None:
     """Create a private file, or replace one. That keeps its owner and mode, because a member may be reading it."""
-    if path.exists() and path.read_bytes() == data:
+    if path.exists() and path.stat().st_size == len(data) and path.read_bytes() == data:
         return
     _make_private(path.parent)
     with files.replacing(path, keep_access=True) as file:

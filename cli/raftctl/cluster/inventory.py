@@ -7,8 +7,8 @@ import os
 import re
 import secrets
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field
-from typing import Self
+from dataclasses import asdict, dataclass, field, is_dataclass
+from typing import Any, Self, get_args, get_origin
 
 from raftctl.cluster.members import Address
 from raftctl.failure import BAD_ARGUMENTS, Failure
@@ -57,19 +57,23 @@ class Inventory:
     """Revoked serial numbers, and revoked series of them."""
 
     @classmethod
-    def decode(cls, data: bytes) -> Self:
+    def decode(cls, text: str) -> Self:
         """Read the result of `encode`.
 
         Raises:
             ValueError: it is malformed.
         """
-        fields = json.loads(data)
         try:
+            fields = json.loads(text, object_pairs_hook=_without_repeats)
             for key in ("members", "moving"):
                 fields[key] = {name: Address(**one) for name, one in fields[key].items()}
-            return cls(**fields)
-        except (AttributeError, KeyError, TypeError) as error:
+            inventory = cls(**fields)
+        except (AttributeError, KeyError, TypeError, RecursionError) as error:
             raise ValueError(f"unexpected contents: {error}") from error
+        # A serial number in quotes, for example, would no longer be revoked.
+        if not _has_type(inventory, cls):
+            raise ValueError("a field has the wrong type")
+        return inventory
 
     def encode(self) -> bytes:
         """Return the inventory as JSON."""
@@ -176,3 +180,18 @@ class Inventory:
         # Some file systems ignore case.
         if name.lower() in map(str.lower, self.names):
             raise Failure(f"there is already a member or user {name}: choose another name", BAD_ARGUMENTS)
+
+
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(fields := dict(pairs)) < len(pairs):
+        raise ValueError("a name occurs twice")
+    return fields
+
+
+def _has_type(value: Any, kind: Any) -> bool:
+    if type(value) is not (get_origin(kind) or kind):
+        return False
+    if is_dataclass(kind):
+        return all(_has_type(getattr(value, name), one) for name, one in kind.__annotations__.items())
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    return all(_has_type(one, get_args(kind)[-1]) for one in items)

@@ -44,7 +44,8 @@ def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
     client = session().async_client()
     site = console_pages()
     objects = _Objects(click.get_current_context().with_resource(session().client()), session().view)
-    connect(site, client, session().endpoints, session().tls(), objects, user=_user(), read_only=read_only)
+    endpoints, tls = session().endpoints, session().tls()
+    connect(site, client, endpoints, tls, objects, user=_user(), read_only=read_only, complete=session().command)
     try:
         listener = bind(listen)
     except ValueError as error:

@@ -14,7 +14,7 @@ import click
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import UINT, Command, from_file, switch
 from raftctl.golang import name, raw
-from raftctl.printers import Printer, Row, write_line
+from raftctl.printers import Printer, Row, write_line, write_lines
 from raftctl.printers.columns import columns
 from raftctl.reading.changes import Changes, ClusterChanges
 from raftctl.session import OBJECT_FORMATS, session
@@ -73,7 +73,7 @@ def _print_changes(changes: Changes, key: bytes, limit: int, tell: Callable[[str
         if session().form in ("json", "decoded"):
             printer.keys(WatchResponse(header=ResponseHeader(revision=oldest.kv.mod_revision), events=[oldest]))
         else:
-            write_line("\n".join(session().view.change(oldest)))
+            write_lines(session().view.change(oldest))
         count += 1
     if limit and count == limit:
         tell(f"{plural(count, 'change')}. Any earlier ones are omitted because of --limit.")
@@ -137,7 +137,7 @@ def _summarize(changes: Changes, key: bytes, limit: int, tell: Callable[[str], N
             write_line(json.dumps(activity.record(), separators=(",", ":")))
     elif busiest:
         headings = ("CHANGES", "BYTES", "DELETED AT", "KEY", "MANAGERS")
-        write_line("\n".join(columns([headings, *(activity.row() for activity in busiest)], ">><<<")))
+        write_lines(columns([headings, *(activity.row() for activity in busiest)], ">><<<"))
     total = plural(sum(activity.changes for activity in found.values()), "change")
     start = f"the compaction at revision {changes.compacted_revision}" if changes.compacted_revision else "the start"
     tell(f"{total} of {plural(len(found), 'key')} since {start}.")

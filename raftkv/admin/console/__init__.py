@@ -10,6 +10,7 @@ diagnosis  the calls for the Doctor, Top and Space pages
 static/    the page itself, beginning with main.js
 """
 
+from collections.abc import Callable
 from pathlib import Path
 
 from raftkv.admin.console.diagnosis import Diagnosis
@@ -38,6 +39,7 @@ def connect(
     *,
     user: str = "",
     read_only: bool = False,
+    complete: Callable[[str], str] = str,
 ) -> None:
     """Register the console's calls for a cluster, replacing those of an earlier `connect`.
 
@@ -49,8 +51,9 @@ def connect(
         objects: shows stored objects as YAML; None: all values are shown as text or hexadecimal.
         user: the login of `client`; empty: none, or that of its certificate.
         read_only: refuse the calls that write.
+        complete: returns a suggested command with the flags that it needs to reach this cluster.
     """
-    keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
+    keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls, complete)
     site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.changes)
     if read_only:
         site.refuse_calls("This console was started with --read-only.", keys.save, keys.delete)

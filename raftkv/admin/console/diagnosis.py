@@ -3,7 +3,7 @@
 import contextlib
 import dataclasses
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 
 from raftkv import errors
 from raftkv.admin.browse.usage import Tally, Usage, scan
@@ -20,13 +20,17 @@ PROGRESS_SECONDS = 0.2
 class Diagnosis:
     """Runs the analyses of `raftctl doctor`, `top` and `du` for the page. Methods may raise `ClientError`."""
 
-    def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
+    def __init__(self, client: AsyncClient, tls: ClientTls | None, complete: Callable[[str], str]) -> None:
         self._client = client
+        self._complete = complete
         self._observer = Observer(client, tls)
 
     async def doctor(self) -> Json:
         """Observe the cluster for a few seconds, and return the report of `raftctl doctor`."""
-        return dataclasses.asdict(await self._observer.diagnose())
+        report = await self._observer.diagnose()
+        for finding in report.findings:
+            finding.commands[:] = map(self._complete, finding.commands)
+        return dataclasses.asdict(report)
 
     async def top(self, seconds: int) -> Json:
         """Return the table of `raftctl top` for the last `seconds`."""

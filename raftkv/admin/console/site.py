@@ -40,6 +40,7 @@ from raftkv.transport.http.websocket import WebSocket
 Json = dict[str, Any]
 
 MAX_BODY_BYTES = 32 << 20
+"""Maximum size of a call. The editor needs three characters for each byte of a binary value."""
 _TYPES = {".html": b"text/html", ".css": b"text/css", ".js": b"text/javascript", ".svg": b"image/svg+xml"}
 # With Trusted Types and no policy, the browser refuses to parse any string as HTML.
 _POLICY = (
@@ -209,11 +210,12 @@ def _check_origin(request: Request) -> None:
 
 async def _body(exchange: Exchange) -> bytes:
     body = bytearray()
-    while len(body) <= MAX_BODY_BYTES:
+    while True:
         body += await exchange.read()
+        if len(body) > MAX_BODY_BYTES:
+            raise SiteError(f"The request is larger than {MAX_BODY_BYTES:,} bytes. Write the value with raftctl.", 413)
         if exchange.request_ended:
             return bytes(body)
-    raise SiteError(f"The request is larger than {MAX_BODY_BYTES} bytes.", 413)
 
 
 def _arguments(function: Callable[..., Any], text: str | bytes) -> Json:
@@ -221,13 +223,13 @@ def _arguments(function: Callable[..., Any], text: str | bytes) -> Json:
     signature = inspect.signature(function)
     try:
         arguments = signature.bind(**json.loads(text or "{}")).arguments
-    except (ValueError, TypeError) as error:
+    except (ValueError, TypeError, RecursionError) as error:
         raise SiteError(f"Invalid arguments of {function.__name__}: {error}.") from error
     for name, value in arguments.items():
         if not isinstance(value, kind := signature.parameters[name].annotation):
             raise SiteError(f"The argument {name} of {function.__name__} must be of type {kind.__name__}.")
         if isinstance(value, int) and value.bit_length() > 63:
-            raise SiteError(f"The argument {name} of {function.__name__} is out of range: {value}.")
+            raise SiteError(f"The argument {name} of {function.__name__} is out of range.")
     return arguments
 
 

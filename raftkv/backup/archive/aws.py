@@ -4,6 +4,7 @@ obstore sends the requests, but ignores profiles and many variables. So botocore
 settings. It is large, and is not loaded if the variables simply name a server and a key.
 """
 
+import codecs
 import contextlib
 import logging
 import os
@@ -12,14 +13,17 @@ import ssl
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftkv.backup.archive.errors import ArchiveError, missing_extra
+from raftkv.system import pem
+from raftkv.system.text import InputError, decode, read_bytes
 
 if TYPE_CHECKING:
     from obstore.store import S3Credential
 
+MAX_FILE_BYTES = 16 << 20
+"""Maximum size of a file of profiles or credentials."""
 REFUSED = {
     "AWS_ENDPOINT": "AWS_ENDPOINT_URL",
     "AWS_S3_ENDPOINT": "AWS_ENDPOINT_URL",
@@ -107,6 +111,11 @@ def read_settings(bucket: str) -> AwsSettings:
     endpoint = next(filter(None, map(variables.get, _ENDPOINTS)), None)
     region = next(filter(None, map(variables.get, _REGIONS)), None)
     has_files = any(os.path.exists(os.path.expanduser(path)) for path in _FILES.values())
+    for name, default in _FILES.items():
+        # Amazon's tools skip a default file that they cannot read.
+        path = os.path.expanduser(default)
+        if name in variables or (os.path.isfile(path) and os.access(path, os.R_OK)):
+            _check_file(name, variables.get(name, default))
     if endpoint and "AWS_ACCESS_KEY_ID" in variables and variables.keys() <= _SIMPLE and not has_files:
         return AwsSettings(f"{endpoint.rstrip('/')}/{bucket}", region or _DEFAULT_REGION, _authorities(None), None)
     with _explained("read the AWS settings"):
@@ -132,9 +141,7 @@ def _check_variables(variables: dict[str, str]) -> None:
             raise ArchiveError(f"{name} is not supported: unset it, and use {REFUSED[name]}")
         if name in _NEEDS and _NEEDS[name] not in variables:
             raise ArchiveError(f"{name} has no effect without {_NEEDS[name]}: set both, or neither")
-        if name in _FILES:
-            _read(name, value)
-        elif name in _ENDPOINTS:
+        if name in _ENDPOINTS:
             _check_endpoint(name, value)
         elif name in _REGIONS and not re.fullmatch(r"[\w.-]+", value, re.ASCII):
             raise ArchiveError(f"{name} is {value!r}, which is not a region: use a name such as {_DEFAULT_REGION}")
@@ -153,9 +160,21 @@ def _check_secret(setting: str, value: str) -> None:
         raise ArchiveError(f"{setting} contains a line break or another unusual character: remove it")
 
 
-def _read(setting: str, path: str) -> bytes:
+def _check_file(setting: str, path: str) -> None:
+    """Name the cause for a file that botocore cannot parse. Its own error may quote a secret, and is not shown."""
+    with _reading(setting, path), open(os.path.expanduser(path), "rb") as file:
+        data = read_bytes(file, path, MAX_FILE_BYTES)
+        decode(data, path, any_bytes=True)
+    if data.startswith(codecs.BOM_UTF8):
+        raise ArchiveError(f"{path!r} begins with a BOM, which Amazon's tools do not read: save it without one")
+
+
+@contextlib.contextmanager
+def _reading(setting: str, path: str) -> Iterator[None]:
     try:
-        return Path(os.path.expanduser(path)).read_bytes()
+        yield
+    except InputError as error:
+        raise ArchiveError(f"{setting}: {error}") from None
     except OSError as error:
         raise ArchiveError(f"{setting} is {path!r}, which cannot be read ({error.strerror}): check the path") from None
 
@@ -168,9 +187,10 @@ def _authorities(path_in_profile: str | None) -> bytes | None:
         setting = "ca_bundle of the AWS profile"
     else:
         return None
-    bundle = _read(setting, path)
+    with _reading(setting, path):
+        bundle = pem.read(os.path.expanduser(path), "certificate").text
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=bundle.decode("ascii", "ignore"))
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=bundle.decode())
     except (ssl.SSLError, ValueError):
         raise ArchiveError(f"{setting} is {path!r}, which is not a CA bundle: use certificates in PEM format") from None
     return bundle

@@ -25,7 +25,10 @@ from raftkv.backup.archive.errors import ArchiveError, Damaged, missing_extra
 from raftkv.backup.archive.limits import is_manifest, max_decompressed_bytes, max_stored_bytes
 from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.compression import compress, decompress
+from raftkv.system.text import InputError, decode, read_bytes
 
+MAX_IDENTITY_BYTES = 1 << 20
+"""Maximum size of a file of private keys, which is about 5,000 of them."""
 _MAGIC = b"RKVA"
 _VERSION = 1
 _PLAIN, _ENCRYPTED, _TRAILER = range(3)
@@ -159,12 +162,14 @@ def read_identities(path: "str | os.PathLike[str]") -> list[str]:
     if _SECRET_KEY in os.fspath(path).upper():
         raise ArchiveError("a private key was given in place of a file name: put the key into a file, and pass that")
     try:
-        with open(path, encoding="utf-8-sig", errors="replace") as file:
-            lines = [line.strip() for line in file]
+        with open(path, "rb") as file:
+            text = decode(read_bytes(file, str(path), MAX_IDENTITY_BYTES), str(path), any_bytes=True)
+    except InputError as error:
+        raise ArchiveError(str(error)) from None
     except OSError as error:
         raise ArchiveError(f"cannot read the private key in {path} ({error.strerror}): check the path") from None
-    keys = [line for line in lines if line and not line.startswith("#")]
-    if not keys or not all(key.startswith(_SECRET_KEY) for key in keys):
+    keys = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
+    if not keys or not all(key.startswith(_SECRET_KEY) and key.isascii() for key in keys):
         raise ArchiveError(
             f"{path} is not a file of age private keys ({_SECRET_KEY}1…): pass the file that age-keygen wrote"
         )

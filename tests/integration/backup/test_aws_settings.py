@@ -193,7 +193,7 @@ def test_the_endpoint_follows_the_settings(
         ("", {**KEY, "PROFILE": "absent"}, r"ProfileNotFound, absent\): check AWS_PROFILE"),
         ("", {"CONFIG_FILE": "/absent"}, "^AWS_CONFIG_FILE is '/absent', which cannot be read"),
         ("", {**KEY, "CA_BUNDLE": "/absent"}, "^AWS_CA_BUNDLE is '/absent', which cannot be read"),
-        ("", {**KEY, "CA_BUNDLE": __file__}, "^AWS_CA_BUNDLE .* is not a CA bundle"),
+        ("", {**KEY, "CA_BUNDLE": __file__}, "^AWS_CA_BUNDLE: .* does not contain a PEM certificate"),
         ("", {"REGION": "one\n"}, "^AWS_REGION .* is not a region"),
         ("", {"ENDPOINT_URL": "http://127.0.0.1:99999"}, "^AWS_ENDPOINT_URL is invalid"),
         (f"[default]\nrole_arn = {ROLE}\nsource_profile = absent", {}, 'source_profile "absent"'),
