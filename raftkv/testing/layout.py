@@ -70,5 +70,5 @@ def _recorded(directory: Path) -> list[Ports]:
         return []
     try:
         return [Ports(int(pair["client"]), int(pair["peer"])) for pair in json.loads(file.read_bytes())]
-    except (ValueError, TypeError, KeyError) as error:
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
         raise LayoutError(f"{file} is damaged: restore it, or {_OTHER_DIRECTORY}") from error

@@ -295,9 +295,7 @@ def opened(path: Path) -> Iterator[Directory]:
                 files.lock(lock.fileno())
             except BlockingIOError:
                 raise Failure(f"another command is changing {path}: try again when it has ended") from None
-            with _reading(path / _INVENTORY):
-                inventory = Inventory.decode(_text(path / _INVENTORY))
-            yield Directory(path, inventory)
+            yield Directory(path, _inventory(path / _INVENTORY))
 
 
 @contextlib.contextmanager
@@ -321,6 +319,15 @@ def _reading(path: Path) -> Iterator[None]:
 def _text(path: Path) -> str:
     with path.open("rb") as file:
         return decode(read_bytes(file, str(path), MAX_FILE_BYTES), str(path))
+
+
+def _inventory(path: Path) -> Inventory:
+    with _reading(path):
+        text = _text(path)
+    try:
+        return Inventory.decode(text)
+    except ValueError as error:
+        raise Failure(f"{path} is damaged ({error}): restore it from a copy") from error
 
 
 def _is_intact(configuration_file: Path) -> bool:

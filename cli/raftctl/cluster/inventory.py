@@ -71,8 +71,9 @@ class Inventory:
         except (AttributeError, KeyError, TypeError, RecursionError) as error:
             raise ValueError(f"unexpected contents: {error}") from error
         # A serial number in quotes, for example, would no longer be revoked.
-        if not _has_type(inventory, cls):
-            raise ValueError("a field has the wrong type")
+        for name, kind in cls.__annotations__.items():
+            if not _has_type(getattr(inventory, name), kind):
+                raise ValueError(f"{name} has a value of the wrong type")
         return inventory
 
     def encode(self) -> bytes:
@@ -183,8 +184,11 @@ class Inventory:
 
 
 def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(fields := dict(pairs)) < len(pairs):
-        raise ValueError("a name occurs twice")
+    fields = {}
+    for name, value in pairs:
+        if name in fields:
+            raise ValueError(f"{name!r} occurs twice")
+        fields[name] = value
     return fields
 
 

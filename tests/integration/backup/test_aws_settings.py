@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from raftkv.backup.archive import ArchiveError, open_bucket
-from raftkv.backup.archive.aws import REFUSED, read_settings
+from raftkv.backup.archive.aws import MAX_FILE_BYTES, REFUSED, read_settings
 from tests.support.buckets import clear_aws_settings
 from tests.support.certificates import Authority
 from tests.support.paths import ROOT
@@ -316,7 +316,7 @@ def test_a_ca_bundle_replaces_the_authorities_of_the_system(
         with pytest.raises(ArchiveError, match=r"UnknownIssuer\): set AWS_CA_BUNDLE"):
             signer()
         configure(**KEY, CA_BUNDLE=__file__)
-        with pytest.raises(ArchiveError, match="use certificates in PEM format"):
+        with pytest.raises(ArchiveError, match="check that it is the right file"):
             signer()
         configure(**KEY, CA_BUNDLE=tmp_path / "both.pem")
         assert signer()
@@ -360,3 +360,21 @@ def test_a_self_signed_certificate_must_not_be_that_of_a_ca(configure: Configure
     with pytest.raises(ArchiveError, match=r"CaUsedAsEndEntity\): .*CA:FALSE"):
         connect("CA:TRUE")
     assert connect("CA:FALSE")
+
+
+@pytest.mark.parametrize("name", ["config", "credentials"])
+def test_a_file_that_botocore_cannot_read_is_refused_with_the_cause(
+    configure: Configure, tmp_path: Path, name: str
+) -> None:
+    configure(ENDPOINT_URL=NOWHERE)
+    path, text = tmp_path / ".aws" / name, "[default]\r\nregion = eu-west-1\r\n"
+    for data, error in (
+        (text.encode("utf-8-sig"), "begins with a BOM"),
+        (text.encode("utf-16"), "save it as UTF-8"),
+        (bytes(MAX_FILE_BYTES + 1), "longer than the limit"),
+    ):
+        path.write_bytes(data)
+        with pytest.raises(ArchiveError, match=f"{name}.* {error}"):
+            read_settings("b")
+    path.write_bytes(text.encode())
+    assert read_settings("b").region == "eu-west-1"

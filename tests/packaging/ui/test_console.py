@@ -322,7 +322,7 @@ def test_the_doctor_shows_a_problem_with_its_remedy(page: Page, client: Client, 
         client.admin.disarm()
     expect(figure(page, "Working voters")).to_have_text("1 of 1")
     expect(page.get_by_role("article").first).to_contain_text("the whole cluster refuses puts")
-    expect(page.get_by_role("code").last).to_have_text("raftctl alarm disarm")
+    expect(page.get_by_role("code").last).to_have_text(re.compile(r"^raftctl --endpoints=\S+ alarm disarm$"))
     check_usable(page)
 
 

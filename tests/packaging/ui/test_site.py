@@ -18,7 +18,7 @@ from raftkv.admin.browse import tree
 from raftkv.admin.browse.json_text import formatted_json
 from raftkv.admin.console import console_pages
 from raftkv.admin.console.keys import KeyBrowser
-from raftkv.admin.console.site import SiteError, bind
+from raftkv.admin.console.site import MAX_BODY_BYTES, SiteError, bind
 from raftkv.admin.console.site import serve as serve_site
 from raftkv.client import AsyncClient, Client
 from raftkv.lab.command import follow_members
@@ -75,6 +75,13 @@ def test_invalid_requests_are_refused(url: str) -> None:
     assert request(url + 'api/delete?{"key":"a","revision":1}').status == 404
     for body in ([], {}, {"key": 1}, {"key": "€"}, {"key": "a", "other": 1}, {"key": "a", "revision": 2**63}):
         assert request(url + "api/value", body).status == 400
+
+
+@pytest.mark.parametrize(("size", "status"), [(100_000, 400), (MAX_BODY_BYTES + 1, 413)], ids=["nested", "large"])
+def test_a_body_is_limited_in_nesting_and_size(url: str, size: int, status: int) -> None:
+    with contextlib.closing(http.client.HTTPConnection(urlsplit(url).netloc, timeout=120)) as connection:
+        connection.request("POST", f"{urlsplit(url).path}api/value", b"[" * size)
+        assert connection.getresponse().status == status
 
 
 def test_the_url_on_the_command_line_of_the_browser_works_once(endpoint: str, tmp_path: Path) -> None:

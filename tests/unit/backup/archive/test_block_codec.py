@@ -9,6 +9,7 @@ from pyrage import x25519
 
 from raftkv.backup.archive import limits
 from raftkv.backup.archive.block_codec import (
+    MAX_IDENTITY_BYTES,
     BlockDecoder,
     BlockEncoder,
     checked_blocks,
@@ -203,3 +204,13 @@ def test_only_encryption_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> Non
     assert decoded(BlockEncoder().encode(b"x")) == [b"x"]
     with pytest.raises(ArchiveError, match=r"pip install 'raftkv\[age\]'"):
         BlockEncoder([PUBLIC])
+
+
+def test_a_file_of_identities_is_text_of_a_limited_size(tmp_path: Path) -> None:
+    path = tmp_path / "keys"
+    path.write_bytes(b"\xef\xbb\xbf# Jos\xe9\r\n" + PRIVATE.encode())
+    assert read_identities(path) == [PRIVATE]
+    for data, error in ((PRIVATE.encode("utf-16"), "save it as UTF-8"), (bytes(MAX_IDENTITY_BYTES + 1), "the limit")):
+        path.write_bytes(data)
+        with pytest.raises(ArchiveError, match=error):
+            read_identities(path)
