@@ -108,7 +108,7 @@ def write_back(file: BinaryIO, key: str = "", *, dry_run: bool, force: bool) -> 
     )
     with session().client() as client:
         if (item := client.get(raw(key))) is None:
-            revert = quoting.command("raftctl", "revert", key, "--deleted")
+            revert = quoting.command("raftctl", "revert", quoting.Operand(key), "--deleted")
             raise Failure(
                 f"{named} does not exist. If it was deleted, bring it back with `{revert}`. "
                 "If the object is stored elsewhere, name its key: raftctl put KEY -f FILE"

@@ -107,7 +107,7 @@ def parse(data: bytes, source: str) -> Node:
     r"""Return the one document in `data` that is not empty, or a node with the value None. `source` names it in errors.
 
     >>> parse(b"a: &x {p:\t1e3}\nb:\n  <<: *x\n  q: no\n---\n", "f").plain()
-    {'a': {'p': 1000.0}, 'b': {'p': 1000.0, 'q': False}}
+    {'a': {'p': 1000}, 'b': {'p': 1000, 'q': False}}
 
     Raises:
         InputError: it is not YAML, it is past a limit, or a part of it would be lost.

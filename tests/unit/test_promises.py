@@ -6,7 +6,6 @@ import re
 import pytest
 import yaml
 
-from raftctl.kubernetes.yaml import _Loader
 from raftkv.load.policy import ALL_UNAUTHENTICATED_BYTES, ONE_UNAUTHENTICATED_BYTES
 from raftkv.server.config.help import shown_default
 from tests.support.paths import ROOT
@@ -31,12 +30,10 @@ def test_no_code_can_execute_its_input() -> None:
                     found |= {alias.name for alias in names if "load" in alias.name.lower()}
                 case ast.Name(id="eval" | "exec" as name):
                     found.add(name)
-                case ast.Call(func=ast.Attribute(value=ast.Name(id="yaml"), attr=name)):
-                    if re.match(r"(unsafe_|full_)?load|compose", name):
-                        found.add(f"yaml.{name} with {ast.unparse(node.args[-1])}")
-    # BaseLoader creates only strings, lists and dictionaries.
-    assert found == {"yaml.load with _Loader", "yaml.load with yaml.BaseLoader", "yaml.compose with yaml.SafeLoader"}
-    assert issubclass(_Loader, yaml.SafeLoader)
+                case ast.Attribute(value=ast.Name(id="yaml"), attr=name) if re.search("(?i)load|compose", name):
+                    found.add(f"{path.name}: {name}")
+    # That module takes only the events of the parser.
+    assert found == {"yaml_reader.py: CSafeLoader"}
 
 
 def test_the_default_limits_are_the_documented_ones() -> None:

@@ -13,9 +13,7 @@ from raftctl.cluster.survey import survey
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftkv.client._core.credentials import CA, CERTIFICATE, KEY, read_credentials
 from raftkv.protocol.tls_report import CertificateInfo
-from raftkv.system import yaml_reader
-
-_LIST_BEGIN = b"-----BEGIN X509 CRL-----"
+from raftkv.system import pem, yaml_reader
 
 
 def recover(path: Path, folder: Path) -> Directory:
@@ -31,7 +29,7 @@ def recover(path: Path, folder: Path) -> Directory:
         lost = {
             (port, CertificateInfo.of(one).generation): one
             for port in PORTS
-            for one in x509.load_pem_x509_certificates((folder / port / CA).read_bytes())
+            for one in x509.load_pem_x509_certificates(pem.read(folder / port / CA, "certificate").text)
         }
     except (OSError, ValueError, KeyError, TypeError, AttributeError, x509.ExtensionNotFound) as error:
         remedy = f"name a copy of a member's folder, with {CONFIG}, client and peer"
@@ -60,18 +58,18 @@ def _inventory(folder: Path) -> Inventory:
         member: Address.of_peer_url(url)
         for member, url in (item.split("=") for item in settings["initial-cluster"].split(","))
     }
-    certificate = x509.load_pem_x509_certificate((folder / "peer" / CERTIFICATE).read_bytes())
+    certificate = x509.load_pem_x509_certificate(pem.read(folder / "peer" / CERTIFICATE, "certificate").text)
     hosts = (
         str(one.value) for one in certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     )
-    lists = (folder / "peer" / REVOKED).read_bytes().split(_LIST_BEGIN)[1:]
+    lists = pem.read(folder / "peer" / REVOKED, "revocation list").blocks
     inventory = Inventory(
         token=settings["initial-cluster-token"],
         joined=list(members),
         data_parent=str(data_dir.parent) if data_dir.name == name else "",
         shared_hosts=[host for host in hosts if host != members[name].host],
         signing=CertificateInfo.of(certificate).generation,
-        revoked=sorted({one.serial_number for text in lists for one in x509.load_pem_x509_crl(_LIST_BEGIN + text)}),
+        revoked=sorted({one.serial_number for block in lists for one in x509.load_der_x509_crl(block.der)}),
     )
     inventory.add_members(members)
     return inventory

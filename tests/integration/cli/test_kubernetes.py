@@ -149,6 +149,16 @@ def test_writing_an_object_prints_the_header_of_a_put(live: str) -> None:
     assert written == following
 
 
+def test_an_object_in_utf_16_with_tabs_and_a_merge_key_is_written(live: str) -> None:
+    shown = yaml.safe_load(raftctl("--endpoints", live, "get", GADGET, "-w", "yaml").stdout)
+    del shown["spec"]
+    text = yaml.safe_dump(shown) + "spec:\n  a:\t&x {p: 1}\n  b:\n    <<: *x\n---\n"
+    done = raftctl("--endpoints", live, "put", "-f", "-", stdin=text.replace("\n", "\r\n").encode("utf-16"))
+    assert done.status == 0, done.stderr
+    with Client(live) as client:
+        assert decode(client.get(GADGET).value)["spec"] == {"a": {"p": 1}, "b": {"p": 1}}
+
+
 def test_objects_that_cannot_be_written(live: str) -> None:
     def put(text: str, *arguments: str) -> str:
         result = raftctl("--endpoints", live, "put", "-f", "-", *arguments, stdin=text.encode())
@@ -168,7 +178,10 @@ def test_objects_that_cannot_be_written(live: str) -> None:
         assert "/registry/deployments/shop/other does not exist" in put(text.replace("  name: d\n", "  name: other\n"))
         assert "has no metadata.resourceVersion" in put(text.replace("  resourceVersion", "  generateName"))
         assert "is not a Kubernetes object" in put("a: 1")
-        assert "is not YAML" in put("a: [")
+        assert "<stdin>, line 2: not YAML" in put("a: 1\n]")
+        assert "a second document begins" in put(f"{text}---\n{text}")
+        assert "is longer than the limit of 16,777,216 bytes" in put("y\n" * (9 << 20))
+        assert "has no metadata.resourceVersion" in put(text.replace('Version: "', 'Version: "' + "9" * 5000))
         assert "cannot be used with VALUE" in put(text, "a", "b")
         assert "cannot be used with VALUE" in put(text, "--prev-kv")
         assert client.range(DEPLOYMENT).revision == revision + 1

@@ -11,7 +11,7 @@ from tests.support.programs.installation import PIP, install, pins, run
 from tests.support.programs.processes import cluster
 from tests.support.remedies import advised, quoted, wait_gone
 
-EXTENSIONS = {fallbacks.PROTOBUF: "google/_upb/*.so", fallbacks.UVLOOP: "uvloop/*.so", fallbacks.PYYAML: "yaml/*.so"}
+EXTENSIONS = {fallbacks.PROTOBUF: "google/_upb/*.so", fallbacks.UVLOOP: "uvloop/*.so"}
 
 
 @pytest.mark.parametrize("cause", ["variable", pytest.param("extension", marks=pytest.mark.soak)])
@@ -41,4 +41,4 @@ def test_slow_libraries_are_reported_until_they_are_repaired(cause: str, pure_wh
         member.start(Program(command, {"PYTHONPATH": ""}))
         running.wait_ready()
         wait_gone(running.endpoints, "slow-library")
-        assert [member.log().count(str(fallback)) for fallback in EXTENSIONS] == [1, 1, 0]
+        assert [member.log().count(str(fallback)) for fallback in EXTENSIONS] == [1, 1]

@@ -67,7 +67,7 @@ def test_cbor_is_encoded_as_by_the_api_server() -> None:
         "floats": [1.5, 0.1, 100000.5, 1e19, 5e-324],
         "empty": [None, True, False, "", [], {}],
     }
-    assert encode(load(dump(shown).encode()), value) == value
+    assert encode(load(dump(shown).encode(), "f"), value) == value
 
 
 def test_a_missing_library_is_named_and_affects_no_other_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,10 +84,10 @@ def test_binary_data_in_cbor_is_shown_as_base64() -> None:
 
 
 @pytest.mark.parametrize("name", ["CBOR", "compressed JSON"])
-@pytest.mark.parametrize("text", [".nan", "-.inf", "!!binary AA==", "!!timestamp 2026-01-31"])
+@pytest.mark.parametrize("text", [".nan", "-.inf"])
 def test_only_values_of_json_are_written(name: str, text: str) -> None:
     with pytest.raises(ValueError, match="JSON"):
-        encode(KUBECTL["Gadget"] | load(f"spec: {text}".encode()), VALUES[name])
+        encode(KUBECTL["Gadget"] | load(f"spec: {text}".encode(), "f"), VALUES[name])
 
 
 def test_an_incompressible_value_stays_in_its_frame() -> None:
