@@ -43,6 +43,8 @@ def edited(shown: Json, stored: bytes) -> bytes:
     shown = shown | {"metadata": kept | shown["metadata"]}
     try:
         value, generation = encode(shown, stored), kept.get("generation")
+    except RecursionError:
+        raise ValueError("the stored managedFields are nested too deeply: set metadata.managedFields to []") from None
     except ValueError as error:
         if shown["kind"] == "Secret":
             raise ValueError(re.sub(": .* is not ", ": the value is not ", str(error))) from None

@@ -109,7 +109,7 @@ def _check_fields(shown: Json, current: Json) -> None:
         return
     stored = _Path("", [])
     # Ignore errors in the stored object: the user may be editing it to correct them.
-    with contextlib.suppress(ValueError):
+    with contextlib.suppress(ValueError, RecursionError):
         _fill_object(kind(), current, stored)
     _fill_known(kind(), shown, set(map(_without_indices, stored.unknown)))
 

@@ -5,6 +5,7 @@ from typing import Any
 
 from raftctl.kubernetes.documents import LAST_APPLIED
 from raftctl.kubernetes.objects import Json, identity
+from raftkv.system.yaml_reader import without_surrogates
 
 _ADDED_ANNOTATIONS = (
     LAST_APPLIED,
@@ -50,9 +51,8 @@ def _refuse_generated(shown: Any) -> None:
         case {"metadata": {"ownerReferences": list(owners)}} if controller := next(
             filter(_is_controller, owners), None
         ):
-            raise Skipped(
-                f"controlled by the {controller.get('kind')} {controller.get('name')}, which creates it again"
-            )
+            owner = without_surrogates(f"{controller.get('kind')} {controller.get('name')}")
+            raise Skipped(f"controlled by the {owner}, which creates it again")
         case (
             {"apiVersion": "v1", "kind": "Event" | "RangeAllocation"}
             | {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kube-root-ca.crt"}}
@@ -60,7 +60,7 @@ def _refuse_generated(shown: Any) -> None:
             | {"apiVersion": "v1", "metadata": {"labels": {"endpoints.kubernetes.io/managed-by": _}}}
             | {"metadata": {"labels": {"ipaddress.kubernetes.io/managed-by": _}}}
         ):
-            raise Skipped(f"this {shown['kind']} belongs to its cluster")
+            raise Skipped(f"this {without_surrogates(shown['kind'])} belongs to its cluster")
 
 
 def _is_controller(owner: object) -> bool:

@@ -55,6 +55,9 @@ def message_class(version: str, kind: str) -> type[Message]:
     Raises:
         KeyError: Kubernetes has no such kind.
     """
+    # protobuf fails on half of a surrogate pair, which stored JSON can contain.
+    if not (version + kind).isascii():
+        raise KeyError(kind)
     return GetMessageClass(_pool().FindFileByName(version).message_types_by_name[kind])
 
 

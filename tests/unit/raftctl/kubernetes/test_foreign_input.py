@@ -11,6 +11,8 @@ from raftctl.failure import Failure
 from raftctl.kubernetes.cbor import CBOR
 from raftctl.kubernetes.documents import document
 from raftctl.kubernetes.encryption import read_keyring
+from raftctl.kubernetes.manifest import Skipped, manifest
+from raftctl.kubernetes.places import is_built_in
 from raftctl.kubernetes.yaml import load
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.system.yaml_reader import MAX_DEPTH
@@ -63,6 +65,24 @@ def test_a_keyring_is_refused_with_its_cause(text: str, problem: str, tmp_path: 
 def definition(spec: str) -> bytes:
     kind = '"apiVersion":"apiextensions.k8s.io/v1beta1","kind":"CustomResourceDefinition"'
     return f'{{{kind},"metadata":{{"name":"a"}},"spec":{spec}}}'.encode()
+
+
+def test_a_stored_object_that_is_too_deep_can_be_replaced() -> None:
+    deep = '{"a":' * 600 + "{}" + "}" * 600
+    shown = load(definition("{}"), "f")
+    assert json.loads(edited(shown, definition(deep))) == shown
+    stored = definition("{}").replace(b'"a"', f'"a","managedFields":[{{"fieldsV1":{deep}}}]'.encode())
+    with pytest.raises(ValueError, match=r"set metadata.managedFields to \[\]"):
+        edited(shown, stored)
+    shown["metadata"]["managedFields"] = []
+    assert json.loads(edited(shown, stored)) == shown
+
+
+def test_half_a_surrogate_pair_in_a_kind_is_harmless() -> None:
+    owner = {"apiVersion": "\ud800", "kind": "\ud800", "controller": True}
+    assert not is_built_in(owner)
+    with pytest.raises(Skipped, match="controlled by the \ufffd "):
+        manifest(owner | {"metadata": {"name": "a", "ownerReferences": [owner]}})
 
 
 def test_the_deepest_object_that_is_read_can_be_written() -> None:
