@@ -20,7 +20,7 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 from raftkv.protocol.duration import parse_duration
-from raftkv.protocol.literals import without_controls
+from raftkv.system.text import InputError, TooLong, decode, read_line
 
 if TYPE_CHECKING:
     from raftctl.printers import Printer
@@ -37,6 +37,10 @@ OBJECT_FORMATS = ("decoded", "yaml")
 """The formats that decode Kubernetes objects."""
 TABLE_FORMATS = ("fields", "json", "simple", "table")
 """The formats of lists that are not a single message."""
+INPUT_BYTES = 128 << 20
+"""Maximum size of a value, a transaction or a line that is read, unless --max-request-bytes is larger."""
+PASSWORD_BYTES = 64 << 10
+"""Maximum size of a password on standard input, with the empty lines before it."""
 
 
 class Setting(NamedTuple):
@@ -77,7 +81,7 @@ SETTINGS = {
     "keepalive-time": Setting("2s", "DURATION", ""),
     "keepalive-timeout": Setting("6s", "DURATION", ""),
     "max-recv-bytes": Setting("0", "N", ""),
-    "max-request-bytes": Setting("0", "N", ""),
+    "max-request-bytes": Setting("0", "N", "Raise the limit of 128 MiB on the input of put, txn, watch and import."),
 }
 
 _FOLDER = ("endpoints", "cacert", "cert", "key")
@@ -117,14 +121,48 @@ class _Found(NamedTuple):
 
 
 def ask_password(prompt: str) -> str:
-    """Read a password from the terminal without echo or, if there is none, a line of standard input."""
+    """Read a password from the terminal without echo or, if there is none, with `read_password`.
+
+    Raises:
+        Failure: the password is too long, or not in UTF-8.
+    """
     with catch_warnings():
-        # getpass warns that the input is echoed, which does not matter without a terminal.
-        simplefilter("ignore", GetPassWarning)
+        # getpass warns before it reads standard input, which it would do without a limit.
+        simplefilter("error", GetPassWarning)
         try:
             return getpass(prompt)
         except EOFError:
             return ""
+        except UnicodeDecodeError as error:
+            raise Failure("the password is not in the encoding UTF-8: set the terminal to it", BAD_ARGUMENTS) from error
+        except GetPassWarning:
+            print(prompt, file=sys.stderr)
+    return read_password()
+
+
+def read_password() -> str:
+    """Return the next line of standard input that is not empty, or nothing at its end.
+
+    Raises:
+        Failure: the password is too long, or not in UTF-8.
+    """
+    source, size = "the password on standard input", 0
+    try:
+        while line := read_line(sys.stdin.buffer, source, PASSWORD_BYTES):
+            if (size := size + len(line)) > PASSWORD_BYTES:
+                raise TooLong(source, PASSWORD_BYTES)
+            if password := decode(line, source).rstrip("\r\n"):
+                return password
+    except InputError as error:
+        raise Failure(str(error), BAD_ARGUMENTS) from error
+    return ""
+
+
+def _variable(name: str) -> str:
+    """Return a variable without the BOM and the CR that a shell leaves in it when it reads a file from Windows."""
+    text = os.environ.get(name, "").removeprefix("\ufeff")
+    # A final LF alone stays: a password from a Kubernetes Secret often has one, for all of its clients.
+    return text.rstrip("\r\n") if text.endswith("\r") else text
 
 
 class Session:
@@ -163,9 +201,11 @@ class Session:
 
     def command(self, line: str) -> str:
         """Return a suggested `raftctl …` with the flags that it needs to reach this cluster, apart from a login."""
+        from raftkv.system import quoting
+
         words = line.split()
         names = (*_TRUST, *(("tls-server-name",) if "--endpoints" in words else _ROUTE))
-        flags = shlex.join(f"--{name}={self._given[name]}" for name in names if name in self._given)
+        flags = quoting.command(*(f"--{name}={self._given[name]}" for name in names if name in self._given))
         return line.replace("raftctl", f"raftctl {flags}", 1) if flags and words[0] == "raftctl" else line
 
     def _find(self, name: str) -> _Found:
@@ -221,8 +261,7 @@ class Session:
         variable = name.upper().replace("-", "_")
         if name not in self._given and not self._prefix and not (self._is_confined and name in _CLUSTER):
             for source in (f"RAFTCTL_{variable}", f"ETCDCTL_{variable}"):
-                if text := os.environ.get(source):
-                    check_text(source, SETTINGS[name].metavar, text)
+                if text := _variable(source):
                     return _Found(text, source)
         return _Found(self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}")
 
@@ -235,7 +274,7 @@ class Session:
         return name in self._given or self._find(name).source != f"--{self._prefix}{name}"
 
     def __getitem__(self, name: str) -> Any:
-        """Return the value of a setting: text, a boolean, or a duration in seconds.
+        """Return the value of a setting: text, a boolean, a number, or a duration in seconds.
 
         Raises:
             Failure: the value is invalid.
@@ -244,12 +283,22 @@ class Session:
         parsers: dict[str, Callable[[str], object]] = {
             "": golang.parse_bool,
             "DURATION": partial(parse_duration, signed=True),
+            "N": golang.parse_int,
         }
         parse = parsers.get(SETTINGS[name].metavar, str)
         try:
             return parse(text)
         except ValueError as error:
             raise Failure(f"{source}: {error}") from error
+
+    @property
+    def input_bytes(self) -> int:
+        """Maximum size of a value, a transaction or a line that is read."""
+        return max(INPUT_BYTES, int(self["max-request-bytes"]))
+
+    def too_long(self, source: str, status: int) -> Failure:
+        """Return the error for an input of more than `input_bytes`."""
+        return Failure(f"{TooLong(source, self.input_bytes)}, or raise --max-request-bytes", status)
 
     @cached_property
     def endpoints(self) -> list[str]:

@@ -1,7 +1,6 @@
 """auth, user, role: authentication and permissions."""
 
 import contextlib
-import sys
 from collections.abc import Iterator
 
 import click
@@ -11,7 +10,7 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.golang import raw
 from raftctl.printers import shown, write_line
-from raftctl.session import ask_password, session
+from raftctl.session import ask_password, read_password, session
 from raftctl.startup import when_ready
 from raftkv import errors
 from raftkv.client import rpcs
@@ -131,7 +130,7 @@ _interactive = switch(
 
 def _new_password(name: str, *, interactive: bool) -> str:
     """Prompt for a new password twice or, if not interactive, read a line of standard input."""
-    password = ask_password(f"Password of {name}: ") if interactive else sys.stdin.readline().rstrip("\n")
+    password = ask_password(f"Password of {name}: ") if interactive else read_password()
     if not password:
         raise Failure("the password must not be empty", BAD_ARGUMENTS)
     if interactive and ask_password(f"Password of {name} (again): ") != password:
@@ -299,7 +298,7 @@ def role_list() -> None:
 @switch("--prefix", help="Grant access to all keys with the prefix KEY.")
 @switch("--from-key", help="Grant access to all keys greater than or equal to KEY.")
 def role_grant_permission(
-    name: str, kind: str, key: str, range_end: str | None = None, *_: str, prefix: bool, from_key: bool
+    name: str, kind: str, key: str, range_end: str | None = None, *, prefix: bool, from_key: bool
 ) -> None:
     """Grant a role access to a key or a range of keys.
 
@@ -321,9 +320,7 @@ def role_grant_permission(
 @role.command("revoke-permission", arguments="NAME KEY [END]")
 @switch("--prefix", help="Revoke a permission granted with --prefix.")
 @switch("--from-key", help="Revoke a permission granted with --from-key.")
-def role_revoke_permission(
-    name: str, key: str, range_end: str | None = None, *_: str, prefix: bool, from_key: bool
-) -> None:
+def role_revoke_permission(name: str, key: str, range_end: str | None = None, *, prefix: bool, from_key: bool) -> None:
     """Revoke the permission of a role on a key or a range of keys.
 
     The range must be the one that was granted.

@@ -6,13 +6,10 @@ cluster, and to write. The keys that differ are not remembered in between, but f
 
 import contextlib
 import enum
-import os
-import shutil
-import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from io import BufferedReader
 from itertools import islice
-from typing import IO, BinaryIO
 
 import click
 
@@ -30,8 +27,10 @@ from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_
 from raftctl.session import session
 from raftctl.transfer.leases import NewLeases
 from raftctl.transfer.lines import Reader
+from raftctl.transfer.source import Source
 from raftkv.admin.wording import plural
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.system import quoting
 from raftkv.system.progress_bars import ProgressBars, progress_bars
 
 LISTED_CONFLICTS = 10
@@ -65,7 +64,7 @@ _WRITES = (Action.CREATE, Action.OVERWRITE)
 @max_txn_bytes_option
 def import_keys(
     *,
-    file: BinaryIO,
+    file: BufferedReader,
     dest_prefix: str | None,
     dry_run: bool,
     overwrite: bool,
@@ -77,9 +76,10 @@ def import_keys(
 ) -> None:
     """Write the keys of a file that `export` has printed.
 
-    Without FILE, the export is read from standard input. Nothing is written unless the whole file is valid. If a key
-    exists with another value, nothing is written either, unless you pass --overwrite or --skip-existing. No key is
-    deleted. Keys that are already equal are left alone, so the command can be repeated after an interruption.
+    Without FILE, the export is read from standard input. It may be in gzip. Nothing is written unless the whole file is
+    valid. If a key exists with another value, nothing is written either, unless you pass --overwrite or
+    --skip-existing. No key is deleted. Keys that are already equal are left alone, so the command can be repeated after
+    an interruption.
 
     Keys that had a lease get a new one, with the time that was left at the export. Nobody renews it.
 
@@ -100,7 +100,7 @@ def import_keys(
     if_different = Action.OVERWRITE if overwrite else Action.KEEP if skip_existing else Action.CONFLICT
     with session().client() as client, contextlib.ExitStack() as stack:
         keyring = session().view.keyring
-        export = _Export(stack.enter_context(_seekable(file)), file.name, dest_prefix, keyring)
+        export = _Export(stack.enter_context(contextlib.closing(Source(file))), dest_prefix, keyring)
         with progress_bars(transient=True) as bars:
             export.check(bars)
             present = stack.enter_context(from_cluster(client, Selection(export.prefix, prefix=True), 0, bars))
@@ -139,30 +139,13 @@ def import_keys(
     write_line("; ".join(filter(None, (done if writer.written else "Nothing to import", _listed(counts)))) + ".")
 
 
-@contextlib.contextmanager
-def _seekable(file: BinaryIO) -> Iterator[IO[bytes]]:
-    """Yield the file itself, or a private, unlinked copy of a pipe or of standard input."""
-    if file.seekable():
-        yield file
-        return
-    with contextlib.ExitStack() as stack:
-        try:
-            copy = stack.enter_context(tempfile.TemporaryFile())
-            shutil.copyfileobj(file, copy)
-            copy.seek(0)
-        except OSError as error:
-            remedy = "set TMPDIR to a directory with free space, or import a file"
-            raise Failure(f"cannot keep the input in a temporary file ({error.strerror}): {remedy}") from error
-        yield copy
-
-
 class _Export:
     """The keys of a file, with the names that they get at the destination. Call `check` first."""
 
-    def __init__(self, file: IO[bytes], label: str, dest_prefix: str | None, keyring: Keyring) -> None:
-        self._file = file
+    def __init__(self, source: Source, dest_prefix: str | None, keyring: Keyring) -> None:
+        self._source = source
         self.keyring = keyring
-        self._reader = Reader(file, "standard input" if label == "<stdin>" else label)
+        self._reader = Reader(source.lines, source.label)
         self._dest_prefix = dest_prefix
         self.prefix = b""
         """Prefix at the destination."""
@@ -176,17 +159,18 @@ class _Export:
         Raises:
             Failure: the file is not a complete export, or the new prefix lacks the slash of the old one.
         """
-        show, size = bars.counter("checking", golang.humanize), os.fstat(self._file.fileno()).st_size
+        show = bars.counter("checking", golang.humanize)
         for kv, ttl in self._reader:
             if kv.lease:
                 self.ttls.setdefault(kv.lease, ttl)
             if bars.visible:
-                show(self._file.tell(), size)
+                self._source.report(show)
         _, self.keys, prefix = self._reader.summary
         self.prefix = prefix if self._dest_prefix is None else raw(self._dest_prefix)
         if self.prefix and prefix.endswith(b"/") and not self.prefix.endswith(b"/"):
             old, new = name(prefix), name(self.prefix)
-            raise Failure(f"the key {old}a would become {new}a: use --dest-prefix {new}/", BAD_ARGUMENTS)
+            remedy = quoting.command("--dest-prefix", self.prefix + b"/")
+            raise Failure(f"the key {old}a would become {new}a: use {remedy}", BAD_ARGUMENTS)
 
     def origin(self, key: bytes) -> bytes:
         """Return the name that a key has in the file."""

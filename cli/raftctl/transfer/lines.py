@@ -7,16 +7,18 @@ import base64
 import hashlib
 import json
 import re
-from collections.abc import Iterable, Iterator
-from typing import IO, Any, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
 
 from raftctl.failure import Failure
 from raftctl.golang import name
 from raftkv.admin.wording import plural
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.system.text import InputError, decode
 
 MAX_TTL = 9_000_000_000
 """Longest TTL in seconds that etcd grants."""
+_REMEDY = "give a file that `raftctl export` has printed"
 _CONTROL_BYTE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _LEASE_ID = re.compile(r"-?[0-9a-f]{1,16}")
 
@@ -66,12 +68,11 @@ def _hashed(kv: KeyValue) -> bytes:
 
 
 class Reader:
-    """Reads and checks an export, from its start at each iteration. `label` names the seekable `file` in errors."""
+    """Reads and checks an export. Each iteration calls `lines` for all of its lines. `label` names it in errors."""
 
-    def __init__(self, file: IO[bytes], label: str) -> None:
-        self._file = file
+    def __init__(self, lines: Callable[[], Iterable[bytes]], label: str) -> None:
+        self._lines = lines
         self._label = label
-        self._start = file.tell()
         self.summary = Summary(0, 0, b"")
         """The last line, once an iteration has reached it."""
 
@@ -81,24 +82,22 @@ class Reader:
         Raises:
             Failure: a line is invalid, or the last line is missing or does not describe the others.
         """
-        self._file.seek(self._start)
-        # Look at one byte first, because a snapshot that is given by mistake may be a single line of gigabytes.
-        if self._file.read(1) not in (b"{", b""):
-            raise Failure(f"{self._label} is not an export: give a file that `raftctl export` has printed")
-        self._file.seek(self._start)
+        lines = self._texts()
         first = last = b""
         count, digest = 0, hashlib.sha256()
-        for line in self._file:
+        for number, line in lines:
             try:
                 fields = _parse(line)
                 if "count" in fields:
                     self.summary = _summary(fields, count, (first, last), digest.hexdigest())
-                    if any(rest.strip() for rest in self._file):
+                    if any(lines):
                         raise ValueError("more lines follow the last line of the export: import one export at a time")
                     return
                 record = _record(fields, last)
             except ValueError as error:
-                raise Failure(f"{self._label}, line {count + 1}: {error}") from error
+                if not count and not line.lstrip().startswith("{"):
+                    raise Failure(f"{self._label} is not an export: {_REMEDY}") from error
+                raise Failure(f"{self._label}, line {number}: {error}") from error
             first, last, count = first or record.kv.key, record.kv.key, count + 1
             digest.update(_hashed(record.kv))
             yield record
@@ -107,16 +106,37 @@ class Reader:
             "count. Export the keys again"
         )
 
+    def _texts(self) -> Iterator[tuple[int, str]]:
+        """Yield the lines that are not blank, each after its number."""
+        for number, line in enumerate(self._lines(), 1):
+            try:
+                text = decode(line, f"{self._label}, line {number},")
+            except InputError as error:
+                raise Failure(f"{error}, or {_REMEDY}") from error
+            if text and not text.isspace():
+                yield number, text
 
-def _parse(line: bytes) -> dict[str, Any]:
+
+def _parse(line: str) -> dict[str, Any]:
     try:
-        fields = json.loads(line.decode())
+        fields = _DECODER.decode(line)
     except (ValueError, RecursionError):
         fields = None
     if not isinstance(fields, dict):
-        problem = "this is not a JSON object" if line.endswith(b"\n") else "the file ends within this line"
+        problem = (
+            "this is not a JSON object with unique fields" if line.endswith("\n") else "the file ends within this line"
+        )
         raise ValueError(f"{problem}: export the keys again")
     return fields
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any] | None:
+    """Return the fields of an object, or None if a name is repeated: one of its values would be dropped."""
+    fields = dict(pairs)
+    return fields if len(fields) == len(pairs) else None
+
+
+_DECODER = json.JSONDecoder(object_pairs_hook=_unique)
 
 
 def _record(fields: dict[str, Any], previous_key: bytes) -> Record:

@@ -5,18 +5,22 @@ The database has etcd's format, which `etcd_file` describes.
 
 import contextlib
 import hashlib
+import io
 import os
 from collections.abc import Callable, Iterator
 from typing import IO, NamedTuple
 
 from raftkv.backup.snapshot.bbolt import pages
+from raftkv.system import files
 
 DIGEST_BYTES = 32
 READ_BYTES = 1 << 20
 _PAGE_BYTES = 512
 """Size of which every database is a multiple. A remainder of `DIGEST_BYTES` shows that a file ends with a digest."""
-_GZIP, _ZIP = b"\x1f\x8b", b"PK"
-"""First bytes of a packed file. A database begins with zeros."""
+_ZIP = b"PK"
+"""First bytes of a zip file. A database begins with zeros."""
+_META_OFFSETS = (0, *(1 << bits for bits in range(9, 25)))
+"""Offsets at which a database can have one of its two meta pages, depending on the size of its pages."""
 _TAR_MAGIC_OFFSET = 257
 
 
@@ -61,53 +65,73 @@ def unpacked(path: str, progress: Progress = no_progress) -> Iterator[IO[bytes]]
     Raises:
         OfflineError: the file cannot be read or unpacked.
     """
+    # Imported here because a member needs them only to restore a file.
+    import tempfile
+
+    from raftkv.system import packing
+
     try:
         with open(path, "rb") as file:
-            if not file.peek(2).startswith((_GZIP, _ZIP)):
+            stream = packing.contents(file)
+            if stream is file and not file.peek(len(_ZIP)).startswith(_ZIP):
                 yield file
                 return
-            # Imported here because a member needs it only to restore such a file.
-            import tempfile
-
-            with tempfile.TemporaryFile() as copy:
-                _unpack(path, file, copy, progress)
+            with stream, tempfile.TemporaryFile() as copy:
+                size = os.fstat(file.fileno()).st_size
+                for data in _pieces(path, file, stream):
+                    _append(path, copy, data)
+                    progress(file.tell(), size)
                 yield copy
     except OSError as error:
         raise unreadable(path, error) from error
 
 
-def _unpack(path: str, file: IO[bytes], copy: IO[bytes], progress: Progress) -> None:
-    size = os.fstat(file.fileno()).st_size
-    for data in _contents(path, file):
-        try:
-            copy.write(data)
-            copy.flush()
-        except OSError as error:
-            remedy = "set TMPDIR to a directory with more free space"
-            raise OfflineError(f"cannot unpack {path} ({error.strerror}): {remedy}") from error
-        progress(file.tell(), size)
-
-
-def _contents(path: str, file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the contents of a gzip file, or of the only database in a zip file."""
-    import gzip
-    import zipfile
-
-    is_gzip = file.read(2) == _GZIP
-    file.seek(0)
+def _append(path: str, copy: IO[bytes], data: bytes) -> None:
+    """Add to an unpacked file, and refuse it as soon as it cannot be a database, so that it does not fill the disk."""
+    before = copy.tell()
     try:
-        with gzip.open(file) if is_gzip else zipfile.ZipFile(file) as packed:
-            if isinstance(packed, zipfile.ZipFile):
-                # RKE stores the state of its cluster beside the snapshot.
-                found = [one for one in packed.infolist() if pages.decode_meta(packed.open(one).read(_PAGE_BYTES))]
-                if len(found) != 1:
-                    raise ValueError(f"it holds {len(found)} snapshots instead of one")
-            contents = packed.open(found[0]) if isinstance(packed, zipfile.ZipFile) else packed
+        copy.write(data)
+        copy.flush()
+    except OSError as error:
+        remedy = "set TMPDIR to a directory with more free space"
+        raise OfflineError(f"cannot unpack {path} ({error.strerror}): {remedy}") from error
+    if before < _META_OFFSETS[-1] + _PAGE_BYTES <= before + len(data):
+        starts = [files.read_at(copy.fileno(), _PAGE_BYTES, offset) for offset in _META_OFFSETS]
+        if not any(map(pages.decode_meta, starts)):
+            _refuse_tar(path, starts[0])
+            raise OfflineError(f"{path} does not hold a snapshot: give a file from `raftctl snapshot save`")
+        # Windows moves the position of a file when it reads at an offset.
+        copy.seek(0, os.SEEK_END)
+
+
+def _pieces(path: str, file: io.BufferedReader, stream: IO[bytes]) -> Iterator[bytes]:
+    """Yield the contents of `stream`, or of the only database in it if it is the zip file `file` itself."""
+    try:
+        with _only_database(file) if stream is file else stream as contents:
             while data := contents.read(READ_BYTES):
                 yield data
     # The two libraries pass on whatever their decompressors raise.
     except Exception as error:
         raise OfflineError(f"cannot unpack {path}: {error}") from error
+
+
+def _only_database(file: IO[bytes]) -> IO[bytes]:
+    import zipfile
+
+    with zipfile.ZipFile(file) as packed:
+        # zipfile unpacks the other methods without a bound on the memory.
+        if any(one.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED) for one in packed.infolist()):
+            raise ValueError("its method of compression is not deflate: extract the snapshot from it")
+        # RKE stores the state of its cluster beside the snapshot.
+        found = [one for one in packed.infolist() if pages.decode_meta(packed.open(one).read(_PAGE_BYTES))]
+        if len(found) != 1:
+            raise ValueError(f"it holds {len(found)} snapshots instead of one")
+        return packed.open(found[0])
+
+
+def _refuse_tar(path: str, start: bytes) -> None:
+    if start.startswith(b"ustar", _TAR_MAGIC_OFFSET):
+        raise OfflineError(f"{path} is a tar archive: extract the snapshot from it")
 
 
 def content_bytes(file: IO[bytes], path: str, *, verify: bool | None, progress: Progress = no_progress) -> int:
@@ -136,8 +160,7 @@ def content_bytes(file: IO[bytes], path: str, *, verify: bool | None, progress: 
         progress(size - left, size)
     if size <= 0 or digest.digest() != file.read():
         file.seek(0)
-        if (start := file.read(_PAGE_BYTES)).startswith(b"ustar", _TAR_MAGIC_OFFSET):
-            raise OfflineError(f"{path} is a tar archive: extract the snapshot from it")
+        _refuse_tar(path, start := file.read(_PAGE_BYTES))
         kind = MissingDigest if not has_digest and pages.decode_meta(start) else OfflineError
         raise kind(f"expected sha256 at the end of {path}: it is damaged, incomplete or not a snapshot")
     return size
