@@ -13,7 +13,7 @@ _QUOTED = {code: b"\\x%02x" % code for code in (*range(0x20), 0x7F)} | {
 """The escapes of ASCII characters, except that of the backslash."""
 _OTHER_BYTES = bytes(code for code in range(256) if code not in _QUOTED)
 _NOT_ASCII = re.compile(r"[^\0-\x7f]")
-_DIGITS = {0: r"\w+", 10: "[0-9]+", 16: "[0-9a-fA-F]+"}
+_PLAIN = re.compile(r'[^"\\]+')
 _NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")
 
 
@@ -140,7 +140,8 @@ def scan_quoted(text: str) -> tuple[bytes, str]:
     while at < len(text):
         if text[at] == '"':
             return bytes(out), text[at + 1 :]
-        piece, at = _escape(text, at + 1) if text[at] == "\\" else (raw(text[at]), at + 1)
+        plain = _PLAIN.match(text, at)
+        piece, at = (raw(plain[0]), plain.end()) if plain else _escape(text, at + 1)
         out += piece
     raise ValueError("the closing quote is missing")
 

@@ -4,7 +4,7 @@ import contextlib
 import math
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, BinaryIO
 
@@ -24,6 +24,7 @@ from raftkv.client.rpcs import COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE,
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.prefix import prefix_end
+from raftkv.system.text import TooLong, read_bytes
 
 ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
 TARGETS = {"": "KEY", "KEY": "KEY", "VERSION": "VERSION", "CREATE": "CREATE", "MODIFY": "MOD", "VALUE": "VALUE"}
@@ -52,11 +53,22 @@ def key_range(key: str, range_end: str | None, *, prefix: bool, from_key: bool) 
     return raw(key), raw(range_end or "")
 
 
+def refuse_surplus(words: Sequence[str]) -> None:
+    """Refuse the arguments after the last one of a command. etcdctl ignores them, and so cuts a value at a space.
+
+    Raises:
+        Failure: there are any.
+    """
+    if words:
+        word = golang.name(raw(words[0]))
+        raise Failure(f"unexpected argument {word}: put quotes around a key or a value with spaces", BAD_ARGUMENTS)
+
+
 def put_request(
     read_value: Callable[[], bytes],
     key: str | None = None,
     value: str | None = None,
-    *_: str,
+    *surplus: str,
     lease: str,
     prev_kv: bool,
     ignore_value: bool,
@@ -67,6 +79,7 @@ def put_request(
     Args:
         read_value: returns the value if one is needed and `value` is None.
         key, value: the positional arguments; None: not given.
+        surplus: further arguments, which are refused.
         lease: hexadecimal ID of the lease to attach; "0": none.
         prev_kv: request the previous key-value pair.
         ignore_value, ignore_lease: keep the key's current value or lease.
@@ -74,6 +87,7 @@ def put_request(
     Raises:
         Failure: an argument is missing or invalid.
     """
+    refuse_surplus(surplus)
     if key is None:
         raise Failure("missing argument KEY", BAD_ARGUMENTS)
     if ignore_value and value is not None:
@@ -88,6 +102,14 @@ def put_request(
     return rpc_pb2.PutRequest(
         key=raw(key), value=data, lease=lease_id, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease
     )
+
+
+def _read_value() -> bytes:
+    source = "the value on standard input"
+    try:
+        return read_bytes(sys.stdin.buffer, source, session().input_bytes)
+    except TooLong as error:
+        raise session().too_long(source, BAD_ARGUMENTS) from error
 
 
 def _parse_ttl(text: str) -> int:
@@ -159,7 +181,7 @@ def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: s
         raise Failure(f"{'--dry-run' if dry_run else '--force'} needs --filename", BAD_ARGUMENTS)
     if ttl and (lease != "0" or switches["ignore_lease"]):
         raise Failure("--ttl grants a new lease, so it cannot be used with --lease or --ignore-lease", BAD_ARGUMENTS)
-    request = put_request(sys.stdin.buffer.read, *words, lease=lease, **switches)
+    request = put_request(_read_value, *words, lease=lease, **switches)
     printer = session().printer()
     with session().connections() as connections:
         printer.keys(_put_with_lease(connections, request, ttl) if ttl else connections.call(PUT, request))
@@ -168,7 +190,7 @@ def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: s
 def range_request(
     key: str,
     range_end: str | None = None,
-    *_: str,
+    *surplus: str,
     consistency: str,
     order: str,
     sort_by: str,
@@ -188,6 +210,7 @@ def range_request(
 
     Args:
         key, range_end, prefix, from_key: the keys to read, as in `key_range`.
+        surplus: further arguments, which are refused.
         consistency: "l" for linearizable, or "s" for serializable.
         order, sort_by: keys of `ORDERS` and `TARGETS`, in any case.
         limit: maximum number of keys; 0: no limit.
@@ -198,6 +221,7 @@ def range_request(
     Raises:
         Failure: an argument is invalid.
     """
+    refuse_surplus(surplus)
     first, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     if keys_only and count_only:
         raise Failure("--keys-only and --count-only cannot be used together", BAD_ARGUMENTS)
@@ -336,7 +360,7 @@ def print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -
 @switch("--from-key", help="Delete all keys greater than or equal to KEY.")
 @switch("--range", help="Delete a range up to RANGE_END without a delay.")
 @switch("--prev-kv", help="Print the deleted key-value pairs.")
-def delete(key: str, range_end: str | None = None, *, range: bool, **flags: bool) -> None:
+def delete(key: str, range_end: str | None = None, *surplus: str, range: bool, **flags: bool) -> None:
     """Delete a key or a range of keys.
 
     A range includes KEY and excludes RANGE_END. The command waits for 2 s before it deletes a range given by RANGE_END,
@@ -348,10 +372,11 @@ def delete(key: str, range_end: str | None = None, *, range: bool, **flags: bool
       raftctl del /registry/events --prefix
       raftctl del a c --range
     """
-    request = delete_request(key, range_end, **flags)
+    request = delete_request(key, range_end, *surplus, **flags)
     printer = session().printer()
     if range_end is not None and not range:
-        warning = f"all keys from {key} up to {range_end} will be deleted in {DELETE_DELAY_SECONDS} s"
+        first, end = golang.name(request.key), golang.name(request.range_end)
+        warning = f"all keys from {first} up to {end} will be deleted in {DELETE_DELAY_SECONDS} s"
         print(f"Warning: {warning}: press Ctrl-C to cancel, or use --range to avoid this delay", file=sys.stderr)
         time.sleep(DELETE_DELAY_SECONDS)
     with session().connections() as connections:
@@ -359,17 +384,19 @@ def delete(key: str, range_end: str | None = None, *, range: bool, **flags: bool
 
 
 def delete_request(
-    key: str, range_end: str | None = None, *, prefix: bool, from_key: bool, prev_kv: bool, **_delay: bool
+    key: str, range_end: str | None = None, *surplus: str, prefix: bool, from_key: bool, prev_kv: bool, **_delay: bool
 ) -> rpc_pb2.DeleteRangeRequest:
     """Return the request for a del.
 
     Args:
         key, range_end, prefix, from_key: the keys to delete, as in `key_range`.
+        surplus: further arguments, which are refused.
         prev_kv: request the deleted key-value pairs.
 
     Raises:
-        Failure: the arguments contradict each other.
+        Failure: the arguments are too many, or contradict each other.
     """
+    refuse_surplus(surplus)
     first, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     return rpc_pb2.DeleteRangeRequest(key=first, range_end=end, prev_kv=prev_kv)
 

@@ -7,32 +7,45 @@ true, and the requests to run otherwise.
     request = ("put" | "get" | "del") arguments and flags of the command of that name
 
 Keys and values in comparisons are Go string literals. Arguments of a request can be in double quotes with Go's escapes,
-or in single quotes without escapes.
+or in single quotes without escapes. Unlike in etcdctl, text that is left over is an error.
 """
 
+import queue
 import re
 import sys
+import threading
 from collections.abc import Callable, Iterator
-from typing import IO
+from io import BufferedReader
+from typing import TypeVar, cast
 
 import click
 
 from raftctl import golang
 from raftctl.commands import kv
-from raftctl.failure import INVALID_INPUT, Failure, UsageFailure
+from raftctl.failure import BAD_ARGUMENTS, INVALID_INPUT, Failure, UsageFailure, warn
 from raftctl.flags import Command, Line, switch
 from raftctl.printers import write_line
+from raftctl.script import SEPARATORS, numbered, split_words, text_of
 from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2
+from raftkv.system.text import TooLong, read_line
+
+T = TypeVar("T")
+
+BYTES_PER_LINE = 512
+"""Bytes of the limit on the input for which a transaction may have one line."""
+PIPE_SECONDS, TERMINAL_SECONDS = 1.0, 0.1
+"""Silence after the third part that counts as the end of an input that stays open."""
 
 _TARGETS = {"ver": "VERSION", "c": "CREATE", "m": "MOD", "val": "VALUE"}
 _TARGETS |= {"version": "VERSION", "create": "CREATE", "mod": "MOD", "value": "VALUE", "lease": "LEASE"}
 _FIELDS = {"VERSION": "version", "CREATE": "create_revision", "MOD": "mod_revision", "LEASE": "lease"}
 _RESULTS = {"=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
-_WORD = re.compile(r""""(?:\\.|[^"\\])*"|'[^']*'|[^\s'"]\S*""")
-_OPERATOR = re.compile(r"\)[ \t]+(\S+)(?:[ \t]+|$)")
+_SPACES = SEPARATORS + "\v\x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(map(chr, range(0x2000, 0x200B)))
+"""Go's white space, which etcdctl allows around a line and within a comparison."""
+_OPERATOR = re.compile(f"\\)[{_SPACES}]++([^{_SPACES}]++)[{_SPACES}]*+")
 
 
 @click.command("txn", cls=Command)
@@ -41,7 +54,8 @@ def txn(*, interactive: bool) -> None:
     """Run a transaction, read from standard input.
 
     The input has three parts: comparisons, the requests to run if all comparisons are true, and the requests to run
-    otherwise. Write one per line, and an empty line after each part.
+    otherwise. Write one per line, and an empty line after each part. Put quotes around a key or a value with spaces.
+    Nothing is sent if any text is left over.
 
     \b
     Comparisons:  create("k") mod("k") version("k") lease("k") value("k"), then = != < or >, then a "value"
@@ -54,36 +68,94 @@ def txn(*, interactive: bool) -> None:
     """
     printer = session().printer()
     client = session().client()
+    source = _Input(cast(BufferedReader, sys.stdin.buffer), session().input_bytes)
 
-    def part(prompt: str) -> Iterator[str]:
+    def part(prompt: str, parse: Callable[[str], T]) -> Iterator[T]:
         if interactive:
             write_line(prompt)
-        return read_part(sys.stdin.buffer)
+        # Parsing is slow, so an endless pipe has to reach the limits first. A person gets each error immediately.
+        for number, line in source.part() if sys.stdin.isatty() else list(source.part()):
+            with numbered(number):
+                parsed = parse(text_of(line))
+            yield parsed
 
     request = rpc_pb2.TxnRequest()
-    request.compare.extend(map(parse_compare, part("compares:")))
-    request.success.extend(map(parse_request, part("success requests (get, put, del):")))
-    request.failure.extend(map(parse_request, part("failure requests (get, put, del):")))
+    request.compare.extend(part("compares:", parse_compare))
+    request.success.extend(part("success requests (get, put, del):", parse_request))
+    request.failure.extend(part("failure requests (get, put, del):", parse_request))
+    if not source.ends() and not (interactive or sys.stdin.isatty()):
+        warn("standard input is still open, but the transaction is complete, so nothing more is read")
     with client:
         printer.keys(when_ready(lambda: client.call(rpcs.txn_rpc(request), request)))
 
 
-def read_part(source: IO[bytes]) -> Iterator[str]:
-    """Yield the lines before the next empty line.
+class _Input:
+    """The text of a transaction, of at most `limit` bytes."""
 
-    Raises:
-        Failure: the input ends without an empty line. An incomplete transaction must not run.
-    """
-    while True:
-        line = source.readline()
+    def __init__(self, file: BufferedReader, limit: int) -> None:
+        self._file = file
+        self._left = limit
+        self._max_lines = limit // BYTES_PER_LINE
+        self._number = 0
+        """Number of complete lines that were read."""
+
+    def part(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the lines before the next empty line, each after its number.
+
+        Raises:
+            Failure: the input is too long, in another encoding, or ends early. An incomplete transaction must not run.
+        """
+        while text_of(line := self._read()).lstrip(_SPACES):
+            yield self._number, line
+
+    def _read(self) -> bytes:
+        if self._number == self._max_lines:
+            remedy = "split it, or raise --max-request-bytes"
+            raise Failure(f"the transaction has more than {self._max_lines:,} lines: {remedy}", INVALID_INPUT)
+        try:
+            line = read_line(self._file, "the transaction", self._left)
+        except TooLong as error:
+            raise session().too_long("the transaction", INVALID_INPUT) from error
         if not line.endswith(b"\n"):
-            raise Failure(
-                "the transaction is incomplete: write an empty line after each of its three parts", INVALID_INPUT
-            )
-        text = line.decode("utf-8", "surrogateescape").strip()
-        if not text:
-            return
-        yield text
+            # An encoding with other line ends is the more useful cause.
+            text_of(line)
+            remedy = "write an empty line after each of its three parts"
+            raise Failure(f"the transaction is incomplete: {remedy}", INVALID_INPUT)
+        self._left -= len(line)
+        self._number += 1
+        return line
+
+    def ends(self) -> bool:
+        """Read what follows the third part. Return whether the input has ended, rather than fallen silent.
+
+        etcdctl does not wait for the end, so a person or a program may keep the input open until the response arrives.
+
+        Raises:
+            Failure: there is more than empty lines.
+        """
+        pieces = queue.Queue[bytes](1)
+
+        def read() -> None:
+            while piece := self._file.read1():
+                pieces.put(piece)
+            pieces.put(b"")
+
+        seconds = TERMINAL_SECONDS if self._file.isatty() else PIPE_SECONDS
+        # Windows can wait for a pipe with a timeout only in another thread.
+        threading.Thread(target=read, daemon=True).start()
+        try:
+            while piece := pieces.get(timeout=seconds):
+                rest = piece.lstrip()
+                self._number += piece.count(b"\n", 0, len(piece) - len(rest))
+                self._left -= len(piece)
+                if rest:
+                    problem = "text follows the third part: write exactly one empty line after each part"
+                    raise Failure(f"line {self._number + 1}: {problem}", INVALID_INPUT)
+                if self._left < 0:
+                    raise session().too_long("the transaction", INVALID_INPUT)
+        except queue.Empty:
+            return False
+        return True
 
 
 def parse_compare(line: str) -> rpc_pb2.Compare:
@@ -92,20 +164,23 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
     Raises:
         Failure: the line is malformed.
     """
-    name, opened, rest = line.partition("(")
+    name, opened, rest = line.strip(_SPACES).partition("(")
     if opened and name not in _TARGETS:
-        raise Failure(f"{line}: unknown target {name}, expected create, mod, version, lease or value", INVALID_INPUT)
+        raise Failure(f"unknown target {name}, expected create, mod, version, lease or value", INVALID_INPUT)
     try:
-        key, rest = golang.scan_quoted(rest.lstrip(" \t"))
+        key, rest = golang.scan_quoted(rest.lstrip(_SPACES))
         match = _OPERATOR.match(rest)
-        value, _ = golang.scan_quoted(rest[match.end() :] if match else "")
+        value, rest = golang.scan_quoted(rest[match.end() :] if match else "")
     except ValueError:
         match = None
     if match is None:
-        raise Failure(f'{line}: a comparison has the form mod("key") = "value"', INVALID_INPUT)
+        raise Failure('a comparison has the form mod("key") = "value", and an empty line ends them', INVALID_INPUT)
+    if rest:
+        problem = f"{rest.lstrip(_SPACES)} follows the comparison"
+        raise Failure(f"{problem}: write each comparison on its own line; all of them must be true", INVALID_INPUT)
     operator = match[1]
     if operator not in _RESULTS:
-        raise Failure(f"{line}: unknown operator {operator}, expected =, !=, < or >", INVALID_INPUT)
+        raise Failure(f"unknown operator {operator}, expected =, !=, < or >", INVALID_INPUT)
     target = _TARGETS[name]
     compare = rpc_pb2.Compare(key=key, target=target, result=_RESULTS[operator])
     if target == "VALUE":
@@ -114,36 +189,19 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
     try:
         number = golang.parse_int(value.decode("utf-8", "replace"), 16 if target == "LEASE" else 10)
     except ValueError as error:
-        raise Failure(f"{line}: {error}", INVALID_INPUT) from error
+        raise Failure(str(error), INVALID_INPUT) from error
     setattr(compare, _FIELDS[target], number)
     return compare
 
 
-def split_words(line: str) -> list[str]:
-    """Split a request into arguments. Bytes that are not UTF-8 become surrogate escapes.
-
-    Raises:
-        Failure: an escape is invalid.
-    """
-    words = []
-    for word in _WORD.findall(line):
-        if word[0] == "'":
-            words.append(word[1:-1])
-        elif word[0] == '"':
-            try:
-                unquoted, _ = golang.scan_quoted(word)
-                words.append(unquoted.decode("utf-8", "surrogateescape"))
-            except ValueError as error:
-                raise Failure(f"{word}: {error}", INVALID_INPUT) from error
-        else:
-            words.append(word)
-    return words
+def _no_value() -> bytes:
+    raise Failure('missing VALUE: write it after the key, or "" for an empty one', BAD_ARGUMENTS)
 
 
 _REQUESTS: dict[str, tuple[Line, Callable[..., rpc_pb2.RequestOp]]] = {
     "put": (
         Line(kv.put, without=("file", "dry_run", "force", "ttl")),
-        lambda *words, **flags: rpc_pb2.RequestOp(request_put=kv.put_request(bytes, *words, **flags)),
+        lambda *words, **flags: rpc_pb2.RequestOp(request_put=kv.put_request(_no_value, *words, **flags)),
     ),
     "get": (
         Line(kv.get, without=("source", "skip_hash_check", "globs")),
@@ -162,13 +220,17 @@ def parse_request(line: str) -> rpc_pb2.RequestOp:
     Raises:
         Failure: the request is malformed.
     """
-    name, *words = split_words(line) or [""]
+    trimmed = line.rstrip(_SPACES)
+    # etcdctl would cut it off, so that `del --prefix` would delete more than was typed.
+    if (space := line[len(trimmed) : len(trimmed) + 1]) not in SEPARATORS:
+        raise Failure(f"the last word ends with the space {space}: remove it, or put it in quotes", INVALID_INPUT)
+    name, *words = split_words(trimmed.lstrip(_SPACES)) or [""]
     if not words or name not in _REQUESTS:
-        raise Failure(f"{line}: expected put, get or del with a key", INVALID_INPUT)
+        raise Failure("expected put, get or del with a key", INVALID_INPUT)
     parser, build = _REQUESTS[name]
     try:
         arguments, flags = parser.parse(words)
         return build(*arguments, **flags)
-    except Failure as error:
-        status = INVALID_INPUT if isinstance(error, UsageFailure) else error.status
-        raise Failure(f"{line}: {error}", status) from error
+    except UsageFailure as error:
+        remedy = "see `raftctl txn --help`, or put -- before a word that begins with a dash"
+        raise Failure(f"{error}: {remedy}", INVALID_INPUT) from error

@@ -5,19 +5,21 @@ import subprocess
 import sys
 import threading
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import click
 
 from raftctl import golang
 from raftctl.client_errors import LOGIN_FAILED, text
-from raftctl.commands.txn import split_words
+from raftctl.commands.kv import refuse_surplus
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INVALID_INPUT, WATCH_CANCELED, Failure, UsageFailure
 from raftctl.flags import INT, Command, Line, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer
 from raftctl.printers.messages import compacted_response, watch_response
 from raftctl.reading.read_ahead import read_ahead
+from raftctl.script import about, numbered, split_words, text_of
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftctl.signals import Interrupted
 from raftctl.startup import without_limit
@@ -27,6 +29,7 @@ from raftkv.errors import NotSupportedForLearner
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.system.signals import exit_now
+from raftkv.system.text import TooLong, read_line
 
 
 def _variable(name: str) -> str:
@@ -75,6 +78,8 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
     """
     if _variable("WATCH_RANGE_END") and not _variable("WATCH_KEY"):
         raise Failure("RAFTCTL_WATCH_RANGE_END is set without RAFTCTL_WATCH_KEY", BAD_ARGUMENTS)
+    if interactive and (words or any(flags.values())):
+        raise Failure("--interactive takes no KEY, COMMAND or other flag of watch: write them in a line", BAD_ARGUMENTS)
     printer = session().printer(*MESSAGE_FORMATS, *OBJECT_FORMATS)
     with supervising() as supervisor, session().client() as client:
         if interactive:
@@ -99,8 +104,9 @@ def _begin(
     """Open a watch for the arguments and flags. If the server refuses it, print why and return None.
 
     Raises:
-        Failure: the key is missing or ambiguous, or the command is empty.
+        Failure: the key is missing or ambiguous, there are further arguments, or the command is empty.
     """
+    refuse_surplus(words[2:])
     environment = [value for value in map(_variable, ("WATCH_KEY", "WATCH_RANGE_END")) if value]
     if command is not None and not command:
         raise Failure("missing COMMAND after --", BAD_ARGUMENTS)
@@ -115,7 +121,6 @@ def _begin(
         return without_limit(
             lambda: client.watch(
                 None if prefix else keys[0],
-                # As in etcdctl, only the first of more than two arguments counts.
                 (keys[1] or None) if len(keys) == 2 else None,
                 prefix=keys[0] if prefix else None,
                 start_revision=max(0, rev),
@@ -194,31 +199,38 @@ class _Interactive:
         """Execute commands until the end of standard input.
 
         Raises:
-            Failure: standard input ended.
+            Failure: a line is malformed or too long, or standard input ended.
         """
+        source = "a line of standard input"
+        read = partial(read_line, sys.stdin.buffer, source, session().input_bytes)
         try:
             # Read in another thread. If a signal is delivered to the thread of a watch, it does not interrupt a read
             # in this one, where its handler has to run.
-            for line in read_ahead(sys.stdin.buffer.readline):
-                self._execute(line.decode("utf-8", "surrogateescape").removesuffix("\n"))
+            for number, line in enumerate(read_ahead(read), 1):
+                with numbered(number):
+                    self._execute(number, split_words(text_of(line)))
+        except TooLong as error:
+            raise session().too_long(source, INVALID_INPUT) from error
         finally:
             for watching in self._watches:
                 watching.close()
         raise Failure("standard input ended: the watches were canceled", INVALID_INPUT)
 
-    def _execute(self, line: str) -> None:
-        words = split_words(line)
-        if not words:
-            print("expected a command: watch KEY or progress", file=sys.stderr)
-        elif words[0] == "watch" and len(words) < 2 and not _variable("WATCH_KEY"):
-            print(f"{line}: missing argument KEY", file=sys.stderr)
-        elif words[0] == "watch":
-            self._begin(words[1:])
-        elif words[0] == "progress":
-            for watching in self._watches:
-                watching.request_progress()
-        else:
-            print(f"{line}: unknown command, expected watch KEY or progress", file=sys.stderr)
+    def _execute(self, number: int, words: list[str]) -> None:
+        match words:
+            case []:
+                pass
+            case ["watch"] if not _variable("WATCH_KEY"):
+                print(about(number, "missing argument KEY"), file=sys.stderr)
+            case ["watch", *arguments]:
+                self._begin(arguments)
+            case ["progress"]:
+                for watching in self._watches:
+                    watching.request_progress()
+            case ["progress", word, *_]:
+                raise Failure(f"unexpected argument {word}: write progress alone in its line", BAD_ARGUMENTS)
+            case _:
+                print(about(number, f"unknown command {words[0]}, expected watch KEY or progress"), file=sys.stderr)
 
     def _begin(self, words: list[str]) -> None:
         words, command = _split_command(words)
