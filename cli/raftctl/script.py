@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from raftctl import golang
 from raftctl.failure import INVALID_INPUT, Failure
+from raftkv.system import terminal
 from raftkv.system.text import InputError, decode
 
 MAX_WORDS = 1000
@@ -32,7 +33,7 @@ def about(number: int, problem: str) -> str:
     """Return a message of one short line, although `problem` may quote any part of the input."""
     if len(problem) > 3 * _SHOWN_CHARACTERS:
         problem = f"{problem[:_SHOWN_CHARACTERS]}...{problem[-_SHOWN_CHARACTERS:]}"
-    return f"line {number}: " + "".join(one if one.isprintable() else golang.name(golang.raw(one)) for one in problem)
+    return f"line {number}: {terminal.one_line(problem)}"
 
 
 def text_of(line: bytes) -> str:

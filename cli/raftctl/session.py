@@ -20,6 +20,7 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 from raftkv.protocol.duration import parse_duration
+from raftkv.system import terminal
 from raftkv.system.text import InputError, TooLong, decode, read_line
 
 if TYPE_CHECKING:
@@ -126,6 +127,7 @@ def ask_password(prompt: str) -> str:
     Raises:
         Failure: the password is too long, or not in UTF-8.
     """
+    prompt = terminal.one_line(prompt)
     with catch_warnings():
         # getpass warns before it reads standard input, which it would do without a limit.
         simplefilter("error", GetPassWarning)
@@ -158,11 +160,11 @@ def read_password() -> str:
     return ""
 
 
-def _variable(name: str) -> str:
-    """Return a variable without the BOM and the CR that a shell leaves in it when it reads a file from Windows."""
-    text = os.environ.get(name, "").removeprefix("\ufeff")
+def _without_marks(password: str) -> str:
+    """Return a variable's password without the BOM and the CR that a shell keeps from a file of Windows."""
+    password = password.removeprefix("\ufeff")
     # A final LF alone stays: a password from a Kubernetes Secret often has one, for all of its clients.
-    return text.rstrip("\r\n") if text.endswith("\r") else text
+    return password.rstrip("\r\n") if password.endswith("\r") else password
 
 
 class Session:
@@ -261,7 +263,7 @@ class Session:
         variable = name.upper().replace("-", "_")
         if name not in self._given and not self._prefix and not (self._is_confined and name in _CLUSTER):
             for source in (f"RAFTCTL_{variable}", f"ETCDCTL_{variable}"):
-                if text := _variable(source):
+                if text := os.environ.get(source):
                     return _Found(text, source)
         return _Found(self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}")
 
@@ -423,10 +425,11 @@ class Session:
         """User and password; both are empty for requests without authentication."""
         if self["auth-jwt-token"] or not self["user"]:
             return "", ""
-        user, password = self["user"], self["password"]
-        if not password:
-            user, given, password = user.partition(":")
-            password = password if given else ask_password("Password: ")
+        user, found = self["user"], self._find("password")
+        if not found.text:
+            user, given, text = user.partition(":")
+            found = _Found(text, self._find("user").source) if given else _Found(ask_password("Password: "), "--user")
+        password = _without_marks(found.text) if found.is_variable else found.text
         return (user, password) if user and password else ("", "")
 
     def _file(self, name: str) -> Path | None:

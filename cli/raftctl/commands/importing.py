@@ -20,7 +20,7 @@ from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.encryption import Keyring
 from raftctl.kubernetes.rules import is_stale
-from raftctl.printers import write_line
+from raftctl.printers import write_line, write_lines
 from raftctl.revert.plan import Change, Selection, is_same, pairs, split
 from raftctl.revert.sources import from_cluster
 from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_txn_ops_option
@@ -226,8 +226,8 @@ def _preview(plan: Iterable[tuple[Action, Change]]) -> Counter[Action]:
         if action is not Action.UNCHANGED:
             write_line(f"{action.name.lower()} {name(key)}")
         if action in (Action.OVERWRITE, Action.CONFLICT):
-            hunks = "\n".join(session().view.diff(present, exported))
-            write_line(hunks or " (the same value, but its lease or encryption differs)")
+            hunks = list(session().view.diff(present, exported))
+            write_lines(hunks or [" (the same value, but its lease or encryption differs)"])
     return counts
 
 
