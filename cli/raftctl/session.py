@@ -20,6 +20,7 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 from raftkv.protocol.duration import parse_duration
+from raftkv.protocol.literals import without_controls
 from raftkv.system import terminal
 from raftkv.system.text import InputError, TooLong, decode, read_line
 
@@ -264,6 +265,7 @@ class Session:
         if name not in self._given and not self._prefix and not (self._is_confined and name in _CLUSTER):
             for source in (f"RAFTCTL_{variable}", f"ETCDCTL_{variable}"):
                 if text := os.environ.get(source):
+                    check_text(source, SETTINGS[name].metavar, text)
                     return _Found(text, source)
         return _Found(self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}")
 
