@@ -445,19 +445,16 @@ class Session:
         return Path(text)
 
     def tls(self) -> "ClientTls | None":
-        """Return the TLS settings. None: use TLS only for https:// endpoints, with gRPC's default CA bundle.
+        """Return the TLS settings. None: use TLS only for https:// endpoints, with the system's CAs.
 
         Raises:
-            Failure: a file cannot be read, only one of certificate and key is given, or the key is encrypted.
+            Failure: a file cannot be read, or only one of certificate and key is given.
         """
         cert, key, ca = map(self._file, ("cert", "key", "cacert"))
         if (cert is None) != (key is None):
             raise Failure(f"--{self._prefix}cert and --{self._prefix}key must be used together", BAD_ARGUMENTS)
-        from raftkv.client._core.tls import ClientTls, is_encrypted
+        from raftkv.client._core.tls import ClientTls
 
-        if key and is_encrypted(key.read_bytes()):
-            remedy = f"openssl pkey -in {shlex.quote(str(key))} -out NEW"
-            raise Failure(f"--{self._prefix}key: {key} is encrypted: decrypt it with `{remedy}`", BAD_ARGUMENTS)
         tls = ClientTls(
             ca=ca,
             certificate=cert,

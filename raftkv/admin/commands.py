@@ -9,6 +9,7 @@ import click
 from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.server.config import Config, StartError
 from raftkv.server.config.flags import HelpRequested, VersionRequested, parse
+from raftkv.server.config.tls_trial import try_certificates
 from raftkv.server.datadir import offline
 from raftkv.server.datadir.data_dir import member_directory
 from raftkv.server.member.backup import Backup
@@ -23,8 +24,8 @@ from raftkv.store.wal.dump import dump
 def check(flags: tuple[str, ...]) -> None:
     """Check the flags, variables, configuration file and certificates of a member, without starting it.
 
-    Exit with status 1 if a setting is refused. The member may be running: its data directory, its ports and its archive
-    are not opened.
+    Exit with status 1 if a setting is refused, or if other members or raftctl could not connect because of a
+    certificate. The member may be running: its data directory, its ports and its archive are not opened.
 
     \b
     Example:
@@ -43,6 +44,11 @@ def check(flags: tuple[str, ...]) -> None:
 async def _check(config: Config) -> None:
     check_config(config)
     Backup(config, ResourceScope())
+    findings = try_certificates(config)
+    for finding in findings:
+        click.echo(f"{'Error' if finding.is_certain else 'Warning'}: {' '.join(finding.text.split())}", err=True)
+    if any(finding.is_certain for finding in findings):
+        raise click.exceptions.Exit(1)
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})

@@ -6,6 +6,7 @@ It also has the naming conventions of `raftctl cluster` that members and `raftct
 import hashlib
 import json
 import re
+import warnings
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Self
 
@@ -75,15 +76,12 @@ def _common_name(name: "x509.Name") -> str:
 
 def describe_pem(data: bytes) -> tuple[CertificateInfo, ...]:
     """Describe the certificates in a PEM file; none if it is invalid, or only OpenSSL can parse it."""
-    import warnings
-
-    from cryptography import x509
+    from raftkv.system import pem
 
     try:
-        # Older CAs of kubeadm have the serial number 0, of which the library warns.
         with warnings.catch_warnings(action="ignore"):
-            return tuple(map(CertificateInfo.of, x509.load_pem_x509_certificates(data)))
-    except (ValueError, x509.InvalidVersion):
+            return tuple(map(CertificateInfo.of, pem.certificates(data)))
+    except ValueError:
         return ()
 
 

@@ -10,14 +10,18 @@ import contextlib
 import os
 import re
 import stat
-import sys
+import warnings
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Literal, NamedTuple
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from raftkv.system.files import stamp
 from raftkv.system.quoting import command
 from raftkv.system.text import InputError, decode, read_bytes
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 File = str | os.PathLike[str]
 Kind = Literal["certificate", "private key", "public key", "revocation list"]
@@ -136,7 +140,9 @@ def parse(data: bytes, path: str, kind: Kind, *, anywhere: bool = False) -> Pem:
     Raises:
         InputError: there is none, or one is damaged or encrypted.
     """
-    blocks, is_standard, data = [], True, data.removeprefix(_BOM)
+    blocks, data = [], data.removeprefix(_BOM)
+    # OpenSSL gives up at a NUL, and at an incomplete block of any kind.
+    is_standard = b"\0" not in data and data.count(b"-----BEGIN ") == data.count(b"-----END ")
     for found in _matches(data, kind, anywhere=anywhere or kind == "revocation list"):
         if found[1].startswith(b"ENCRYPTED") or b"4,ENCRYPTED" in found[2]:
             remedy = command("openssl", "pkey", "-in", path, "-out", "NEW")
@@ -153,6 +159,18 @@ def parse(data: bytes, path: str, kind: Kind, *, anywhere: bool = False) -> Pem:
     if not blocks:
         raise InputError(f"{path} does not contain a PEM {kind}{_why_not(data, kind)}")
     return Pem(path, blocks, is_standard)
+
+
+def certificates(data: bytes) -> "list[x509.Certificate]":
+    """Return the certificates in a PEM file; none if it is invalid, or only OpenSSL can parse it."""
+    from cryptography import x509
+
+    try:
+        # Older CAs of kubeadm have the serial number 0, of which the library warns.
+        with warnings.catch_warnings(action="ignore"):
+            return x509.load_pem_x509_certificates(parse(data, "", "certificate").text)
+    except (ValueError, x509.InvalidVersion):
+        return []
 
 
 def _matches(data: bytes, kind: Kind, *, anywhere: bool = False) -> Iterator[re.Match[bytes]]:
@@ -193,7 +211,7 @@ def system_authorities() -> tuple[Block, ...]:
     directories = listed.split(os.pathsep) if listed else (*_DIRECTORIES, own.capath)
     files = bundle, own.cafile, os.environ.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH")
     paths = tuple(dict.fromkeys(filter(None, (*files, *directories))))
-    return _authorities(paths, tuple(map(stamp, paths)))
+    return _authorities(paths, tuple(stamp(Path(path)) for path in paths))
 
 
 @lru_cache(1)
@@ -208,10 +226,12 @@ def _authorities(paths: tuple[str, ...], stamps: object) -> tuple[Block, ...]:
         except OSError:
             files.append(path)
     blocks: list[Block | None] = []
-    for file in filter(os.path.isfile, files):
+    # A directory has several links to each file.
+    for file in {stamp(Path(file)): file for file in files if os.path.isfile(file)}.values():
         with contextlib.suppress(OSError, InputError):
             blocks += map(_block, _matches(contents(file), "certificate"))
-    if sys.platform == "win32":
+    if hasattr(ssl, "enum_certificates"):
+        # Windows keeps its CAs in a store.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_default_certs()
         blocks += [Block(b"CERTIFICATE", der) for der in context.get_ca_certs(binary_form=True)]

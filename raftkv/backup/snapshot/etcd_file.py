@@ -92,7 +92,8 @@ class EtcdFile:
         if not {_KEY, _META} <= self._buckets.keys():
             raise DamagedFile("the buckets `key` and `meta` are missing")
         meta = self._small(_META)
-        compacted = [_revision(meta[name]) for name in _COMPACTIONS if name in meta]
+        # etcd accepts `compact 0`, and records it.
+        compacted = [_revision(meta[name], lowest=0) for name in _COMPACTIONS if name in meta]
         self.compacted_revision = max((main for main, _ in compacted), default=-1)
         """Oldest revision with a history; -1: nothing was compacted."""
         self.gaps = _gaps(meta.get(META_GAPS, b""))
@@ -178,11 +179,11 @@ class EtcdFile:
         return Summary(crc, revision, len(keys), self.size_bytes, self._version)
 
 
-def _revision(packed: bytes) -> tuple[int, int]:
+def _revision(packed: bytes, lowest: int = 1) -> tuple[int, int]:
     if len(packed) < _REVISION_BYTES:
         raise DamagedFile(f"{packed!r} is not a revision")
     main, separator, sub = _REVISION.unpack_from(packed)
-    if separator != b"_" or not 0 < main <= _INT64_MAX or sub > _SUB_MAX:
+    if separator != b"_" or not lowest <= main <= _INT64_MAX or sub > _SUB_MAX:
         raise DamagedFile(f"{packed!r} is not a revision")
     return main, sub
 

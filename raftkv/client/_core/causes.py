@@ -10,18 +10,20 @@ from raftkv.client._core.endpoints import HTTPS
 from raftkv.protocol.status import Code
 
 NO_RESPONSE = "no response"
+REFUSED = "connection refused"
 NOT_SENT = "failed to connect"
 """The beginning of the text for a call that found no connection."""
 
 _NOT_RESOLVED = ("errors resolving", "DNS resolution failed")
 _UNTRUSTED = "the server's certificate is not trusted: give the CA that signed it"
+_NEW_KEY = "issue it with a key of RSA 2048, P-256 or P-384"
 _EXPIRED = "the server's certificate has expired"
 _NO_CONNECTION = (f"{NOT_SENT} to all addresses; last error", f"{NOT_SENT}:", *_NOT_RESOLVED)
 _REFUSED_STREAM = r"RST_STREAM with error code 7\b"
 """REFUSED_STREAM (RFC 9113, section 8.7). grpcio itself repeats such a call only once."""
 _CAUSES = {
     "|".join(_NOT_RESOLVED): "the host name cannot be resolved",
-    "Connection refused": "connection refused",
+    "Connection refused": REFUSED,
     "No such file or directory": "no such file or directory",
     "No route to host|Network is unreachable": "no route to the host",
     "WRONG_VERSION_NUMBER": "the server does not use TLS: write http://",
@@ -30,9 +32,30 @@ _CAUSES = {
     # Another CA with the same name, such as one that was created again, fails in the check of the signature.
     "certificate signature failure": f"{_UNTRUSTED}. If two CAs have the same subject, rename one CA",
     "self.signed certificate(?! in)": f"{_UNTRUSTED}. If its subject is that of its CA, issue it with another subject",
+    "KEY_USAGE_BIT_INCORRECT": "the server's certificate lacks digitalSignature in its keyUsage: issue it with that",
+    "certificate purpose": (
+        "the server's certificate or an intermediate CA lacks serverAuth in its extendedKeyUsage, for which "
+        "anyExtendedKeyUsage does not count, or its keyUsage lacks digitalSignature: issue it with both usages"
+    ),
+    "unhandled critical extension": "the server's certificate has an unknown critical extension: issue it without that",
+    "unsupported name constraint": (
+        "the server's CA has nameConstraints for IP addresses, which gRPC cannot check: issue the CA without them, or "
+        "the server's certificate without IP addresses"
+    ),
+    "subtree violation": "the server's certificate has a name that the nameConstraints of its CA forbid: remove it",
+    "certificate is not yet valid": "the server's certificate is not valid yet: check the clocks",
+    "ALERT_HANDSHAKE_FAILURE|WRONG_SIGNATURE_TYPE|WRONG_CURVE|elliptic curve routines": (
+        f"the TLS handshake failed: gRPC cannot verify a server's key of P-521 or Ed25519, so {_NEW_KEY}. If it has "
+        "one, the server's log may name another cause, such as its cipher suites"
+    ),
+    "Failed to create security handshaker": (
+        "gRPC cannot load the CA file, or the client certificate: check both with `openssl x509 -text`. A key must be "
+        "RSA, P-256, P-384, P-521 or Ed25519"
+    ),
+    "EE_KEY_TOO_SMALL": f"the client certificate has an RSA key below 2048 bits: {_NEW_KEY}",
     "CERTIFICATE_VERIFY_FAILED|(ECDSA|RSA) routines": _UNTRUSTED,
     "ALERT_CERTIFICATE_REQUIRED": "the server requires a client certificate",
-    "ALERT_UNKNOWN_CA|ALERT_BAD_CERTIFICATE|ALERT_CERTIFICATE_EXPIRED": (
+    "ALERT_UNKNOWN_CA|ALERT_(BAD|UNSUPPORTED)_CERTIFICATE|ALERT_CERTIFICATE_EXPIRED": (
         "the server does not accept the client certificate"
     ),
     "(?i)timed out|timeout": NO_RESPONSE,
@@ -81,12 +104,20 @@ def explain(target: str, code: Code, message: str, *, certificate: bool = False)
         if re.search(pattern, message):
             return cause
     if not re.search(_CLOSED, message):
-        return message.rpartition("last error: ")[2]
+        cause = message.rpartition("last error: ")[2]
+        if re.search(r"Tls handshake failed|\[SSL", cause):
+            return f"the TLS handshake failed: see the server's log, and run `raftkv check` there ({cause})"
+        return cause
     if target.startswith(HTTPS):
         # With TLS 1.3, a server checks the client's certificate after the client has completed the handshake.
         problem = "may not trust the" if certificate else "may require a"
         return f"the server closed the connection: it {problem} client certificate, or may not use TLS"
     return f"the server closed the connection: if it uses TLS, write {HTTPS}"
+
+
+def concerns_tls(cause: str) -> bool:
+    """Return whether a result of `explain` is about a handshake, and so shows that the server listens."""
+    return "certificate" in cause or "TLS" in cause
 
 
 def may_be_own_certificate(cause: str) -> bool:
@@ -99,7 +130,8 @@ def may_be_own_certificate(cause: str) -> bool:
 
 def explain_exception(target: str, error: OSError | ValueError) -> str:
     """Return why the TLS files or the certificate of `target` could not be read."""
-    return explain(target, Code.UNAVAILABLE, str(error)) if getattr(error, "filename", None) is None else str(error)
+    names_file = not isinstance(error, OSError) or error.filename is not None
+    return str(error) if names_file else explain(target, Code.UNAVAILABLE, str(error))
 
 
 def describe(target: str, code: Code, message: str) -> str:

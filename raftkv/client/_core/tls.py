@@ -5,16 +5,12 @@ import os
 import socket
 import ssl
 import time
+import warnings
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
 File = str | os.PathLike[str]
-
-
-def is_encrypted(key: bytes) -> bool:
-    """Return whether a private key in PEM is encrypted. gRPC cannot ask for a password and would fail to connect."""
-    return b"-----BEGIN ENCRYPTED PRIVATE KEY-----" in key or b"Proc-Type: 4,ENCRYPTED" in key
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +28,7 @@ class ClientTls:
     """The certificates to trust and to present. Files are in PEM, and are read again after a connection has failed."""
 
     ca: File | None = None
-    """CA bundle used to verify servers; None: gRPC's default."""
+    """CA bundle used to verify servers; None: the system's CAs, or those in SSL_CERT_FILE and SSL_CERT_DIR."""
     certificate: File | None = None
     key: File | None = None
     server_name: str = ""
@@ -61,13 +57,15 @@ class ClientTls:
         """
         if (self.certificate is None) != (self.key is None):
             raise ValueError("a client certificate needs both `certificate` and `key`")
-        key = _pem(self.key, "private key")
-        if key and is_encrypted(key):
-            raise ValueError(f"the key {self.key} is encrypted: remove its password")
-        found = Credentials(_pem(self.ca, "certificate"), key, _pem(self.certificate, "certificate"), self.server_name)
-        if self.certificate is not None and _mismatch(self.certificate, self.key):
+        from raftkv.system import pem
+
+        roots = None if self.ca is None else pem.read(self.ca, "certificate").text
+        if self.certificate is None or self.key is None:
+            return Credentials(roots, None, None, self.server_name)
+        key, chain = pem.read(self.key, "private key"), pem.read(self.certificate, "certificate")
+        if _mismatch(self.certificate, self.key):
             raise ValueError(f"the key {self.key} does not match the certificate {self.certificate}")
-        return found
+        return Credentials(roots, key.text, chain.text, self.server_name)
 
     def credentials(self, address: str, seconds: float) -> Credentials:
         """Return the credentials for a connection to host:port. Without `verify`, this connects for up to `seconds`.
@@ -79,9 +77,13 @@ class ClientTls:
             credentials = ClientTls(ca="ca.pem", server_name="db1").credentials("10.0.0.1:2379", 5)
             print(credentials.server_name)  # db1
         """
+        from raftkv.system import pem
+
         found = self.read()
         if self.verify:
-            return found
+            # On a system without CAs, gRPC uses its own.
+            roots = found.roots or b"".join(block.text for block in pem.system_authorities()) or None
+            return replace(found, roots=roots)
         # gRPC cannot skip the verification, so trust the certificate that the server presents now.
         roots, name = self._presented(address, seconds)
         return Credentials(roots, found.key, found.chain, name)
@@ -94,9 +96,10 @@ class ClientTls:
             print(tls.validity_problem() or "valid")  # valid
         """
         from raftkv.protocol.tls_report import describe_pem
+        from raftkv.system import pem
 
         try:
-            chain = describe_pem(_pem(self.certificate, "certificate") or b"")
+            chain = describe_pem(pem.contents(self.certificate)) if self.certificate else ()
         except (OSError, ValueError):
             return ""
         for one in chain[:1]:
@@ -117,14 +120,16 @@ class ClientTls:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         context.set_alpn_protocols(["h2"])
-        if self.certificate is not None:
-            context.load_cert_chain(self.certificate, self.key)
+        if self.certificate is not None and self.key is not None:
+            _load(context, self.certificate, self.key)
         with (
             socket.create_connection((host.strip("[]"), int(port)), seconds) as plain,
             context.wrap_socket(plain, server_hostname=self.server_name or host.strip("[]")) as secured,
         ):
             shown = secured.getpeercert(binary_form=True) or b""
-        certificate = x509.load_der_x509_certificate(shown)
+        # The library warns of a serial number that is not positive.
+        with warnings.catch_warnings(action="ignore"):
+            certificate = x509.load_der_x509_certificate(shown)
         names: list[str] = []
         with contextlib.suppress(x509.ExtensionNotFound):
             known = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -133,20 +138,26 @@ class ClientTls:
         return ssl.DER_cert_to_PEM_cert(shown).encode(), names[0].replace("*", "any") if names else host
 
 
-def _mismatch(certificate: File, key: File | None) -> bool:
+def own_problem(tls: ClientTls, cause: str) -> str:
+    """Return `cause`, made more precise if the client's certificate is outdated or has a flaw. Blocks."""
+    from raftkv.system.certificate_flaws import of_files
+
+    flaws = [one.text for one in of_files(tls.certificate, tls.ca, "client")] if tls.certificate else []
+    return tls.validity_problem() or "; ".join([cause, *flaws])
+
+
+def _load(context: ssl.SSLContext, certificate: File, key: File) -> None:
+    from raftkv.system import pem
+
+    with pem.read(certificate, "certificate").for_openssl() as chain, pem.read(key, "private key").for_openssl() as own:
+        context.load_cert_chain(chain, own)
+
+
+def _mismatch(certificate: File, key: File) -> bool:
     """Return whether a key belongs to another certificate. gRPC would fail to connect without saying why."""
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(certificate, key)
+        _load(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), certificate, key)
     except ssl.SSLError as error:
         # Ignore all other errors: gRPC has its own TLS library, which may accept files that Python's refuses.
         return error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
     return False
-
-
-def _pem(path: File | None, kind: str) -> bytes | None:
-    if path is None:
-        return None
-    data = Path(path).read_bytes()
-    if f"{kind.upper()}-----".encode() not in data:
-        raise ValueError(f"{path} does not contain a {kind} in PEM")
-    return data

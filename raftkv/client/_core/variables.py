@@ -4,12 +4,13 @@ import contextlib
 import os
 from collections.abc import Collection, Mapping
 from ipaddress import ip_address
-from pathlib import Path
 
 from raftkv.client._core.credentials import read_credentials
 from raftkv.client._core.endpoints import HTTPS, have_credentials, targets
 from raftkv.client._core.tls import File
 from raftkv.protocol.tls_report import describe_pem
+from raftkv.system import pem
+from raftkv.system.quoting import command
 
 _PREFIXES = ("RAFTCTL_", "ETCDCTL_")
 _NAMING = ("ENDPOINTS", "CACERT", "CERT")
@@ -46,7 +47,7 @@ def check_same_cluster(folder: File, source: str, variables: Mapping[str, str]) 
     related = (prefix + name for prefix in prefixes for name in (*_NAMING, *_ACCOMPANYING))
     raise ValueError(
         f"{source} names {os.fspath(folder)!r}{listed and f' for {listed}'}, but {' and '.join(shown)}, of another "
-        f"cluster: to use the folder, run `unset {' '.join(filter(os.environ.get, related))}`"
+        f"cluster: to use the folder, run `{command('unset', *filter(os.environ.get, related))}`"
     )
 
 
@@ -85,13 +86,13 @@ def _has_same_issuer(path: str, ca: str, certificate: str, *, is_ca: bool) -> bo
     A file that cannot be read names no cluster. It is reported when it is used.
     """
     try:
-        data = Path(path).read_bytes() if os.path.isfile(path) else b""
-    except OSError:
+        data = pem.contents(path) if os.path.isfile(path) else b""
+    except (OSError, ValueError):
         return True
-    own = Path(ca if is_ca else certificate).read_bytes()
+    own = pem.contents(ca if is_ca else certificate)
     if data == own or not (found := describe_pem(data)):
         return True
-    known = (*describe_pem(Path(ca).read_bytes()), *(() if is_ca else describe_pem(own)))
+    known = (*describe_pem(pem.contents(ca)), *(() if is_ca else describe_pem(own)))
     # One of the two may be from before `rotate-ca`.
     if {one.cluster for one in found if one.cluster} & {one.cluster for one in known}:
         return True

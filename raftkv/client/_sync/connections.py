@@ -14,7 +14,7 @@ from raftkv.client._core import causes, endpoints
 from raftkv.client._core.channels import ChannelSettings
 from raftkv.client._core.failover import Attempts, Rotation
 from raftkv.client._core.settings import Settings, positive_seconds
-from raftkv.client._core.tls import ClientTls
+from raftkv.client._core.tls import ClientTls, own_problem
 from raftkv.client._process import forks, tracing
 from raftkv.client._sync.login import LOGIN_RETRIES, Login
 from raftkv.client._sync.runtime import Background, Signal, run_blocking, sleep
@@ -200,7 +200,7 @@ class Connections:
                 tls = self.settings.tls
                 cause = causes.explain(target, status.code, status.message, certificate=bool(tls and tls.certificate))
                 if tls and tls.certificate and causes.may_be_own_certificate(cause):
-                    return run_blocking(tls.validity_problem) or cause
+                    return run_blocking(own_problem, tls, cause)
                 return cause
         self.rotation.responded(target)
         if self.settings.follow_members:

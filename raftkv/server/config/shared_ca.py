@@ -1,7 +1,5 @@
 """Detects that the peer port trusts the CA of the clients, so that TLS alone does not keep users out."""
 
-import warnings
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftkv.server.config import Config
@@ -17,13 +15,13 @@ def clients_pass_as_members(config: Config) -> bool:
     files = config.trusted_ca_file, config.peer_trusted_ca_file
     if not all(files):
         return False
-    from cryptography import x509
+    from raftkv.system import pem
 
     try:
-        # Older CAs of kubeadm have the serial number 0, of which the library warns.
-        with warnings.catch_warnings(action="ignore"):
-            clients, peers = (x509.load_pem_x509_certificates(Path(file).read_bytes()) for file in files)
-    except (OSError, ValueError, x509.InvalidVersion):
+        clients, peers = (pem.certificates(pem.contents(file)) for file in files)
+    except (OSError, ValueError):
+        clients = peers = []
+    if not (clients and peers):
         return files[0] == files[1]
     return any(_vouches_for(peer, client) for peer in peers for client in clients)
 

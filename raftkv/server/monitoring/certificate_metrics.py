@@ -1,7 +1,6 @@
 """The metrics of the validity of a member's certificates and CAs."""
 
 import contextlib
-from pathlib import Path
 
 from raftkv.server.config import Config
 from raftkv.server.config.tls import check_files
@@ -26,7 +25,7 @@ class CertificateMetrics:
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format; nothing for a member without certificates."""
         with contextlib.suppress(OSError, ValueError):
-            contents = {flag: Path(path).read_bytes() for flag, path in self._paths.items() if path}
+            contents = {flag: _read(path) for flag, path in self._paths.items() if path}
             if contents != self._contents:
                 if self._text:
                     check_files(self._config)
@@ -34,15 +33,21 @@ class CertificateMetrics:
         return self._text.encode()
 
 
+def _read(path: str) -> bytes:
+    # Imported here because a member without TLS does not need it.
+    from raftkv.system import pem
+
+    return pem.contents(path)
+
+
 def _render(contents: dict[str, bytes]) -> str:
-    # Imported here because it is large, and a member without TLS does not need it.
-    from cryptography import x509
+    from raftkv.system import pem
 
     starts, ends = [], []
     for flag, data in contents.items():
         # OpenSSL accepts some files that this library does not. They must not hide the others.
-        with contextlib.suppress(ValueError, x509.InvalidVersion):
-            by_expiry = sorted(x509.load_pem_x509_certificates(data), key=lambda one: one.not_valid_after_utc)
+        with contextlib.suppress(ValueError):
+            by_expiry = sorted(pem.certificates(data), key=lambda one: one.not_valid_after_utc)
             # A renewed CA supersedes the one with the same subject.
             latest = {one.subject.rfc4514_string(): one for one in by_expiry}
             for subject, certificate in latest.items():

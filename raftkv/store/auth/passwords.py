@@ -56,9 +56,12 @@ def decoy_hash(cost: int) -> bytes:
 
 def is_possible(password: str) -> bool:
     """Return whether this password can log in. An empty one cannot, whatever hash is stored. Does not block."""
-    return 0 < len(password.encode()) <= MAX_BYTES and "\0" not in password
+    return bool(password) and b"\0" not in password.encode()[:MAX_BYTES]
 
 
 def matches(password: str, hashed: bytes) -> bool:
-    """Return whether a password matches a stored hash. Blocks."""
-    return is_possible(password) and bcrypt.checkpw(password.encode(), hashed)
+    """Return whether a password matches a stored hash. Blocks.
+
+    As in etcd, only the first `MAX_BYTES` count: etcd 3.4 accepted longer passwords, and its users keep them.
+    """
+    return is_possible(password) and bcrypt.checkpw(password.encode()[:MAX_BYTES], hashed)

@@ -5,17 +5,21 @@ is signed, and contains its user and the auth revision at which it was issued. T
 first use, because importing them would make up a seventh of a member's start time.
 """
 
+import json
 import logging
 import secrets
 import string
 from collections import OrderedDict
 from collections.abc import Callable
-from functools import lru_cache
-from typing import Any
+from functools import cache, lru_cache
+from typing import TYPE_CHECKING, Any
 
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.protocol.caller import Caller
 from raftkv.protocol.duration import parse_duration
+
+if TYPE_CHECKING:
+    from raftkv.system.pem import Pem
 
 logger = logging.getLogger(__name__)
 
@@ -35,11 +39,6 @@ METHODS = (
     *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
     *("ES256", "ES384", "ES512", "EdDSA", "HS256", "HS384", "HS512"),
 )
-
-_SIGNATURE_ALONE: Any = {f"verify_{claim}": False for claim in ("aud", "exp", "iat", "iss", "jti", "nbf", "sub")}
-"""PyJWT options that verify only the signature. `_is_current` checks the times with an injected clock, and other claims
-are not restricted.
-"""
 
 
 class TokenError(ValueError):
@@ -163,11 +162,10 @@ class JwtTokens:
         return self._encode(user, revision, int(self._now() + self._ttl))
 
     def _encode_uncached(self, user: str, revision: int, expiry: int) -> str:
-        import jwt
-
         assert self._private is not None, "check can_sign first"
         claims = {"username": user, "revision": revision, "exp": expiry}
-        return jwt.encode(claims, self._private, algorithm=self._method)
+        payload = json.dumps(claims, separators=(",", ":")).encode()
+        return str(_signer(self._method).encode(payload, self._private, algorithm=self._method))
 
     def caller(self, token: str) -> Caller | None:
         """Return the user and auth revision of a token, or None if it is invalid or expired."""
@@ -190,9 +188,10 @@ class JwtTokens:
 
     def _decode_uncached(self, token: str) -> dict[str, Any]:
         """Verify the signature, and return the claims. An invalid token raises an error, and so is never cached."""
-        import jwt
-
-        return jwt.decode(token, self._public, algorithms=[self._method], options=_SIGNATURE_ALONE)
+        claims = json.loads(_signer(self._method).decode(token, self._public, algorithms=[self._method]))
+        if not isinstance(claims, dict):
+            raise TypeError("the claims are not an object")
+        return claims
 
     def _is_current(self, claims: dict[str, Any]) -> bool:
         """Return whether the claims `exp` and `nbf` allow the current time. Both are optional."""
@@ -201,6 +200,24 @@ class JwtTokens:
         if isinstance(ends, bool) or isinstance(begins, bool):
             return False
         return isinstance(ends, (int, float)) and isinstance(begins, (int, float)) and begins <= now < ends
+
+
+@cache
+def _signer(method: str) -> Any:
+    """Return a `jwt.PyJWS` that knows only one method. It leaves the claims to `JwtTokens`, which has its own clock."""
+    import jwt
+    from jwt.algorithms import HMACAlgorithm
+
+    class AnySecret(HMACAlgorithm):
+        # PyJWT refuses secrets that look like keys, in case a token chooses another method. Here, none can.
+        def prepare_key(self, key: Any) -> bytes:
+            return bytes(key)
+
+    if not method.startswith("HS"):
+        return jwt.PyJWS(algorithms=[method])
+    signer = jwt.PyJWS(algorithms=[])
+    signer.register_algorithm(method, AnySecret(getattr(HMACAlgorithm, f"SHA{method[2:]}")))
+    return signer
 
 
 def parse_auth_token(setting: str, *, ttl_seconds: float, clock: Clock, now: Clock) -> SimpleTokens | JwtTokens:
@@ -247,59 +264,58 @@ def _jwt(options: dict[str, str], now: Clock) -> JwtTokens:
         raise TokenError(f"ttl: {error}") from error
     if ttl <= 0:
         raise TokenError("ttl must be positive")
-    private, public = (_read(options.get(name)) for name in ("priv-key", "pub-key"))
     try:
-        signing, checking = _keys(method, private, public)
+        signing, checking = _keys(method, options.get("priv-key", ""), options.get("pub-key", ""))
+    except OSError as error:
+        raise TokenError(f"cannot read {error.filename}: {error.strerror or error}") from error
     except (jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError) as error:
         raise TokenError(error) from error
     return JwtTokens(method=method, private=signing, public=checking, ttl_seconds=ttl, now=now)
 
 
-def _read(path: str | None) -> bytes | None:
-    if not path:
-        return None
-    try:
-        with open(path, "rb") as file:
-            return file.read()
-    except OSError as error:
-        raise TokenError(f"cannot read {path}: {error.strerror or error}") from error
-
-
-def _keys(method: str, private: bytes | None, public: bytes | None) -> tuple[Key | None, Key]:
-    """Return the keys for signing and for verifying. The public key is derived from the private one if it is not given.
+def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
+    """Read the keys for signing and for verifying. The public key is derived from the private one if it has no file.
 
     Raises:
+        OSError: a file cannot be read.
         ValueError, TypeError, UnsupportedAlgorithm, jwt.PyJWTError: the keys are missing, damaged, of the wrong type
             for this method, or do not match.
     """
-    import jwt
+    from raftkv.system import pem
 
-    signing: Key | None = private or None
+    # A secret is its bytes, as in etcd, whatever they look like.
+    secret, shown = (pem.contents(path) if path else b"" for path in (private, public))
+    signing: Key | None = secret or None
     derived, verifying = signing, signing
     if not method.startswith("HS"):
-        from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
-        if private:
-            signing = load_pem_private_key(private, password=None)
+        if secret:
+            signing = _key(pem.parse(secret, private, "private key", anywhere=True))
             derived = signing.public_key()
-        verifying = _public_key(public) if public else derived
+        verifying = _key(pem.parse(shown, public, "public key", anywhere=True)) if shown else derived
+    elif b"-----BEGIN " in secret and b"PRIVATE KEY-----" not in secret:
+        logger.warning("--auth-token: %s looks public, but everyone who has it can sign tokens: use a secret", private)
     if verifying is None:
         raise ValueError("auth: missing key data")
     if derived is not None and derived != verifying:
         raise ValueError("auth: public and private keys don't match")
     try:
-        jwt.get_algorithm_by_name(method).prepare_key(verifying)
+        _signer(method).get_algorithm_by_name(method).prepare_key(verifying)
     except TypeError as error:
         raise ValueError(f"{method} needs a different type of key") from error
     return signing, verifying
 
 
-def _public_key(pem: bytes) -> Key:
-    """Load a public key, or the public key of an X.509 certificate. etcd accepts both."""
-    if b"CERTIFICATE-----" in pem:
-        from cryptography.x509 import load_pem_x509_certificate
+def _key(file: "Pem") -> Key:
+    """Load a private key, a public key, or the public key of an X.509 certificate, which etcd accepts too."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
-        return load_pem_x509_certificate(pem).public_key()
-    from cryptography.hazmat.primitives.serialization import load_pem_public_key
+    from raftkv.system import pem
 
-    return load_pem_public_key(pem)
+    if certificates := pem.certificates(file.text):
+        return certificates[0].public_key()
+    block = file.blocks[0]
+    try:
+        return load_pem_private_key(block.text, None) if b"PRIVATE" in block.label else load_pem_public_key(block.text)
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise ValueError(f"the key in {file.path} is damaged, or is not RSA, ECDSA or Ed25519: replace it") from error

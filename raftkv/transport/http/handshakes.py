@@ -128,11 +128,12 @@ class Handshakes:
     def log_failure(self, socket: asyncio.Transport, error: ssl.SSLError) -> None:
         """Log why a handshake has failed."""
         if isinstance(error, ssl.SSLCertVerificationError):
-            self._refuse(address_of(socket, "peername"), self._tls.untrusted(error))
+            self._refuse(address_of(socket, "peername"), self._tls.explain(error))
         elif getattr(error, "reason", None) == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
             self._refuse(address_of(socket, "peername"), "the client has no certificate")
         else:
             logger.debug("a TLS handshake failed: %s", error)
+            self._tls.log_own_flaws()
 
     def _fill_slots(self) -> None:
         while self._ready and (len(self._slots) < MAX_HANDSHAKES or self._drop_silent()):

@@ -27,7 +27,6 @@ CHECK_SECONDS = 1.0
 """Interval at which the file is checked for changes while connections are open."""
 _MIN_RANDOM_SERIAL = 1 << 32
 """Smallest serial number whose issuer is not compared. Smaller ones come from counters, and recur between CAs."""
-_PEM_BEGIN = b"-----BEGIN X509 CRL-----"
 _LOGGED_SERIALS = 5
 """Maximum number of serial numbers in one warning."""
 
@@ -202,19 +201,26 @@ def _read(path: Path) -> set[_Serial]:
     """Return the entries of all lists in a file, each with and without its issuer."""
     from cryptography import x509
 
+    from raftkv.system import pem
+    from raftkv.system.text import InputError
+
     try:
-        data = path.read_bytes()
-        in_pem = [x509.load_pem_x509_crl(_PEM_BEGIN + block) for block in data.split(_PEM_BEGIN)[1:]]
+        data = pem.contents(path, pem.MAX_LIST_BYTES)
+        is_pem = b"-----BEGIN X509 CRL-----" in data
+        lists = [block.der for block in pem.parse(data, str(path), "revocation list").blocks] if is_pem else [data]
         listed: set[_Serial] = set()
-        for entries in in_pem or [x509.load_der_x509_crl(data)]:
+        for entries in map(x509.load_der_x509_crl, lists):
             name = entries.issuer.rfc4514_string()
             listed |= {_Serial(one.serial_number, issuer) for one in entries for issuer in (name, None)}
         return listed
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise ValueError(f"cannot read the certificate revocation list {path}: {reason}") from error
+    except InputError:
+        raise
     except (ValueError, TypeError, KeyError, x509.InvalidVersion) as error:
-        raise ValueError(f"{path} is not a certificate revocation list in PEM or DER format") from error
+        remedy = "check that it is the right file. If it is text in another encoding, save it as UTF-8"
+        raise ValueError(f"{path} is not a certificate revocation list in PEM or DER format: {remedy}") from error
 
 
 def _chain(connection: ssl.SSLObject) -> list[_Serial]:

@@ -9,6 +9,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from raftkv.system import pem
 from raftkv.transport.http import certificates
 
 
@@ -37,7 +38,7 @@ def ensure_certificate(certificate: Path, key: Path, hosts: Iterable[str], *, ye
 
 def _is_current(certificate: Path) -> bool:
     try:
-        found = x509.load_pem_x509_certificate(certificate.read_bytes())
+        found = x509.load_pem_x509_certificate(pem.read(certificate, "certificate").text)
     except (OSError, ValueError):
         return False
     return found.not_valid_after_utc > datetime.datetime.now(datetime.UTC)

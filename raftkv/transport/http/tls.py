@@ -5,17 +5,19 @@ are invalid (for example because the key is written after its certificate), the 
 
 Where OpenSSL's rules differ from those of Go, and so of etcd, Go's apply: every certificate in a CA file is trusted,
 whether or not it is a root, and a wildcard may precede a single label (`*.etcd`). Where a difference remains,
-`untrusted` adds a remedy to the error.
+`explain` adds the property and a remedy to the error. The modules that read and judge files are imported on first use,
+because a member without TLS does not need them.
 """
 
 import asyncio
+import contextlib
 import logging
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from raftkv.system.files import stamp
 from raftkv.transport.http.revocations import CertificateRefused, Revocations
@@ -27,6 +29,9 @@ _DEFAULT_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 _HOST_MISMATCH = 62
 _OUTDATED = (9, 10)
 _UNKNOWN_CA = (2, 19, 20, 21)
+_NEW_KEY = "issue it with a key of RSA 2048, P-256 or P-384"
+_CONSTRAINED = "issue it only for names that the nameConstraints of its CA permit"
+_NOT_A_CA = "issue its CA with basicConstraints CA:TRUE, and with keyCertSign in its keyUsage"
 _REMEDIES = {
     7: "if two trusted CAs have the same name, issue certificates with key identifiers (authorityKeyIdentifier and "
     "subjectKeyIdentifier), or rename one CA; otherwise the CA file has another key than the CA that signed",
@@ -36,7 +41,16 @@ _REMEDIES = {
     **dict.fromkeys(
         _UNKNOWN_CA, "add the CA that signed it to the CA file. If that CA is retired, replace the certificate instead"
     ),
-    26: "issue it with the extended key usages serverAuth and clientAuth",
+    **dict.fromkeys((24, 32, 79), _NOT_A_CA),
+    25: "its chain has more intermediate CAs than the pathlen of a CA allows: issue it from a higher CA",
+    26: "issue it with the extended key usages serverAuth and clientAuth, with digitalSignature in its keyUsage, and "
+    "without nsCertType. A CA with extended key usages needs both too, and anyExtendedKeyUsage does not count",
+    34: "it or its CA has an unknown critical extension: issue it without that",
+    **dict.fromkeys((47, 48), _CONSTRAINED),
+    66: f"an RSA key needs at least 2048 bits: {_NEW_KEY}",
+    67: "the RSA key of its CA needs at least 2048 bits: replace that CA",
+    68: "it or an intermediate CA is signed with SHA-1 or MD5: sign it with SHA-256",
+    94: "its key has explicit curve parameters: issue it with a named curve, such as P-256",
     _HOST_MISMATCH: "add the host to its subject alternative names",
 }
 """Remedies by OpenSSL's verification error (X509_V_ERR_…). Without key identifiers, OpenSSL finds an issuer by its name
@@ -64,10 +78,16 @@ class _Shared:
     generated: bool = False
     """Whether the files are from `raftctl cluster`, whose commands are then the remedies."""
 
-    def untrusted(self, error: ssl.SSLCertVerificationError) -> str:
-        """Return why a certificate was refused, with the remedy if there is a usual one."""
-        remedy = (_REMEDIES | _GENERATED_REMEDIES if self.generated else _REMEDIES).get(error.verify_code)
-        return f"{error.verify_message}: {remedy}" if remedy else error.verify_message
+    def explain(self, error: ssl.SSLError) -> str:
+        """Return why a handshake has failed, with a remedy."""
+        if not isinstance(error, ssl.SSLCertVerificationError):
+            return (
+                f"the TLS handshake failed ({_reason(error)}): run `raftkv check` for the members at both ends, and "
+                "compare their --cipher-suites and TLS versions"
+            )
+        remedies = _REMEDIES | _GENERATED_REMEDIES if self.generated else _REMEDIES
+        remedy = remedies.get(error.verify_code, "OpenSSL refuses it or its CA: examine both with `openssl verify`")
+        return f"{error.verify_message}: {remedy}"
 
     def _configure(
         self, context: ssl.SSLContext, certificate: Path | None, key: Path | None, ca: Path | None
@@ -85,15 +105,9 @@ class _Shared:
                 names = ", ".join(self.ciphers)
                 raise ValueError(f"{ssl.OPENSSL_VERSION} does not support any of the ciphers {names}") from error
         try:
-            if certificate is not None:
-                context.load_cert_chain(certificate, key, password=_no_password)
-            if ca is not None:
-                context.load_verify_locations(ca)
+            _load(context, certificate, key, ca)
         except (OSError, ValueError) as error:
-            # ssl.SSLError is an OSError; neither names the file.
-            named = ", ".join(str(path) for path in (certificate, key, ca) if path is not None)
-            problem = _problem(error, certificate, key, ca)
-            raise ValueError(f"cannot use the TLS files {named}: {problem}") from error
+            raise ValueError(f"cannot use the TLS files: {_problem(error, certificate, key, ca)}") from error
         return context
 
 
@@ -160,10 +174,45 @@ class DialTls(_Shared):
         if self.verify:
             context.sslobject_class, context.sslsocket_class = _HostCheckingObject, _HostCheckingSocket
             if self.ca is None:
-                context.load_default_certs(ssl.Purpose.SERVER_AUTH)
+                _trust_system(context)
         else:
             context.verify_mode = ssl.CERT_NONE
         return self._configure(context, self.certificate, self.key, self.ca)
+
+    def presented(self) -> bytes:
+        """Return the certificate in DER, as the other side receives it: without OpenSSL's trust settings.
+
+        Raises:
+            OSError, ValueError: the files cannot be used.
+        """
+        server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        _load(server, self.certificate, self.key, None)
+        return handshake_in_memory(server, DialTls(verify=False).context()).getpeercert(binary_form=True) or b""
+
+    def flaws(self) -> list[str]:
+        """Return the properties of this certificate for which other members refuse it."""
+        return _flaws(self.certificate, self.ca, "client", grpc=False)
+
+
+def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext, host: str | None = None) -> ssl.SSLObject:
+    """Connect two contexts, and return the client's side. Raise the SSLError of the side that fails first."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    calling = client.wrap_bio(to_client, to_server, server_hostname=host)
+    waiting = [calling, server.wrap_bio(to_server, to_client, server_side=True)]
+    while waiting:
+        side = waiting.pop(0)
+        try:
+            side.do_handshake()
+        except ssl.SSLWantReadError:
+            if not (to_server.pending or to_client.pending):
+                raise
+            waiting.append(side)
+    return calling
+
+
+def is_unknown_ca(error: ssl.SSLError) -> bool:
+    """Return whether a handshake has failed only because no trusted CA vouches for the certificate."""
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in (*_UNKNOWN_CA, 18)
 
 
 # The host is checked as a part of the handshake, so that no caller can forget it or send data before it.
@@ -194,20 +243,50 @@ def _check_host(certificate: Mapping[str, Any], host: str | None) -> None:
         raise error
 
 
-def _problem(error: Exception, certificate: Path | None, key: Path | None, ca: Path | None) -> str:
-    """Explain why TLS files could not be loaded, naming the file if possible."""
-    for path, kind in ((certificate, "certificate"), (key, "key"), (ca, "certificate")):
-        if path is None:
-            continue
-        try:
-            data = path.read_bytes()
-        except OSError as unread:
-            return f"{path}: {(unread.strerror or str(unread)).lower()}"
-        if f"{kind.upper()}-----".encode() not in data:
-            return f"{path} does not contain a PEM {kind}"
-    if isinstance(error, ssl.SSLError) and error.reason == "KEY_VALUES_MISMATCH":
-        return f"the key {key} does not match the certificate {certificate}"
-    return str(error)
+def _load(context: ssl.SSLContext, certificate: Path | None, key: Path | None, ca: Path | None) -> None:
+    from raftkv.system import pem
+
+    if certificate is not None:
+        chain, secret = pem.read(certificate, "certificate"), pem.read(key or certificate, "private key")
+        with chain.for_openssl() as chain_path, secret.for_openssl() as key_path:
+            context.load_cert_chain(chain_path, key_path, password=_no_password)
+    if ca is not None:
+        with pem.read(ca, "certificate").for_openssl() as path:
+            context.load_verify_locations(path)
+
+
+def _trust_system(context: ssl.SSLContext) -> None:
+    from raftkv.system import pem
+
+    for block in pem.system_authorities():
+        with contextlib.suppress(ssl.SSLError):
+            context.load_verify_locations(cadata=block.der)
+
+
+def _flaws(certificate: Path | None, ca: Path | None, role: Literal["server", "client"], *, grpc: bool) -> list[str]:
+    """Return the properties of a certificate that OpenSSL refuses, or with `grpc` that either library refuses."""
+    if certificate is None:
+        return []
+    from raftkv.system.certificate_flaws import of_files
+
+    return [one.text for one in of_files(certificate, ca, role) if one.openssl or grpc]
+
+
+def _reason(error: ssl.SSLError) -> str:
+    return (getattr(error, "reason", None) or str(error)).lower().replace("_", " ")
+
+
+def _problem(error: OSError | ValueError, certificate: Path | None, key: Path | None, ca: Path | None) -> str:
+    """Explain why TLS files could not be loaded, and name the file."""
+    if not isinstance(error, ssl.SSLError):
+        return f"{error.filename}: {str(error.strerror).lower()}" if isinstance(error, OSError) else str(error)
+    if error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+        return f"the key {key} does not match the certificate {certificate}, which must be the first in its file"
+    if error.reason in ("EE_KEY_TOO_SMALL", "CA_KEY_TOO_SMALL", "CA_MD_TOO_WEAK"):
+        weak = f"{certificate} has an RSA key below 2048 bits, or a signature with SHA-1: issue it again"
+        return "; ".join(_flaws(certificate, None, "server", grpc=False)) or weak
+    named = " or ".join(str(path) for path in (certificate, key, ca) if path is not None)
+    return f"a PEM block in {named} is damaged, or of a type that OpenSSL lacks ({_reason(error)}): replace that file"
 
 
 def _no_password() -> str:
@@ -230,20 +309,31 @@ class ListenerTls:
         """The stamps and the error of a failed reload, which is logged only once."""
         self.loaded = b"", b""
         """The certificate and the CA bundle that are in use, in PEM."""
+        self._is_examined = False
         self._current = self._load()
         self._revocations = revocations or (None if tls.revoked is None else Revocations(tls.revoked))
-        self.untrusted = tls.untrusted
+        self.explain = tls.explain
         self.requires_certificate = tls.requires_certificate
 
     def _load(self) -> ssl.SSLContext:
+        from raftkv.system import pem
+
         tls = self._tls
         context = tls.context()
         try:
             # A file that changes in between has a new `stamp`, and is loaded again.
-            self.loaded = tls.certificate.read_bytes(), tls.client_ca.read_bytes() if tls.client_ca else b""
+            self.loaded = pem.contents(tls.certificate), pem.contents(tls.client_ca) if tls.client_ca else b""
         except OSError as error:
             raise ValueError(f"cannot use the TLS file {error.filename}: {error.strerror}") from error
+        self._is_examined = False
         return context
+
+    def log_own_flaws(self) -> None:
+        """Log the properties for which some clients refuse this listener's certificate, once for each set of files."""
+        if not self._is_examined:
+            self._is_examined = True
+            for flaw in _flaws(self._tls.certificate, self._tls.client_ca, "server", grpc=True):
+                logger.warning("a TLS handshake failed, and %s", flaw)
 
     def current_context(self) -> ssl.SSLContext:
         """Return the context for a new handshake, after loading the files again if they have changed."""

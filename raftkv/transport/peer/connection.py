@@ -5,10 +5,8 @@ the number of concurrent streams, which members do not set for each other.
 """
 
 import asyncio
-import base64
 import contextlib
 import hashlib
-import re
 import socket
 import ssl
 import time
@@ -21,6 +19,7 @@ from raftkv.load.accounts import Account
 from raftkv.load.memory import unlimited_budget
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system import sockets
+from raftkv.system.files import stamp
 from raftkv.transport.grpc import framing
 from raftkv.transport.grpc.timeouts import within
 from raftkv.transport.http import frames
@@ -50,7 +49,6 @@ _WINDOW_BYTES: Final = 1 << 30
 _UNLIMITED_WORK: Final = 1 << 30
 _LOST: Final = "the connection was lost"
 _CODES: Final = {b"%d" % code: code.value for code in Code}
-_FIRST_CERTIFICATE: Final = re.compile(r"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]+)-----END")
 
 Metadata = Sequence[tuple[str, str]]
 
@@ -381,13 +379,6 @@ class UnaryConnection(PeerConnection):
         return answer
 
 
-def _first_element(der: bytes) -> bytes:
-    """Return a certificate without the trust settings that OpenSSL may have appended to it."""
-    # A certificate is longer than 127 bytes, so its second byte has the size of its length field.
-    start = 2 + int.from_bytes(der[1:2]) % 128
-    return der[: start + int.from_bytes(der[2:start])]
-
-
 class Dialer:
     """Connects to other members, with TLS for https URLs. Certificates are read for every connection, so replaced files
     take effect with the next one."""
@@ -400,14 +391,16 @@ class Dialer:
         self._preferred: dict[str, str] = {}
         """The address of each host that last accepted a connection."""
         self._certificates: set[bytes] = set()
+        self._noted: object = None
+        """The stamp of the file whose certificate was noted last."""
 
     def certificates(self) -> set[bytes]:
         """Return the SHA-256 of the current certificate, and of the earlier ones, which open connections may have."""
-        if self._tls.certificate is not None:
+        if self._tls.certificate is not None and (found := stamp(self._tls.certificate)) != self._noted:
             # A file that is being replaced is read again for the next connection.
             with contextlib.suppress(OSError, ValueError):
-                if found := _FIRST_CERTIFICATE.search(self._tls.certificate.read_text("latin-1")):
-                    self._certificates.add(hashlib.sha256(_first_element(base64.b64decode(found[1]))).digest())
+                self._certificates.add(hashlib.sha256(self._tls.presented()).digest())
+                self._noted = found
         return self._certificates
 
     async def connect(self, url: str, connection: PeerConnection) -> None:
@@ -445,20 +438,21 @@ class Dialer:
         except TimeoutError:
             raise ConnectionError(f"no response within {CONNECT_SECONDS:g} s") from None
         except ssl.SSLCertVerificationError as error:
-            raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {self._tls.untrusted(error)}") from error
+            raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {self._tls.explain(error)}") from error
         except CertificateRefused as error:
             connection.close()
             raise ConnectionError(f"{error}: give that member a new certificate") from error
         except ssl.SSLError as error:
             if "WRONG_VERSION_NUMBER" in str(error):
                 raise ConnectionError("WRONG_VERSION_NUMBER: the URL has https, but that port has no TLS") from error
-            raise
+            raise ConnectionError("; ".join([self._tls.explain(error), *self._tls.flaws()])) from error
         except ValueError as error:
             raise ConnectionError(str(error)) from error
         if problem.startswith(_LOST):
             # A server gives no reason in either case, and the connection ends with or without a reset.
             if secure:
-                raise ConnectionError(f"{problem}; the member has stopped, or rejects this member's certificate")
+                refused = f"{problem}; the member has stopped, or rejects this member's certificate"
+                raise ConnectionError("; ".join([refused, *self._tls.flaws()]))
             raise ConnectionError(f"{_LOST} before any response; the member has stopped, or its port expects TLS")
         if problem:
             raise ConnectionError(problem)

@@ -17,7 +17,7 @@ from tests.integration.cli.raftkv_command import BOUND_SECONDS, COMMAND, environ
 from tests.support.certificates import Authority
 from tests.support.programs.raftctl import raftctl
 
-MESSAGE = "the key is encrypted; remove its password"
+MESSAGE = "the key {0} is encrypted: remove its password with `openssl pkey -in {0} -out NEW`"
 
 
 @pytest.fixture
@@ -73,13 +73,13 @@ def test_raftkv_does_not_start_and_does_not_prompt(tmp_path: Path, pair: tuple[P
     code, errors, shown = run_on_terminal(directory, *flags, *urls)
     assert (code, shown) == (1, "end")
     assert [line for line in errors.splitlines() if line.startswith("raftkv: ")] == [
-        f"raftkv: cannot use the TLS files {certificate}, {key}: {MESSAGE}; check {flags[0]}, {flags[2]}"
+        f"raftkv: cannot use the TLS files: {MESSAGE.format(key)}; check {flags[2]}"
     ], errors
     assert not list(directory.iterdir()), "a failed start must not create files"
 
 
 def test_connecting_with_an_encrypted_key_is_an_error(pair: tuple[Path, Path]) -> None:
-    with pytest.raises(ValueError, match=MESSAGE):
+    with pytest.raises(ValueError, match=MESSAGE.format(pair[1])):
         DialTls(certificate=pair[0], key=pair[1]).context()
 
 
@@ -98,20 +98,18 @@ def encrypted(pair: tuple[Path, Path], request: pytest.FixtureRequest) -> tuple[
 @pytest.mark.parametrize("by", ["flags", "variables", "destination"])
 def test_raftctl_names_the_file_and_the_command_that_decrypts_it(encrypted: tuple[Path, Path], by: str) -> None:
     certificate, key = map(str, encrypted)
-    arguments, variables, prefix = ["--endpoints=https://127.0.0.1:1"], {}, "--"
+    arguments, variables = ["--endpoints=https://127.0.0.1:1"], {}
     if by == "flags":
         arguments += ["--cert", certificate, "--key", key, "get", "x"]
     elif by == "variables":
         variables = {"RAFTCTL_CERT": certificate, "RAFTCTL_KEY": key}
         arguments += ["get", "x"]
     else:
-        prefix = "--dest-"
         arguments += ["make-mirror", "127.0.0.1:2", "--dest-cert", certificate, "--dest-key", key]
         arguments += ["--dest-insecure-transport=false"]
     result = raftctl(*arguments, **variables)
-    error = f"{prefix}key: {key} is encrypted: decrypt it with `openssl pkey -in {key} -out NEW`"
     assert (result.status, result.stdout) == (BAD_ARGUMENTS, b"")
-    assert result.stderr == f"Error: {error}\n"
+    assert result.stderr == f"Error: {MESSAGE.format(key)}\n"
 
 
 def test_the_python_client_names_the_file(encrypted: tuple[Path, Path]) -> None:

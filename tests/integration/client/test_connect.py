@@ -96,7 +96,7 @@ def test_all_calls_that_wait_for_a_failed_tls_connection_raise_not_connected(con
 def test_wrong_settings_raise_at_once(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError, match=r"missing\.pem"):
         Client("a:1", tls=ClientTls(ca=tmp_path / "missing.pem"))
-    with pytest.raises(ValueError, match="does not contain a certificate"):
+    with pytest.raises(ValueError, match="does not contain a PEM certificate"):
         Client("a:1", tls=ClientTls(ca=os.devnull))
     with pytest.raises(ValueError, match="line break"):
         Client("a:1", token="token\n")

@@ -143,7 +143,7 @@ def test_the_password_of_a_key_is_removed(tmp_path: Path) -> None:
     file.write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption))
     with secured(tmp_path, 1) as one:
         line = refusal(one.members[0])
-        assert ("remove its password; check " in line, "--peer-key-file" in line) == (True, True), line
+        assert ("remove its password with " in line, "--peer-key-file" in line) == (True, True), line
         file.write_bytes(plain)
         one.start()
         write(one)

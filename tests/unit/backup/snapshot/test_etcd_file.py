@@ -37,6 +37,14 @@ def test_a_valid_file(tmp_path: Path) -> None:
     assert compacted == 5
 
 
+def test_a_compaction_at_revision_0(tmp_path: Path) -> None:
+    data = VALID
+    for name, main in ((b"finishedCompactRev", 3), (b"scheduledCompactRev", 5)):
+        data = data.replace(name + revision(main, 0), name + revision(0, 0))
+    records, _, compacted = state(tmp_path / "s", signed(data))
+    assert (len(records), compacted) == (120, 0)
+
+
 places = st.lists(st.tuples(st.integers(0, len(VALID) + 31), st.integers(0, 7)), min_size=1, max_size=4, unique=True)
 
 

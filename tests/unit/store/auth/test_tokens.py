@@ -1,5 +1,6 @@
 """Tokens and passwords."""
 
+import hmac
 import json
 from collections.abc import Callable
 from itertools import count
@@ -262,10 +263,33 @@ def test_only_the_same_password_matches_a_hash() -> None:
     assert not passwords.matches("\0", empty)
 
 
-def test_a_password_that_bcrypt_would_truncate_is_refused() -> None:
+def test_a_long_password_from_etcd_is_compared_by_its_first_72_bytes() -> None:
+    stored = passwords.decode_hash(passwords.hash_password("ä" * 36, 4))
+    assert passwords.matches("ä" * 40, stored)
+    assert not passwords.matches("ä" * 35 + "ö" * 5, stored)
+
+
+@pytest.mark.parametrize("bits", [256, 384, 512])
+def test_a_secret_is_its_bytes_even_if_they_are_pem(tmp_path: Path, bits: int) -> None:
+    _, key = Authority(tmp_path).issue("secret")
+    key.write_bytes(key.read_bytes().replace(b"\n", b"\r\n"))
+    tokens = jwt_tokens(f"jwt,sign-method=HS{bits},priv-key={key}")
+    signed, _, signature = (token := tokens.sign("ann", 7)).encode().rpartition(b".")
+    assert jwt.utils.base64url_decode(signature) == hmac.digest(key.read_bytes(), signed, f"sha{bits}")
+    assert tokens.caller(token) == Caller("ann", 7)
+
+
+def test_keys_for_tokens_may_have_a_mark_and_blank_lines(tmp_path: Path) -> None:
+    certificate, key = Authority(tmp_path).issue("signer")
+    for file in (certificate, key):
+        file.write_bytes(file.read_text().replace("\n", "\r\n\r\n").encode("utf-8-sig"))
+    tokens = jwt_tokens(f"jwt,sign-method=ES256,priv-key={key},pub-key={certificate}")
+    assert tokens.caller(tokens.sign("ann", 7)) == Caller("ann", 7)
+
+
+def test_a_new_password_that_bcrypt_would_truncate_is_refused() -> None:
     longest = passwords.decode_hash(passwords.hash_password("x" * 72, 4))
     assert passwords.matches("x" * 72, longest)
-    assert not passwords.matches("x" * 73, longest)
     with pytest.raises(StatusError, match="NUL"):
         passwords.hash_password("a\0a", 4)
     with pytest.raises(StatusError, match="bcrypt: password length exceeds 72 bytes"):

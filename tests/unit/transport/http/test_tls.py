@@ -256,17 +256,19 @@ def test_errors_name_the_invalid_file(world: TlsEndpoints) -> None:
     with pytest.raises(ValueError, match=r"revocation list .*missing\.pem"):
         ListenerTls(replace(world.asking, revoked=missing))
     others = world.authority.issue("x")[1]
-    with pytest.raises(ValueError, match=f": the key {others} does not match the certificate {world.tls.certificate}$"):
+    with pytest.raises(
+        ValueError, match=f": the key {others} does not match the certificate {world.tls.certificate}, "
+    ):
         ListenerTls(replace(world.tls, key=others))
     text = world.directory / "text"
     text.write_text("BEGIN\n")
-    with pytest.raises(ValueError, match=f": {text} does not contain a PEM certificate$"):
+    with pytest.raises(ValueError, match=f": {text} does not contain a PEM certificate: "):
         ListenerTls(replace(world.tls, certificate=text))
-    with pytest.raises(ValueError, match=f": {text} does not contain a PEM key$"):
+    with pytest.raises(ValueError, match=f": {text} does not contain a PEM private key: "):
         ListenerTls(replace(world.tls, key=text))
-    with pytest.raises(ValueError, match=f": {text} does not contain a PEM certificate$"):
+    with pytest.raises(ValueError, match=f": {text} does not contain a PEM certificate: "):
         ListenerTls(replace(world.asking, client_ca=text))
-    with pytest.raises(ValueError, match=f"^{text} is not a certificate revocation list in PEM or DER format$"):
+    with pytest.raises(ValueError, match=f"^{text} is not a certificate revocation list in PEM or DER format: "):
         ListenerTls(replace(world.asking, revoked=text))
 
 
