@@ -16,6 +16,7 @@ from raftkv.server.member.backup import Backup
 from raftkv.server.member.member import check_config
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.store.wal.dump import dump
+from raftkv.system import terminal
 
 
 # The member's own parser gets all flags. If click knew `-h`, it would find that in etcd's `-heartbeat-interval`.
@@ -36,7 +37,7 @@ def check(flags: tuple[str, ...]) -> None:
     except (HelpRequested, VersionRequested):
         print(click.get_current_context().get_help())
     except (StartError, ValueError, OSError) as error:
-        raise click.ClickException(" ".join(str(error).split())) from error
+        raise click.ClickException(terminal.joined(str(error))) from error
     else:
         print("The settings are valid.")
 
@@ -46,7 +47,7 @@ async def _check(config: Config) -> None:
     Backup(config, ResourceScope())
     findings = try_certificates(config)
     for finding in findings:
-        click.echo(f"{'Error' if finding.is_certain else 'Warning'}: {' '.join(finding.text.split())}", err=True)
+        click.echo(f"{'Error' if finding.is_certain else 'Warning'}: {terminal.one_line(finding.text)}", err=True)
     if any(finding.is_certain for finding in findings):
         raise click.exceptions.Exit(1)
 

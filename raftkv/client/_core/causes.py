@@ -10,10 +10,10 @@ from raftkv.client._core.endpoints import HTTPS
 from raftkv.protocol.status import Code
 
 NO_RESPONSE = "no response"
-REFUSED = "connection refused"
 NOT_SENT = "failed to connect"
 """The beginning of the text for a call that found no connection."""
 
+_REFUSED = "connection refused"
 _NOT_RESOLVED = ("errors resolving", "DNS resolution failed")
 _UNTRUSTED = "the server's certificate is not trusted: give the CA that signed it"
 _NEW_KEY = "issue it with a key of RSA 2048, P-256 or P-384"
@@ -23,7 +23,7 @@ _REFUSED_STREAM = r"RST_STREAM with error code 7\b"
 """REFUSED_STREAM (RFC 9113, section 8.7). grpcio itself repeats such a call only once."""
 _CAUSES = {
     "|".join(_NOT_RESOLVED): "the host name cannot be resolved",
-    "Connection refused": REFUSED,
+    "Connection refused": _REFUSED,
     "No such file or directory": "no such file or directory",
     "No route to host|Network is unreachable": "no route to the host",
     "WRONG_VERSION_NUMBER": "the server does not use TLS: write http://",
@@ -115,9 +115,18 @@ def explain(target: str, code: Code, message: str, *, certificate: bool = False)
     return f"the server closed the connection: if it uses TLS, write {HTTPS}"
 
 
-def concerns_tls(cause: str) -> bool:
-    """Return whether a result of `explain` is about a handshake, and so shows that the server listens."""
-    return "certificate" in cause or "TLS" in cause
+def combine(target: str, earlier: str, cause: str) -> str:
+    """Return the cause to report after two attempts.
+
+    A name such as localhost may have a second address, whose refusal must not hide what is wrong with a certificate.
+
+    >>> combine("https://localhost:1", _EXPIRED, "connection refused")
+    "the server's certificate has expired (another attempt: connection refused)"
+    """
+    if cause == _REFUSED and target.startswith(HTTPS) and re.search("certificate|TLS", earlier):
+        note = f" (another attempt: {_REFUSED})"
+        return earlier.removesuffix(note) + note
+    return cause
 
 
 def may_be_own_certificate(cause: str) -> bool:

@@ -181,10 +181,8 @@ class Attempts:
         self._rotation.leave(target)
         self._failed_connects += 1
         # The last probes have almost no time, so their timeouts say less than an earlier error.
-        # A name such as localhost may have a second address, whose refusal would hide what is wrong with TLS.
-        hides_tls = cause == causes.REFUSED and causes.concerns_tls(self._causes.get(target, ""))
-        if not (cause == causes.NO_RESPONSE or hides_tls) or target not in self._causes:
-            self._causes[target] = cause
+        if cause != causes.NO_RESPONSE or target not in self._causes:
+            self._causes[target] = causes.combine(target, self._causes.get(target, ""), cause)
         if cause != causes.NO_RESPONSE:
             self._refusals.pop(target, None)
         if now >= self._dial_until or self._pauses_left <= 0:

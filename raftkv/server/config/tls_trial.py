@@ -1,17 +1,20 @@
 """Tries a member's own certificates in handshakes in memory, as other members and raftctl would meet them."""
 
 import ssl
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from raftkv.protocol.tls_report import describe_pem
 from raftkv.server.config import Config
 from raftkv.server.config.tls import dial_tls, listener_tls, needs_own
 from raftkv.server.config.tls_settings import Port, is_https, listen_urls
+from raftkv.system import pem
 from raftkv.system.certificate_flaws import Role, of_authorities, of_files
-from raftkv.transport.http.tls import DialTls, Tls, handshake_in_memory, is_unknown_ca
+from raftkv.transport.http.tls import DialTls, Tls, depends_on_caller, handshake_in_memory
 
 
 class Finding(NamedTuple):
@@ -37,9 +40,11 @@ def _listener(config: Config, port: Port) -> Tls | None:
 
 
 def _client_port(tls: Tls) -> Iterator[Finding]:
-    # The CA with which clients verify this member is unknown, so Go's clients may work where these handshakes fail.
+    # gRPC shakes hands only on a socket, and the CA with which clients verify this member is unknown. So rules decide.
     flaws = [one.text for one in of_files(tls.certificate, tls.client_ca, "server") if one.grpc]
     error = _failure(replace(tls, client_ca=None), DialTls(verify=False))
+    if not all(one.begins <= time.time() < one.ends for one in describe_pem(pem.contents(tls.certificate))[:1]):
+        yield Finding(f"--cert-file: {tls.certificate} has expired, or is not valid yet: check the clocks, or renew it")
     for text in flaws or ([f"{tls.certificate}: {tls.explain(error)}"] if error else []):
         yield Finding(f"--cert-file: raftctl and the Python client cannot connect, because {text}")
     if tls.client_ca:
@@ -70,8 +75,8 @@ def _explained(lead: str, error: ssl.SSLError, certificate: Path, dial: DialTls,
     for text in flaws:
         yield Finding(f"{lead}, because {text}")
     if not flaws:
-        # The others may trust a CA that this member does not.
-        yield Finding(f"{lead}: {certificate}: {dial.explain(error)}", not is_unknown_ca(error))
+        # The others may trust a CA that this member does not, and the Helm chart checks under the name of another pod.
+        yield Finding(f"{lead}: {certificate}: {dial.explain(error)}", not depends_on_caller(error))
 
 
 def _failure(server: Tls, client: DialTls, host: str | None = None) -> ssl.SSLError | None:

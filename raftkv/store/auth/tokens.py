@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.protocol.caller import Caller
 from raftkv.protocol.duration import parse_duration
+from raftkv.system.terminal import joined
 
 if TYPE_CHECKING:
     from raftkv.system.pem import Pem
@@ -45,7 +46,7 @@ class TokenError(ValueError):
     """The value of --auth-token is invalid."""
 
     def __init__(self, problem: object) -> None:
-        super().__init__(f"--auth-token: auth: invalid auth options: {' '.join(str(problem).split())}")
+        super().__init__(f"--auth-token: auth: invalid auth options: {joined(str(problem))}")
 
 
 class SimpleTokens:

@@ -147,11 +147,13 @@ class _Record:
 
     def __init__(self, path: Path) -> None:
         """Read the file, if it exists. Raise ValueError if that fails, because revoked certificates would work."""
+        from raftkv.system.text import decode
+
         self.path = path
         self._entries: set[_Serial] = set()
         self._unsaved = self._has_warned = False
         try:
-            lines = path.read_text("utf-8-sig", "replace").splitlines()
+            lines = decode(path.read_bytes(), str(path), any_bytes=True).splitlines()
         except FileNotFoundError:
             lines = []
         except OSError as error:

@@ -210,9 +210,9 @@ def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext, host: st
     return calling
 
 
-def is_unknown_ca(error: ssl.SSLError) -> bool:
-    """Return whether a handshake has failed only because no trusted CA vouches for the certificate."""
-    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in (*_UNKNOWN_CA, 18)
+def depends_on_caller(error: ssl.SSLError) -> bool:
+    """Return whether a handshake may succeed for a caller that trusts other CAs, or uses another host name."""
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in (*_UNKNOWN_CA, 18, _HOST_MISMATCH)
 
 
 # The host is checked as a part of the handshake, so that no caller can forget it or send data before it.

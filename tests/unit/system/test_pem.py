@@ -14,14 +14,13 @@ from tests.support.certificates import Authority
 from tests.support.skips import needs_proc
 
 BOM = b"\xef\xbb\xbf"
+PARAMETERS = b"-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n"
 FORMS = {
     "mark": lambda data: BOM + data,
     "crlf": lambda data: data.replace(b"\n", b"\r\n"),
     "blank lines": lambda data: BOM + b"\r\n" + data.replace(b"\n", b" \r\n\r\n"),
     "other bytes": lambda data: b"\xff\xfe\n\0\nBag Attributes: \xe9\n" + data + b"\x1a",
-    "other block": lambda data: (
-        b"-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n" + data
-    ),
+    "other block": lambda data: PARAMETERS + data,
     "no last line end": bytes.strip,
 }
 

@@ -68,7 +68,7 @@ def test_a_remembered_signature_does_not_outlive_its_token() -> None:
 def test_only_short_tokens_are_remembered(user: str, checks: int) -> None:
     tokens = JwtTokens(method="HS256", private=bytes(64), public=bytes(64), ttl_seconds=300, now=Clock())
     token = tokens.sign(user, 1)
-    with mock.patch("jwt.decode", wraps=jwt.decode) as decode:
+    with mock.patch.object(jwt.PyJWS, "decode", autospec=True, side_effect=jwt.PyJWS.decode) as decode:
         assert tokens.caller(token) == tokens.caller(token) == Caller(user, 1)
     assert decode.call_count == checks
 
