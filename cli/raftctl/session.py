@@ -6,7 +6,6 @@ completion several times slower.
 
 import contextlib
 import os
-import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property, partial

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import click
 
 from raftctl.failure import Failure
-from raftctl.flags import Command, from_file
+from raftctl.flags import POSITIVE, Command, from_file
 from raftctl.printers import Row, write_line, write_lines
 from raftctl.printers.columns import columns
 from raftctl.session import session
@@ -19,12 +19,10 @@ from raftkv.admin.wording import printable, size
 from raftkv.client import Refused
 from raftkv.system.progress_bars import progress_bars
 
-_POSITIVE = click.IntRange(min=1)
-
 
 @click.command("du", cls=Command, arguments="[PREFIX]")
-@click.option("--depth", type=_POSITIVE, default=DEPTH, metavar="N", help=f"Levels to list.  [default: {DEPTH}]")
-@click.option("--top", type=_POSITIVE, default=TOP, metavar="N", help=f"Entries under each prefix.  [default: {TOP}]")
+@click.option("--depth", type=POSITIVE, default=DEPTH, metavar="N", help=f"Levels to list.  [default: {DEPTH}]")
+@click.option("--top", type=POSITIVE, default=TOP, metavar="N", help=f"Entries under each prefix.  [default: {TOP}]")
 @from_file
 def du(prefix: str = "", *, depth: int, top: int, source: str | None, skip_hash_check: bool) -> None:
     """Print the number and size of the keys by prefix, the largest first.

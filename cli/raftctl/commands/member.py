@@ -11,7 +11,7 @@ from raftctl.commands.kv import is_serializable
 from raftctl.commands.reconcile import reconcile
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
-from raftctl.session import MESSAGE_FORMATS, session
+from raftctl.session import MESSAGE_FORMATS, check_text, session
 from raftkv.client import rpcs
 from raftkv.client.rpcs import Q, Rpc
 from raftkv.pb import rpc_pb2
@@ -81,6 +81,7 @@ def member_add(name: str, *more: str, peer_urls: str, learner: bool) -> None:
     if more:
         hint = f": did you mean --peer-urls {quoting.command(more[0])}?" if more[0].startswith("http") else ""
         raise Failure(f"unexpected argument {more[0]}{hint}", BAD_ARGUMENTS)
+    check_text("NAME", "NAME", name)
     urls = _urls(peer_urls)
     printer = session().printer(*CHANGE_FORMATS)
     with session().client() as client:

@@ -29,6 +29,9 @@ from raftkv.protocol.times import parse_time
 from raftkv.system import files, quoting
 from raftkv.system.progress_bars import progress_bars
 
+_ANSWER_CHARACTERS = 1024
+"""Length from which the answer to a question is not read further, and counts as no."""
+
 
 @click.command("revert", cls=Command, arguments="KEY")
 @switch("--prefix", help="Revert all keys with the prefix KEY.")
@@ -218,5 +221,6 @@ def _archive_url(source: str | None, **archive_flags: object) -> str | None:
 
 def _confirm(question: str) -> None:
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    answer = sys.stdin.readline(_ANSWER_CHARACTERS)
+    if len(answer) == _ANSWER_CHARACTERS or answer.strip().lower() not in ("y", "yes"):
         raise Failure("not confirmed: nothing was changed")

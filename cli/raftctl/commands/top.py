@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.flags import DURATION, Command
+from raftctl.flags import DURATION, POSITIVE, Command
 from raftctl.printers import write_line, write_lines
 from raftctl.printers.columns import columns
 from raftctl.progress import waiting
@@ -35,9 +35,7 @@ _CELL_CHARACTERS = 60
     "--since", type=DURATION, metavar="DURATION", help="Start the period this long ago.  [default: 5m before its end]"
 )
 @click.option("--until", type=DURATION, default="0s", metavar="DURATION", help="End the period this long ago.")
-@click.option(
-    "--limit", type=click.IntRange(min=1), default=LIMIT, metavar="N", help=f"Rows per measure.  [default: {LIMIT}]"
-)
+@click.option("--limit", type=POSITIVE, default=LIMIT, metavar="N", help=f"Rows per measure.  [default: {LIMIT}]")
 def top(*, since: float | None, until: float, limit: int) -> None:
     """Print the clients that cause the most load, with their keys.
 

@@ -223,7 +223,9 @@ def parse_request(line: str) -> rpc_pb2.RequestOp:
     trimmed = line.rstrip(_SPACES)
     # etcdctl would cut it off, so that `del --prefix` would delete more than was typed.
     if (space := line[len(trimmed) : len(trimmed) + 1]) not in SEPARATORS:
-        raise Failure(f"the last word ends with the space U+{ord(space):04X}: remove it, or put it in quotes", INVALID_INPUT)
+        raise Failure(
+            f"the last word ends with the space U+{ord(space):04X}: remove it, or put it in quotes", INVALID_INPUT
+        )
     name, *words = split_words(trimmed.lstrip(_SPACES)) or [""]
     if not words or name not in _REQUESTS:
         raise Failure("expected put, get or del with a key", INVALID_INPUT)

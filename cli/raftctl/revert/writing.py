@@ -8,6 +8,7 @@ import click
 
 from raftctl.client_errors import failure
 from raftctl.failure import Failure
+from raftctl.flags import POSITIVE
 from raftctl.golang import name
 from raftctl.kubernetes.encryption import Keyring
 from raftctl.kubernetes.rules import stored_form
@@ -24,14 +25,14 @@ MAX_TXN_BYTES = 1_500_000
 
 max_txn_ops_option = click.option(
     "--max-txn-ops",
-    type=click.IntRange(min=1),
+    type=POSITIVE,
     default=MAX_TXN_OPS,
     metavar="N",
     help=f"Maximum keys per transaction.  [default: {MAX_TXN_OPS}]",
 )
 max_txn_bytes_option = click.option(
     "--max-txn-bytes",
-    type=click.IntRange(min=1),
+    type=POSITIVE,
     default=MAX_TXN_BYTES,
     metavar="N",
     help=f"Maximum size of a transaction with several keys.  [default: {MAX_TXN_BYTES}]",

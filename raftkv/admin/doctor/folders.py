@@ -9,6 +9,7 @@ from raftkv.client import ClientTls
 from raftkv.client._core.credentials import CA, CERTIFICATE
 from raftkv.client._core.tls import File
 from raftkv.protocol.tls_report import CertificateInfo, PortReport, describe_pem
+from raftkv.system import pem
 from raftkv.transport.http.revocations import Revocations
 
 
@@ -49,8 +50,8 @@ def read_own_files(tls: ClientTls | None) -> OwnFiles:
 
 def _read(file: File | None) -> tuple[CertificateInfo, ...]:
     try:
-        return describe_pem(Path(file).read_bytes()) if file else ()
-    except OSError:
+        return describe_pem(pem.contents(file)) if file else ()
+    except (OSError, ValueError):
         return ()
 
 

@@ -36,7 +36,7 @@ OTHERS = {
     b"x/text": "two\tlines\n\u00a0é \\".encode(),
     b"x/\xff": b"",
 }
-NOTE = "Note: control bytes are escaped in a terminal; -w simple prints them unchanged\n"
+NOTE = "Note: control bytes are escaped in a terminal; a pipe gets them unchanged\n"
 
 
 @pytest.fixture(scope="module")
@@ -109,12 +109,12 @@ def test_errors_and_warnings_do_not_pass_on_stored_control_bytes(live: str, tmp_
     assert (shown.decode().replace("\n", "").replace("\t", "").isprintable(), shown.count(rb"\x1b[2J")) == (True, 5)
 
 
-def test_pipes_and_the_simple_format_keep_the_stored_bytes(live: str) -> None:
+def test_only_pipes_get_the_stored_bytes(live: str) -> None:
     stored = {key.encode(): value for key, value in OBJECTS.items()} | OTHERS
     expected = b"".join(b"%b\n%b\n" % item for item in sorted(stored.items()))
     assert raftctl(live, "get / y") == (0, expected, "")
-    assert on_terminal(live, "get / y -w simple") == expected
-    assert on_terminal(live, "get / y", ETCDCTL_WRITE_OUT="simple") == expected
+    assert on_terminal(live, "get x/ --prefix -w simple").startswith(b"x/binary\\x1b[2J\\n\n\\x00\\xff")
+    assert on_terminal(live, f"get {GADGET}", ETCDCTL_WRITE_OUT="simple") == raftctl(live, f"get {GADGET}").stdout
     assert on_terminal(live, "get x/json --hex") == raftctl(live, "get x/json --hex").stdout
 
 

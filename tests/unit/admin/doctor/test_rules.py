@@ -904,3 +904,11 @@ def test_only_a_client_with_most_of_a_real_load_is_named(
         "`raftctl top --since 1m` lists the other clients.",
     ]
     assert found == replace(plain, evidence=plain.evidence + added * named)
+
+
+def test_commands_quote_names_and_urls() -> None:
+    world = HealthyCluster()
+    world.members[3] = replace(world.members[3], name="-a$(echo MARK)", peer_urls=["http://[::1]:2380"])
+    world.seen[3].hash = KeyHash(hash=8, revision=50, compact_revision=-1)
+    (finding,) = world.findings()
+    assert "raftctl member add --learner --peer-urls 'http://[::1]:2380' -- '-a$(echo MARK)'" in finding.commands
