@@ -2,8 +2,9 @@
 
 import re
 
-_INTEGER = re.compile("[+-]?(?:0x(?:_?[0-9a-f])+|0b(?:_?[01])+|0o(?:_?[0-7])+|(0)(?:_?[0-7])*|[1-9](?:_?[0-9])*)")
-_CONTROL = re.compile("[\0-\x1f\x7f-\x9f\u2028\u2029\ufeff]")
+# These are compiled on first use, which most starts of raftctl do not reach.
+_INTEGER = "[+-]?(?:0x(?:_?[0-9a-f])+|0b(?:_?[01])+|0o(?:_?[0-7])+|(0)(?:_?[0-7])*|[1-9](?:_?[0-9])*)"
+_CONTROL = "[\0-\x1f\x7f-\x9f\u2028\u2029\ufeff]"
 _CAUSES = {
     "\r": "remove it, or save the file that it comes from with LF instead of CRLF",
     "\ufeff": "remove it, or save the file that it comes from as UTF-8 without a BOM",
@@ -26,7 +27,7 @@ def parse_integer(text: str) -> int:
         ValueError: the text is not such a number.
     """
     # int() alone would accept whitespace and the digits of other scripts, and refuse octal numbers without 0o.
-    if len(text) > _MAX_INTEGER_LENGTH or not (found := _INTEGER.fullmatch(text.lower())):
+    if len(text) > _MAX_INTEGER_LENGTH or not (found := re.fullmatch(_INTEGER, text.lower())):
         raise ValueError(f"{text[:_MAX_INTEGER_LENGTH]!r} is not a number")
     return int(text, 8 if found[1] else 0)
 
@@ -37,7 +38,7 @@ def without_controls(text: str) -> str:
     Raises:
         ControlCharacter: it has one. The message repeats only that character, because the text may be a secret.
     """
-    if found := _CONTROL.search(text):
+    if not text.isprintable() and (found := re.search(_CONTROL, text)):
         place = "its end" if found.end() == len(text) else f"position {found.end()}"
         remedy = _CAUSES.get(found[0], "remove it")
         raise ControlCharacter(f"the value has the control character {found[0]!r} at {place}: {remedy}")

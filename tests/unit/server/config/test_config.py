@@ -217,7 +217,7 @@ def test_host_names_can_be_advertised_but_not_listened_on() -> None:
         ("nme: x\n", ["unknown key nme", "did you mean name?"]),
         ("config-file: x\n", ["unknown key config-file"]),
         ("- name\n", ["must be a mapping"]),
-        ("? [name]\n: x\n", ["line 1: a key is a mapping or a list"]),
+        ("? [name]\n: x\n", ["line 1: a key is not a string"]),
         ("name: [\n", ["not YAML"]),
         ("name: {a: b}\n", ["name must be a string, a number or a list"]),
         (
