@@ -68,13 +68,24 @@ def txn(*, interactive: bool) -> None:
     """
     printer = session().printer()
     client = session().client()
-    source = _Input(cast(BufferedReader, sys.stdin.buffer), session().input_bytes)
+    request = read_transaction(cast(BufferedReader, sys.stdin.buffer), interactive=interactive)
+    with client:
+        printer.keys(when_ready(lambda: client.call(rpcs.txn_rpc(request), request)))
+
+
+def read_transaction(file: BufferedReader, *, interactive: bool = False) -> rpc_pb2.TxnRequest:
+    """Read the three parts, with a prompt for each if `interactive`.
+
+    Raises:
+        Failure: the input is malformed, incomplete or too long, or text follows it.
+    """
+    source = _Input(file, session().input_bytes)
 
     def part(prompt: str, parse: Callable[[str], T]) -> Iterator[T]:
         if interactive:
             write_line(prompt)
         # Parsing is slow, so an endless pipe has to reach the limits first. A person gets each error immediately.
-        for number, line in source.part() if sys.stdin.isatty() else list(source.part()):
+        for number, line in source.part() if file.isatty() else list(source.part()):
             with numbered(number):
                 parsed = parse(text_of(line))
             yield parsed
@@ -83,10 +94,9 @@ def txn(*, interactive: bool) -> None:
     request.compare.extend(part("compares:", parse_compare))
     request.success.extend(part("success requests (get, put, del):", parse_request))
     request.failure.extend(part("failure requests (get, put, del):", parse_request))
-    if not source.ends() and not (interactive or sys.stdin.isatty()):
+    if not source.ends() and not (interactive or file.isatty()):
         warn("standard input is still open, but the transaction is complete, so nothing more is read")
-    with client:
-        printer.keys(when_ready(lambda: client.call(rpcs.txn_rpc(request), request)))
+    return request
 
 
 class _Input:

@@ -119,7 +119,9 @@ DAMAGE: dict[str, Callable[[list[bytes]], list[bytes]]] = {
     'line 3: "ttl" must be': lambda lines: [line.replace(b'=="', b'==","lease":"1"') for line in lines],
     "line 4: a key or a value has changed": lambda lines: [line.replace(b"AA==", b"AQ==") for line in lines],
     "line 4: the key a does not begin": lambda lines: [*lines[:3], lines[3].replace(b'/"', b'/b"')],
-    "is not an export": lambda lines: [b"\x1f\x8b", *lines],
+    "is not an export": lambda lines: [b"key,value\n", *lines],
+    "line 3: this is not a JSON object with unique": lambda lines: [x.replace(b'=="', b'==","key":"d"') for x in lines],
+    "line 7: the count is 3": lambda lines: [b"\n", b" \r\n", lines[1], b"\n", b"\n", *lines[2:]],
 }
 
 
@@ -130,7 +132,7 @@ def test_a_damaged_file_writes_nothing(keys: Keys) -> None:
     keys.delete()
     for error, damage in DAMAGE.items():
         with pytest.raises(Failure) as raised:
-            list(Reader(io.BytesIO(b"".join(damage(lines))), "file"))
+            list(Reader(io.BytesIO(b"".join(damage(lines))).readlines, "file"))
         assert error in str(raised.value).replace(keys.prefix, "")
     result = keys.run("import", "--max-txn-ops=1", stdin=b"".join(lines[:-1]))
     assert (result.status, keys.values()) == (1, {})

@@ -6,8 +6,9 @@ import pytest
 
 from raftctl import golang
 from raftctl.commands.kv import key_range
-from raftctl.commands.txn import parse_compare, parse_request, split_words
+from raftctl.commands.txn import parse_compare, parse_request
 from raftctl.failure import Failure
+from raftctl.script import split_words
 from raftkv.pb import rpc_pb2
 
 
@@ -99,7 +100,7 @@ def test_ranges() -> None:
 
 
 def test_compares() -> None:
-    compare = parse_compare('val("k\\xff") != `raw "v"` and more')
+    compare = parse_compare('val("k\\xff") != `raw "v"`')
     assert (compare.key, compare.value) == (b"k\xff", b'raw "v"')
     assert (compare.target, compare.result) == (rpc_pb2.Compare.VALUE, rpc_pb2.Compare.NOT_EQUAL)
     for name, field in (("ver", "version"), ("create", "create_revision"), ("m", "mod_revision")):
@@ -128,20 +129,23 @@ def test_requests() -> None:
     assert (delete.key, delete.range_end, delete.prev_kv) == (b"a", b"b", True)
 
 
+FLAG_REMEDY = "see `raftctl txn --help`, or put -- before a word that begins with a dash"
+
+
 @pytest.mark.parametrize(
     ("line", "status", "error"),
     [
         ("get", 3, "expected put, get or del with a key"),
         ("watch k", 3, "expected put, get or del with a key"),
-        ("get k -w json", 3, "unknown flag -w"),
-        ("get k --endpoints a:1", 3, "unknown flag --endpoints"),
-        ("get k --limit x", 3, '--limit: "x" is not an integer'),
-        ("put k", 128, "missing VALUE: give it as an argument or on standard input"),
-        ("del a b c", 128, "unexpected argument c"),
+        ("get k -w json", 3, f"unknown flag -w: {FLAG_REMEDY}"),
+        ("get k --endpoints a:1", 3, f"unknown flag --endpoints: {FLAG_REMEDY}"),
+        ("get k --limit x", 3, f'--limit: "x" is not an integer: {FLAG_REMEDY}'),
+        ("put k", 128, 'missing VALUE: write it after the key, or "" for an empty one'),
+        ("del a b c", 128, "unexpected argument c: put quotes around a key or a value with spaces"),
         ("del --prefix=true --from-key k", 128, "--prefix and --from-key cannot be used together"),
     ],
 )
 def test_invalid_requests(line: str, status: int, error: str) -> None:
     with pytest.raises(Failure) as caught:
         parse_request(line)
-    assert (caught.value.status, str(caught.value)) == (status, f"{line}: {error}")
+    assert (caught.value.status, str(caught.value)) == (status, error)

@@ -348,7 +348,7 @@ def test_txn_compares_leases_and_rejects_unknown_operators(live: str) -> None:
     unknown = run("--endpoints", live, "txn", stdin=b'mod("k") == "0"\n\n\n\n')
     assert (unknown.status, unknown.stderr) == (
         3,
-        'Error: mod("k") == "0": unknown operator ==, expected =, !=, < or >\n',
+        "Error: line 1: unknown operator ==, expected =, !=, < or >\n",
     )
 
 

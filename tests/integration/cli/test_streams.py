@@ -59,6 +59,9 @@ def test_a_password_in_another_encoding_is_refused(variables: dict[str, str]) ->
     with start("raftctl user add name --interactive=false", variables) as process:
         printed = process.communicate("sécret\n".encode("latin-1"), timeout=BOUND_SECONDS)[1]
     assert process.returncode == 128
+    assert printed == b"Error: the password on standard input is not in the encoding UTF-8: save it as UTF-8\n"
+    with start("raftctl user add name:$(printf 's\\351cret')", variables) as process:
+        printed = process.communicate(timeout=BOUND_SECONDS)[1]
     assert printed == b"Error: a name, password or URL is not valid UTF-8: convert it with iconv\n"
 
 
