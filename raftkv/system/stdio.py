@@ -199,6 +199,8 @@ def run_command(command: Callable[[], int], *, prefix: str, single_lines: bool =
         except* StreamError as errors:
             status = report(_first(errors))
         stderr.flush()
+    # Closing standard input would wait for a thread that still reads it.
+    stdin.detach()
     if (status := status or failure_status()) < 0:
         signals.exit_now(status)
     return status

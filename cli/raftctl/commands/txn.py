@@ -184,7 +184,9 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
     except ValueError:
         match = None
     if match is None:
-        raise Failure('a comparison has the form mod("key") = "value", and an empty line ends them', INVALID_INPUT)
+        raise Failure(
+            'expected a comparison such as mod("key") = "value", or an empty line before the requests', INVALID_INPUT
+        )
     if rest:
         problem = f"{rest.lstrip(_SPACES)} follows the comparison"
         raise Failure(f"{problem}: write each comparison on its own line; all of them must be true", INVALID_INPUT)

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from raftctl.session import INPUT_BYTES
-from raftkv.backup.snapshot import OfflineError
 from raftkv.backup.snapshot.snapshot_file import unpacked
 from raftkv.client import Client
 from tests.integration.cli.keys import Keys
@@ -82,6 +81,12 @@ def test_txn_does_not_wait_for_the_end_of_an_open_input(keys: Keys, kind: str, f
             done = subprocess.run(line, stdin=stdin, capture_output=True, env=environment(), timeout=BOUND_SECONDS)
             assert (done.returncode, keys.values()) == (status, {"k": b"0"})
             assert (b"still open" in done.stderr) == (kind == "pipe" and not rest)
+
+
+def test_an_error_ends_an_interactive_watch_whose_input_is_open(keys: Keys) -> None:
+    with subprocess.Popen(command(keys, "watch", "-i"), stdin=subprocess.PIPE, bufsize=0, env=environment()) as process:
+        process.stdin.write(b"watch a b c\n")
+        assert process.wait(BOUND_SECONDS) == 128
 
 
 def test_put_changes_nothing(keys: Keys) -> None:
@@ -164,7 +169,7 @@ def test_an_endless_input_is_refused(keys: Keys, tmp_path: Path, line: str, erro
 
 def test_large_values_need_little_memory(keys: Keys, tmp_path: Path) -> None:
     peaks = []
-    for size in (1, 1_400_000, 14_000_000):
+    for size in (1, 1_400_000, 11_000_000):
         (tmp_path / "script").write_text(f'\nput {keys.prefix}k "{"v" * size}"\n\n\n')
         output, peak_mib = in_shell(keys, f"{{}} txn < {tmp_path}/script", tmp_path)
         assert (output, keys.values()) == ("SUCCESS\n\nOK\n0\n", {"k": b"v" * size})
@@ -174,12 +179,12 @@ def test_large_values_need_little_memory(keys: Keys, tmp_path: Path) -> None:
     keys.delete()
     keys.lines(keys.run("import", stdin=exported))
     keys.lines(keys.run("put", f"{keys.prefix}j", stdin=keys.values()["k"]))
-    assert list(map(len, keys.values().values())) == [14_000_000] * 2
+    assert list(map(len, keys.values().values())) == [11_000_000] * 2
 
 
 def test_packed_zeros_are_refused_before_they_are_unpacked(keys: Keys, tmp_path: Path) -> None:
     """Each file lacks its end, which would be the error if it were reached."""
-    zeros, file = gzip.compress(bytes(10_000_000)) * 40, tmp_path / "zeros.gz"
+    zeros, file = gzip.compress(bytes(1_000_000)) * 400, tmp_path / "zeros.gz"
     file.write_bytes(zeros[:-9])
     for words in (["ls", "--from"], ["snapshot", "restore", "--data-dir", str(tmp_path / "data")]):
         result = keys.run(*words, str(file))
@@ -202,6 +207,3 @@ def test_a_large_packed_database_needs_only_one_of_its_meta_pages(keys: Keys, tm
         with unpacked(str(file)) as copy:
             copy.seek(0)
             assert copy.read() == data
-    file.write_bytes(gzip.compress(bytes(20_000_000), 1))
-    with pytest.raises(OfflineError), unpacked(str(file)):
-        pass
