@@ -146,6 +146,12 @@ class Command(click.Command):
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         return [*super().get_params(ctx), *GLOBAL_OPTIONS]
 
+    def get_help_option(self, ctx: click.Context) -> click.Option | None:
+        if (option := super().get_help_option(ctx)) is not None:
+            # click prints the help as one text, whose newlines a terminal would get as escapes.
+            option.callback = _exit_with_help
+        return option
+
     def get_short_help_str(self, limit: int = 0) -> str:
         """Return the whole first sentence of the help. click would cut it to `limit`, although its lists wrap lines."""
         return super().get_short_help_str(sys.maxsize)
@@ -341,6 +347,12 @@ def _has_switch(ctx: click.Context, command: click.Command | None, flag: str) ->
     return isinstance(command, click.Group) and any(
         _has_switch(ctx, command.get_command(ctx, name), flag) for name in command.list_commands(ctx)
     )
+
+
+def _exit_with_help(context: click.Context, parameter: click.Parameter, wanted: bool) -> None:
+    if wanted and not context.resilient_parsing:
+        stdio.print_lines(context.get_help())
+        context.exit()
 
 
 def _print_help() -> None:

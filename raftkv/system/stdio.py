@@ -131,7 +131,8 @@ class _SingleLines(io.TextIOWrapper):
 
 def print_lines(text: str, stream: TextIO | None = None) -> None:
     """Print a text of our own, such as the help, whose newlines begin lines. `stream` is by default stdout."""
-    print(*text.split("\n"), sep="\n", file=stream)
+    stream = stream or sys.stdout
+    print(*(text.split("\n") if isinstance(stream, _SingleLines) else [text]), sep="\n", file=stream)
 
 
 def unescaped(stream: TextIO) -> TextIO:

@@ -289,8 +289,8 @@ def get(
     A range includes KEY and excludes RANGE_END. It is read at one revision. A large range is kept in a temporary file
     until it has been printed.
 
-    In a terminal and without -w, Kubernetes objects are shown as YAML, and control bytes are escaped. Pipes, files and
-    -w simple get the stored bytes. -w yaml prints objects as kubectl does, and -w decoded as lines of JSON, for jq.
+    A terminal gets control bytes as escapes and, without -w, Kubernetes objects as YAML. Only pipes and files
+    get the stored bytes. -w yaml prints objects as kubectl does, and -w decoded as lines of JSON, for jq.
     -w manifest prints what `kubectl apply` accepts. With --encryption-config, these and a terminal decrypt values.
 
     \b
