@@ -95,8 +95,8 @@ def init(listed: str, *, path: Path, data_dir: str, san: tuple[str, ...]) -> Non
     inventory.add_members(members)
     directory = create(path, inventory)
     _print_start(directory, list(members))
-    members = quoting.command("raftctl", "--credentials", directory.folder(ROOT), "member", "list")
-    print("When all members run:", f"  {members}", sep="\n")
+    listing = quoting.command("raftctl", "--credentials", directory.folder(ROOT), "member", "list")
+    print("When all members run:", f"  {listing}", sep="\n")
     print(f"Keep {path / 'ca'} private, and back it up. The certificates expire on {directory.expiry(ROOT)}.")
 
 

@@ -148,6 +148,7 @@ _NAMING_STEPS = """
 """
 """The steps that show users, roles or members. Only etcd still gives them names with control characters."""
 
+_PRELOAD = (*zygote.RAFTCTL_MODULES, "rich.progress", "raftctl.printers.terminal", "raftctl.kubernetes.documents")
 _INPUTS = {"<get_all": b"\nget /s/ --prefix\n\n\n", "<password": b"secret\n"}
 _OWN_CONTROLS = re.compile(r"\r?\x1b\[(?:[0-9;]*m|2K|1A|\?25[hl])(?:\n?\r)?")
 """The colors, and the sequences with which rich redraws its lines."""
@@ -176,9 +177,7 @@ def on_terminal(arguments: list[str], endpoint: str, stdin: Path, *, last: bytes
     tty.setraw(theirs)
     variables = environment(TERM="xterm", COLUMNS="200", RAFTCTL_ENDPOINTS=endpoint, RAFTCTL_COMMAND_TIMEOUT="60s")
     with open(theirs, "r+b", buffering=0) as terminal, stdin.open("rb") as source:
-        process = zygote.Forked(
-            ["raftctl", *arguments], variables, (source, terminal, terminal), zygote.RAFTCTL_MODULES
-        )
+        process = zygote.Forked(["raftctl", *arguments], variables, (source, terminal, terminal), _PRELOAD)
     shown, deadline = b"", time.monotonic() + BOUND_SECONDS
     try:
         # Reading from a terminal whose other end is closed is an error.
