@@ -90,7 +90,7 @@ def write_all(pieces: Iterable[bytes]) -> None:
 
 def write_line(text: str) -> None:
     """Write a line to stdout in UTF-8, regardless of the locale. A terminal shows a newline within it as an escape."""
-    write_lines((text,))
+    write(raw(one_line(text) if sys.stdout.isatty() else text) + b"\n")
 
 
 def write_lines(lines: Iterable[str]) -> None:

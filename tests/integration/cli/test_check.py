@@ -62,9 +62,8 @@ def test_existing_keys_are_not_changed(live: str) -> None:
         for kind in ("perf", "datascale"):
             done = raftctl("--endpoints", live, "check", kind, "--prefix", "/mine/")
             assert (done.status, done.stdout) == (3, b"")
-            assert done.stderr == (
-                "Error: --prefix /mine/ has keys: delete them (`raftctl del --prefix /mine/`) or use another prefix\n"
-            )
+            delete = f"raftctl --endpoints={live} del --prefix /mine/"
+            assert done.stderr == f"Error: --prefix /mine/ has keys: delete them (`{delete}`) or use another prefix\n"
         client.delete("/mine/a")
 
 
