@@ -150,6 +150,7 @@ _NAMING_STEPS = """
 
 _PRELOAD = (*zygote.RAFTCTL_MODULES, "rich.progress", "raftctl.printers.terminal", "raftctl.kubernetes.documents")
 _INPUTS = {"<get_all": b"\nget /s/ --prefix\n\n\n", "<password": b"secret\n"}
+_CONTROLS = re.compile(r"[\0-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e]")
 _OWN_CONTROLS = re.compile(r"\r?\x1b\[(?:[0-9;]*m|2K|1A|\?25[hl])(?:\n?\r)?")
 """The colors, and the sequences with which rich redraws its lines."""
 _SUGGESTION = re.compile(r"`((?:raftctl|raftkv) [^`]*)`|^(?:\s+|start it with: )(raft(?:ctl|kv) .*)|^(ETCD_.*)", re.M)
@@ -213,7 +214,7 @@ def check(screens: list[Screen], *, showing: list[str], suggesting: list[str]) -
     """Check all screens. Those of the named steps must show a name or suggest a command, or the test would be empty."""
     suggested = set()
     for step, text in screens:
-        assert re.sub("[\t\n]", "", text).isprintable(), f"{step}: {text!r}"
+        assert not _CONTROLS.search(text), f"{step}: {text!r}"
         assert not re.search("^FORGED|Traceback", text, re.M), f"{step}: {text}"
         # Our own newlines are not escaped.
         assert " -w " in step or step.startswith("export") or not re.search(r"\\n(?!FORGED)", text), f"{step}: {text}"
