@@ -549,7 +549,7 @@ def test_a_value_that_is_bound_to_its_key_moves_only_with_the_file(store: Store,
 def test_an_error_about_the_configuration_quotes_none_of_it(store: Store, text: str) -> None:
     (file := store.directory / "config").write_text(text.replace("KEY", secret("k")))
     done = store.run(f"get a -w yaml --debug --encryption-config {file}")
-    assert (done.status, f"--encryption-config {file}: " in done.stderr, secret("k")[:12] in done.stderr) == (
+    assert (done.status, f"--encryption-config {file}" in done.stderr, secret("k")[:12] in done.stderr) == (
         128,
         True,
         False,
