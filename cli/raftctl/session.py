@@ -286,7 +286,7 @@ class Session:
         parsers: dict[str, Callable[[str], object]] = {
             "": golang.parse_bool,
             "DURATION": partial(parse_duration, signed=True),
-            "N": golang.parse_int,
+            "N": partial(golang.parse_int, base=0),
         }
         parse = parsers.get(SETTINGS[name].metavar, str)
         try:

@@ -5,6 +5,7 @@ In each function, `source` names the input in errors, such as a path or "standar
 
 import codecs
 import contextlib
+import io
 from collections.abc import Callable
 from typing import IO
 
@@ -43,13 +44,13 @@ def read_line(file: IO[bytes], source: str, limit: int) -> bytes:
 
 
 def _collect(read: Callable[[int], bytes], source: str, limit: int, ends: tuple[bytes, ...]) -> bytes:
-    # One large read would reserve the whole limit for a short input, and hold a line twice before it is refused.
-    pieces, left = [], limit + 1
+    # One large read would reserve the whole limit for a short input, and hold a long line twice.
+    data, left = io.BytesIO(), limit + 1
     while left:
         wanted = min(left, _PIECE_BYTES)
-        pieces.append(piece := read(wanted))
+        data.write(piece := read(wanted))
         if len(piece) < wanted or (piece.endswith(ends) and wanted < left):
-            return b"".join(pieces)
+            return data.getvalue()
         left -= wanted
     raise TooLong(source, limit)
 

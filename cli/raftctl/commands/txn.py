@@ -14,7 +14,7 @@ import queue
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from io import BufferedReader
 from typing import TypeVar, cast
 
@@ -39,6 +39,8 @@ BYTES_PER_LINE = 512
 PIPE_SECONDS, TERMINAL_SECONDS = 1.0, 0.1
 """Silence after the third part that counts as the end of an input that stays open."""
 
+_EMPTY_LINE_BYTES = 64 << 10
+"""Maximum size of a line that is decoded to see if it has only spaces. That takes several times its memory."""
 _TARGETS = {"ver": "VERSION", "c": "CREATE", "m": "MOD", "val": "VALUE"}
 _TARGETS |= {"version": "VERSION", "create": "CREATE", "mod": "MOD", "value": "VALUE", "lease": "LEASE"}
 _FIELDS = {"VERSION": "version", "CREATE": "create_revision", "MOD": "mod_revision", "LEASE": "lease"}
@@ -81,22 +83,28 @@ def read_transaction(file: BufferedReader, *, interactive: bool = False) -> rpc_
     """
     source = _Input(file, session().input_bytes)
 
-    def part(prompt: str, parse: Callable[[str], T]) -> Iterator[T]:
+    def part(prompt: str, parse: Callable[[str], T]) -> Iterable[T]:
         if interactive:
             write_line(prompt)
-        # Parsing is slow, so an endless pipe has to reach the limits first. A person gets each error immediately.
-        for number, line in source.part() if file.isatty() else list(source.part()):
-            with numbered(number):
-                parsed = parse(text_of(line))
-            yield parsed
+        first, lines = source.count + 1, source.part()
+        # A person gets each error immediately. Parsing is slow, so a pipe is first read up to the limits.
+        return list(_parsed(lines, first, parse)) if file.isatty() else _parsed(list(lines), first, parse)
 
-    request = rpc_pb2.TxnRequest()
-    request.compare.extend(part("compares:", parse_compare))
-    request.success.extend(part("success requests (get, put, del):", parse_request))
-    request.failure.extend(part("failure requests (get, put, del):", parse_request))
+    request = rpc_pb2.TxnRequest(
+        compare=part("compares:", parse_compare),
+        success=part("success requests (get, put, del):", parse_request),
+        failure=part("failure requests (get, put, del):", parse_request),
+    )
     if not source.ends() and not (interactive or file.isatty()):
         warn("standard input is still open, but the transaction is complete, so nothing more is read")
     return request
+
+
+def _parsed(lines: Iterable[bytes], first: int, parse: Callable[[str], T]) -> Iterator[T]:
+    for number, line in enumerate(lines, first):
+        with numbered(number):
+            parsed = parse(text_of(line))
+        yield parsed
 
 
 class _Input:
@@ -106,20 +114,20 @@ class _Input:
         self._file = file
         self._left = limit
         self._max_lines = limit // BYTES_PER_LINE
-        self._number = 0
+        self.count = 0
         """Number of complete lines that were read."""
 
-    def part(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the lines before the next empty line, each after its number.
+    def part(self) -> Iterator[bytes]:
+        """Yield the lines before the next empty line.
 
         Raises:
             Failure: the input is too long, in another encoding, or ends early. An incomplete transaction must not run.
         """
-        while text_of(line := self._read()).lstrip(_SPACES):
-            yield self._number, line
+        while len(line := self._read()) > _EMPTY_LINE_BYTES or text_of(line).lstrip(_SPACES):
+            yield line
 
     def _read(self) -> bytes:
-        if self._number == self._max_lines:
+        if self.count == self._max_lines:
             remedy = "split it, or raise --max-request-bytes"
             raise Failure(f"the transaction has more than {self._max_lines:,} lines: {remedy}", INVALID_INPUT)
         try:
@@ -128,11 +136,11 @@ class _Input:
             raise session().too_long("the transaction", INVALID_INPUT) from error
         if not line.endswith(b"\n"):
             # An encoding with other line ends is the more useful cause.
-            text_of(line)
+            text_of(line[:_EMPTY_LINE_BYTES])
             remedy = "write an empty line after each of its three parts"
             raise Failure(f"the transaction is incomplete: {remedy}", INVALID_INPUT)
         self._left -= len(line)
-        self._number += 1
+        self.count += 1
         return line
 
     def ends(self) -> bool:
@@ -156,11 +164,11 @@ class _Input:
         try:
             while piece := pieces.get(timeout=seconds):
                 rest = piece.lstrip()
-                self._number += piece.count(b"\n", 0, len(piece) - len(rest))
+                self.count += piece.count(b"\n", 0, len(piece) - len(rest))
                 self._left -= len(piece)
                 if rest:
                     problem = "text follows the third part: write exactly one empty line after each part"
-                    raise Failure(f"line {self._number + 1}: {problem}", INVALID_INPUT)
+                    raise Failure(f"line {self.count + 1}: {problem}", INVALID_INPUT)
                 if self._left < 0:
                     raise session().too_long("the transaction", INVALID_INPUT)
         except queue.Empty:

@@ -152,7 +152,10 @@ def test_a_password_is_read_as_people_save_it(tmp_path: Path) -> None:
     ("line", "error"),
     [
         ("yes | {} put k", f"the value on standard input is longer than the limit of {INPUT_BYTES:,} bytes"),
-        ("{} txn </dev/zero", "the transaction is longer than the limit"),
+        (
+            "(head -c 130000000 /dev/zero | tr '\\0' v; yes $(printf %0999d 0)) | {} txn",
+            "the transaction is longer than the limit",
+        ),
         ("(echo; yes put k v) | {} txn", "the transaction has more than 262,144 lines"),
         ("{} watch -i </dev/zero", "a line of standard input is longer than the limit"),
         ("{} import </dev/zero", "a line of standard input is longer than the limit"),
