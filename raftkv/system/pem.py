@@ -132,10 +132,13 @@ def read(path: File, kind: Kind) -> Pem:
 def parse(data: bytes, path: str, kind: Kind, *, anywhere: bool = False) -> Pem:
     r"""Return the blocks of one kind in the contents of a file.
 
-    With `anywhere`, a block need not begin a line. That always holds for a revocation list, which must not be missed.
-
     >>> parse(b"\xef\xbb\xbf-----BEGIN X509 CRL-----\r\n\r\nYQ==\r\n-----END X509 CRL-----", "f", "revocation list")[1]
     [Block(label=b'X509 CRL', der=b'a')]
+
+    Args:
+        data, path: the contents, and the name of the file for errors.
+        kind: what to look for.
+        anywhere: whether a block need not begin a line. That always holds for a list, which must not be missed.
 
     Raises:
         InputError: there is none, or one is damaged or encrypted.

@@ -17,6 +17,7 @@ from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
 from raftkv.admin.relays import list_members, protected_urls, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
+from raftkv.client._core.causes import concerns_tls
 from raftkv.client._core.endpoints import split_relayed
 from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
 from raftkv.pb import rpc_pb2
@@ -213,6 +214,9 @@ async def _check(client: AsyncClient, one: Target) -> tuple[str, str, str]:
         # Use etcdctl's wording for a timeout, because most formats print this text to stdout, which scripts parse.
         late = caught.code is Code.DEADLINE_EXCEEDED or isinstance(caught, NotConnected)
         error = "context deadline exceeded" if late else caught.message
+        # That wording would hide a certificate that can never work.
+        for cause in filter(concerns_tls, caught.causes.values() if isinstance(caught, NotConnected) else ()):
+            print(f"{one.endpoint}: {cause}", file=sys.stderr)
     took = golang.format_duration(time.perf_counter_ns() - started)
     return one.endpoint, took, error or await _alarms(client, one)
 

@@ -115,6 +115,11 @@ def explain(target: str, code: Code, message: str, *, certificate: bool = False)
     return f"the server closed the connection: if it uses TLS, write {HTTPS}"
 
 
+def concerns_tls(cause: str) -> bool:
+    """Return whether a result of `explain` is about a certificate or a handshake."""
+    return "certificate" in cause or "TLS handshake" in cause
+
+
 def combine(target: str, earlier: str, cause: str) -> str:
     """Return the cause to report after two attempts.
 
@@ -123,7 +128,7 @@ def combine(target: str, earlier: str, cause: str) -> str:
     >>> combine("https://localhost:1", _EXPIRED, "connection refused")
     "the server's certificate has expired (another attempt: connection refused)"
     """
-    if cause == _REFUSED and target.startswith(HTTPS) and re.search("certificate|TLS", earlier):
+    if cause == _REFUSED and target.startswith(HTTPS) and concerns_tls(earlier):
         note = f" (another attempt: {_REFUSED})"
         return earlier.removesuffix(note) + note
     return cause

@@ -120,6 +120,8 @@ def test_the_client_and_the_log_name_the_property_of_a_server(tmp_path):
                     continue
                 with pytest.raises(ClientError, match=CLIENT_PORT[name]):
                     client.get("key", timeout=1)
+        health = [f"--endpoints={member.endpoint}", *client_flags((*own[:2], ca)), "endpoint", "health"]
+        assert CLIENT_PORT[name] in raftctl(*health).stderr
         wait_log(member, f"{files[0]} has a key of P-521")
 
 
