@@ -24,7 +24,13 @@ class RequestLimits(NamedTuple):
 
 
 def check_limit(what: str, count: int, limit: int, unit: str = "bytes") -> None:
-    """Raise StatusError (INVALID_ARGUMENT) if a part of a request exceeds its limit."""
+    """Raise StatusError (INVALID_ARGUMENT) if a part of a request exceeds its limit.
+
+    Args:
+        what: the part, for the error.
+        count, limit: its size and its maximum size.
+        unit: the unit of both, in the plural.
+    """
     if count > limit:
         raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: {what} has {count:,} {unit}: use at most {limit:,}")
 
