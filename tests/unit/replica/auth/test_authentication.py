@@ -264,9 +264,7 @@ async def test_abandoned_logins_cost_no_bcrypt() -> None:
 async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt(logged_in: bool) -> None:
     world = TwoUsers(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
-    guesses = [
-        world.log_in("ann", guess, logged_in=logged_in) for guess in ("wrong 1", "too long" * 10, "wrong 2", "right")
-    ]
+    guesses = [world.log_in("ann", guess, logged_in=logged_in) for guess in ("wrong 1", "nul\0", "wrong 2", "right")]
     await settle()
     assert isinstance(guesses.pop(1).exception(), errors.AuthFailed)
     assert not world.proposals
