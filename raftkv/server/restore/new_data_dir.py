@@ -35,6 +35,7 @@ from raftkv.server.datadir.host_names import with_listed_urls
 from raftkv.server.datadir.identity import Identity, first_members
 from raftkv.server.datadir.known_peers import FILE as KNOWN_PEERS
 from raftkv.server.datadir.known_peers import write_known_peers
+from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.store.engine import MANIFEST, Backend, StoreDamaged
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, write_bump
@@ -190,6 +191,32 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile, writi
         # A forgotten --force-new-cluster would split the restored cluster.
         disk.create(os.path.join(os.path.dirname(scratch), FORCE_USED), 0).close()
     install(disk, scratch, identity, members, plan.segment_bytes)
+    return restored
+
+
+def install_prepared(
+    prepared: PreparedRestore, identity: Identity, members: Sequence[rpc_pb2.Member], start_revision: int
+) -> Restored:
+    """Make a prepared store the data of a member of a new cluster. After a crash, `recover` allows another attempt.
+
+    Args:
+        prepared: the rebuilt store.
+        identity, members: as for `install`.
+        start_revision: the first revision of the new cluster.
+    """
+    disk, data_dir = prepared.disk, prepared.data_dir
+    identity = replace(identity, history=history_id(RESTORED, identity.cluster_token.encode()))
+    restored = Restored(data_dir.root, identity.cluster_id, identity.member_id)
+    # An interrupted first start may have left a store and vote files that were never used.
+    for unused in (os.path.join(prepared.path, "wal"), data_dir.store, data_dir.wal):
+        disk.remove_directory(unused)
+    with contextlib.closing(Backend(prepared.store, disk)) as backend:
+        backend.tidy()
+        store = Store(backend, prepared.index)
+        take_over(store, identity, members, Skip(start_revision - store.revision, compact=True), restored)
+    install(disk, prepared.path, identity, members, prepared.segment_bytes)
+    failpoint("restore-installed")
+    prepared.discard()
     return restored
 
 

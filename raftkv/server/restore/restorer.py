@@ -27,6 +27,7 @@ from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.identity import RestoredToken, first_members
 from raftkv.server.restore.history import Listing, RestoreHistory
+from raftkv.server.restore.new_data_dir import install_prepared
 from raftkv.server.restore.offers import Offers, decided_token
 from raftkv.server.restore.prepared import PreparedRestore
 from raftkv.server.restore.source import RestoreSource
@@ -271,7 +272,7 @@ class Restorer:
                 raise
             logger.warning("relying on the record of member %s, because here %s", self._coordinator, error)
         failpoint("restore-recorded")
-        restored = await self._host.blocking(partial(self._prepared.install, identity, members, revision))
+        restored = await self._host.blocking(partial(install_prepared, self._prepared, identity, members, revision))
         for note in restored.notes:
             logger.warning("%s", note)
         logger.info(
