@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from difflib import Match, SequenceMatcher
+from itertools import count, repeat
 
 MAX_EDITS = 2000
 """Maximum number of edits that are searched for. The search takes this many bits for each line."""
@@ -34,31 +35,38 @@ class _Matcher(SequenceMatcher[str]):
         self._old, self._new = old, new
 
     def get_matching_blocks(self) -> list[Match]:
-        blocks: list[Match] = []
-        start = Match(0, 0, 0)
-        size = 0
-        for in_old, in_new in _kept_lines(self._old, self._new):
-            if (in_old, in_new) != (start.a + size, start.b + size):
-                blocks.append(start._replace(size=size))
-                start, size = Match(in_old, in_new, 0), 0
-            size += 1
-        return [*blocks, start._replace(size=size), Match(len(self._old), len(self._new), 0)]
+        return [*_unchanged(self._old, self._new), Match(len(self._old), len(self._new), 0)]
 
 
-def _kept_lines(old: Sequence[str], new: Sequence[str]) -> Iterator[tuple[int, int]]:
-    """Yield both positions of each unchanged line. Past `MAX_EDITS`, only those of the common start and end."""
+def _unchanged(old: Sequence[str], new: Sequence[str]) -> Iterator[Match]:
+    """Yield the runs of unchanged lines."""
+    # RapidFuzz compares hashes, which cannot collide for small numbers. Each line is looked up only once, because a
+    # large table does not fit the processor's cache.
+    numbers: dict[str, int] = {}
+    a = list(map(numbers.setdefault, old, count(1)))
+    b = list(map(numbers.get, new, repeat(0)))
+    # A line that only one side has needs no search.
+    is_shared = bytearray(len(a) + 1)
+    for number in b:
+        is_shared[number] = number > 0
+    old_places, new_places = ([at for at, number in enumerate(side) if is_shared[number]] for side in (a, b))
+    for in_a, in_b, size in _search([a[at] for at in old_places], [b[at] for at in new_places]):
+        # A run ends where one of the omitted lines lies in between.
+        start = 0
+        for at in range(size):
+            old_end, new_end = old_places[in_a + at] + 1, new_places[in_b + at] + 1
+            if at + 1 == size or old_places[in_a + at + 1] != old_end or new_places[in_b + at + 1] != new_end:
+                yield Match(old_places[in_a + start], new_places[in_b + start], at + 1 - start)
+                start = at + 1
+
+
+def _search(a: list[int], b: list[int]) -> list[tuple[int, int, int]]:
+    """Return both starts and the size of each common run. Past `MAX_EDITS`, only the common start and end count."""
     # Imported here, because it would slow down every command that prints a value.
     from rapidfuzz.distance import Levenshtein, Postfix, Prefix
 
-    # A line that only one side has needs no search. RapidFuzz compares hashes, which cannot collide for small numbers.
-    numbers = {line: number for number, line in enumerate(filter(set(new).__contains__, old))}
-    old_places, new_places = ([at for at, line in enumerate(side) if line in numbers] for side in (old, new))
-    a, b = ([numbers[line] for line in side if line in numbers] for side in (old, new))
     if (edits := Levenshtein.distance(a, b, score_cutoff=MAX_EDITS)) <= MAX_EDITS:
-        blocks = [(one.a, one.b, one.size) for one in Levenshtein.editops(a, b, score_hint=edits).as_matching_blocks()]
-    else:
-        head = Prefix.similarity(a, b)
-        tail = Postfix.similarity(a[head:], b[head:])
-        blocks = [(0, 0, head), (len(a) - tail, len(b) - tail, tail)]
-    for in_a, in_b, size in blocks:
-        yield from zip(old_places[in_a : in_a + size], new_places[in_b : in_b + size], strict=True)
+        return [(one.a, one.b, one.size) for one in Levenshtein.editops(a, b, score_hint=edits).as_matching_blocks()]
+    head = Prefix.similarity(a, b)
+    tail = Postfix.similarity(a[head:], b[head:])
+    return [(0, 0, head), (len(a) - tail, len(b) - tail, tail)]
