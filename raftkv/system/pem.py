@@ -10,6 +10,7 @@ import contextlib
 import os
 import re
 import stat
+import sys
 import warnings
 from collections.abc import Iterator
 from functools import lru_cache
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from raftkv.system.files import stamp
+from raftkv.system.processes import lacks_proc
 from raftkv.system.quoting import command
 from raftkv.system.text import InputError, decode, read_bytes
 
@@ -42,8 +44,8 @@ _BOM = b"\xef\xbb\xbf"
 _BEFORE_BLOCK = (b"\n", b"\r", _BOM, b"-----")
 """What may precede a block. Anything else on its line comments it out, so that a disabled CA stays untrusted."""
 _HEADER = re.compile(rb"^[^:\n]*:.*", re.MULTILINE)
-_STANDARD_BODY = re.compile(rb"(?:\r?\n[A-Za-z0-9+/=]+)++\r?\n")
 _LINE_CHARACTERS = 64
+_MFD_CLOEXEC = 1
 
 _BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -79,8 +81,6 @@ class Pem(NamedTuple):
 
     path: str
     blocks: list[Block]
-    is_standard: bool
-    """Whether OpenSSL finds the same blocks in the file itself."""
 
     @property
     def text(self) -> bytes:
@@ -91,20 +91,22 @@ class Pem(NamedTuple):
     def for_openssl(self) -> Iterator[str]:
         """Yield the path of a file with these blocks, because the module `ssl` loads keys only from files.
 
-        If that is a copy, only this user can read it, and it is deleted afterwards.
+        The file is in memory and has no name, so no key reaches a disk or outlives the process. Only Linux has such
+        files. Elsewhere, OpenSSL reads the original.
         """
-        path = self.path
-        with contextlib.ExitStack() as stack:
-            if not (self.is_standard and os.path.isfile(path)):
-                import tempfile
+        if sys.platform == "linux" and not lacks_proc():
+            import ctypes
 
-                # Without a writable directory, OpenSSL may still read the original.
-                with contextlib.suppress(OSError):
-                    copy = os.path.join(stack.enter_context(tempfile.TemporaryDirectory()), "blocks.pem")
-                    with open(copy, "wb") as file:
-                        file.write(self.text)
-                    path = copy
-            yield path
+            # Builds of Python for an old glibc, such as conda's, lack `os.memfd_create`.
+            descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
+            if descriptor < 0:
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), self.path)
+            with open(descriptor, "wb") as file:
+                file.write(self.text)
+                file.flush()
+                yield f"/proc/self/fd/{descriptor}"
+        else:
+            yield self.path
 
 
 def contents(path: File, limit: int = MAX_BYTES) -> bytes:
@@ -144,8 +146,6 @@ def parse(data: bytes, path: str, kind: Kind, *, anywhere: bool = False) -> Pem:
         InputError: there is none, or one is damaged or encrypted.
     """
     blocks, data = [], data.removeprefix(_BOM)
-    # OpenSSL gives up at a NUL, and at an incomplete block of any kind.
-    is_standard = b"\0" not in data and data.count(b"-----BEGIN ") == data.count(b"-----END ")
     for found in _matches(data, kind, anywhere=anywhere or kind == "revocation list"):
         if found[1].startswith(b"ENCRYPTED") or b"4,ENCRYPTED" in found[2]:
             remedy = command("openssl", "pkey", "-in", path, "-out", "NEW")
@@ -154,14 +154,11 @@ def parse(data: bytes, path: str, kind: Kind, *, anywhere: bool = False) -> Pem:
             line = data.count(b"\n", 0, found.start()) + 1
             raise InputError(f"the PEM {kind} in line {line} of {path} is cut short or damaged: copy the file again")
         blocks.append(block)
-        begins_line = found.start() == 0 or data.endswith(b"\n", 0, found.start())
-        ends_line = data.startswith((b"\n", b"\r\n"), found.end()) or found.end() == len(data)
-        is_standard &= begins_line and ends_line and _STANDARD_BODY.fullmatch(found[2]) is not None
         if kind == "private key":
             break
     if not blocks:
         raise InputError(f"{path} does not contain a PEM {kind}{_why_not(data, kind)}")
-    return Pem(path, blocks, is_standard)
+    return Pem(path, blocks)
 
 
 def certificates(data: bytes) -> "list[x509.Certificate]":

@@ -25,6 +25,7 @@ FORMS = {
 }
 
 
+@needs_proc
 @pytest.mark.parametrize("form", FORMS)
 def test_the_form_of_a_file_makes_no_difference(tmp_path, form):
     authority = Authority(tmp_path)
@@ -52,15 +53,16 @@ def test_a_ca_that_is_commented_out_is_not_trusted(tmp_path):
     assert [one.subject for one in describe_pem(data)] == ["b"]
 
 
-def test_a_standard_key_is_not_copied_and_a_copy_is_private_and_deleted(tmp_path):
+@needs_proc
+@pytest.mark.parametrize("form", FORMS)
+def test_openssl_gets_a_key_from_memory(tmp_path, form):
     _, key = Authority(tmp_path).issue("member")
-    key.write_bytes(BOM + b"comment\n" + FORMS["crlf"](key.read_bytes()))
+    standard = key.read_bytes()
+    key.write_bytes(FORMS[form](standard))
     with pem.read(key, "private key").for_openssl() as path:
-        assert path == str(key)
-    key.write_bytes(FORMS["blank lines"](key.read_bytes()))
-    with pem.read(key, "private key").for_openssl() as path:
-        assert Path(path).parent.stat().st_mode & 0o077 == 0
-    assert not Path(path).parent.exists()
+        assert (os.readlink(path), Path(path).read_bytes()) == ("/memfd:pem (deleted)", standard)
+        assert not os.get_inheritable(int(Path(path).name))
+    assert not os.path.exists(path)
 
 
 @pytest.mark.parametrize(

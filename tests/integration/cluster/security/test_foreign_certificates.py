@@ -9,6 +9,7 @@ import pytest
 
 from raftkv.client import Client, ClientError, ClientTls
 from raftkv.main import main
+from raftkv.system.processes import lacks_proc
 from tests.support.certificates import Authority
 from tests.support.foreign_certificates import RECIPES
 from tests.support.programs import etcd_programs
@@ -137,8 +138,10 @@ def test_members_with_the_certificates_of_the_kubernetes_guide_name_the_usage(tm
 def test_raftctl_trusts_the_system_and_reads_files_from_windows(tmp_path):
     authority = Authority(tmp_path / "own")
     files = (*authority.issue("member"), authority.file)
+    # Without /proc, OpenSSL reads the files themselves, and accepts no blank line inside a block.
+    end = "\r\n" if lacks_proc() else "\r\n\r\n"
     for file in files:
-        file.write_bytes(file.read_text().replace("\n", "\r\n\r\n").encode("utf-8-sig"))
+        file.write_bytes(file.read_text().replace("\n", end).encode("utf-8-sig"))
     with serving(tmp_path, files) as one:
         put = [f"--endpoints={one.members[0].endpoint}", *client_flags(files)[:2], "put", "key", "value"]
         patient = [*put, f"--command-timeout={CALL_SECONDS}s", "--dial-timeout=0"]
