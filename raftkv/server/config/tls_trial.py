@@ -63,9 +63,10 @@ def _peer_port(config: Config) -> Iterator[Finding]:
             lead = "--peer-cert-file: other members cannot connect to this one"
             yield from _explained(lead, error, listener.certificate, dial, "server")
     if listener.client_ca and dial.certificate and dial.key:
-        # The client's certificate is at both ends, so that a flaw of the server's does not hide its own.
-        both = replace(listener, certificate=dial.certificate, key=dial.key)
-        if error := _failure(both, replace(dial, verify=False)):
+        # The client's certificate is at both ends, so that a flaw of the server's does not hide its own. The cipher
+        # suites need to fit only the server's key.
+        both = replace(listener, certificate=dial.certificate, key=dial.key, ciphers=())
+        if error := _failure(both, replace(dial, verify=False, ciphers=())):
             flag = "--peer-client-cert-file" if config.peer_client_cert_file else "--peer-cert-file"
             yield from _explained(f"{flag}: other members refuse this one", error, dial.certificate, dial, "client")
 

@@ -74,6 +74,17 @@ def test_check_names_the_file_and_the_property(tmp_path, capsys, name):
             assert (status, errors) == (0, "")
 
 
+def test_check_accepts_a_calling_certificate_that_the_cipher_suites_do_not_serve(tmp_path, capsys):
+    files = RECIPES["rsa-pkcs1"].make(tmp_path / "server")
+    own = Authority(tmp_path / "own")
+    certificate, key = own.issue("caller")
+    files[2].write_bytes(files[2].read_bytes() + own.file.read_bytes())
+    urls = [f"--{flag}-peer-urls=https://127.0.0.1:1" for flag in ("listen", "initial-advertise")]
+    calling = [f"--peer-client-cert-file={certificate}", f"--peer-client-key-file={key}"]
+    only_rsa = ["--tls-max-version=TLS1.2", "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]
+    assert (main(["check", *urls, *flags("peer-", files), *calling, *only_rsa]), capsys.readouterr().err) == (0, "")
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize(
     "name", sorted(RECIPES.keys() - WITH_ETCD - {"no-san", "v1", "negative-serial", "ca-no-constraints"})
