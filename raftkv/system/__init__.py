@@ -4,6 +4,7 @@ These modules hold everything that differs between Linux, macOS and Windows (doc
 
 - `platforms`: which parts of raftkv run on this system.
 - `files`: syncing, allocating, reading and locking files.
+- `memory_files`: files that never reach a disk.
 - `directory_lock`: the lock that keeps other processes out of a member's directory.
 - `sockets`: socket options, Unix sockets and port reservation.
 - `short_paths`: paths that fit into the address of a Unix socket.

@@ -10,7 +10,6 @@ import contextlib
 import os
 import re
 import stat
-import sys
 import warnings
 from collections.abc import Iterator
 from functools import lru_cache
@@ -18,7 +17,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from raftkv.system.files import stamp
-from raftkv.system.processes import lacks_proc
 from raftkv.system.quoting import command
 from raftkv.system.text import InputError, decode, read_bytes
 
@@ -45,7 +43,6 @@ _BEFORE_BLOCK = (b"\n", b"\r", _BOM, b"-----")
 """What may precede a block. Anything else on its line comments it out, so that a disabled CA stays untrusted."""
 _HEADER = re.compile(rb"^[^:\n]*:.*", re.MULTILINE)
 _LINE_CHARACTERS = 64
-_MFD_CLOEXEC = 1
 
 _BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -91,22 +88,12 @@ class Pem(NamedTuple):
     def for_openssl(self) -> Iterator[str]:
         """Yield the path of a file with these blocks, because the module `ssl` loads keys only from files.
 
-        The file is in memory and has no name, so no key reaches a disk or outlives the process. Only Linux has such
-        files. Elsewhere, OpenSSL reads the original.
+        The file is in memory, so no key reaches a disk. On a system without such files, OpenSSL reads the original.
         """
-        if sys.platform == "linux" and not lacks_proc():
-            import ctypes
+        from raftkv.system.memory_files import memory_file
 
-            # Builds of Python for an old glibc, such as conda's, lack `os.memfd_create`.
-            descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
-            if descriptor < 0:
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), self.path)
-            with open(descriptor, "wb") as file:
-                file.write(self.text)
-                file.flush()
-                yield f"/proc/self/fd/{descriptor}"
-        else:
-            yield self.path
+        with memory_file(self.text, self.path) as path:
+            yield path or self.path
 
 
 def contents(path: File, limit: int = MAX_BYTES) -> bytes:
@@ -230,10 +217,16 @@ def _authorities(paths: tuple[str, ...], stamps: object) -> tuple[Block, ...]:
     for file in {stamp(Path(file)): file for file in files if os.path.isfile(file)}.values():
         with contextlib.suppress(OSError, InputError):
             blocks += map(_block, _matches(contents(file), "certificate"))
+    # OpenSSL sorts out damaged certificates, at the first of which gRPC would stop reading.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if hasattr(ssl, "enum_certificates"):
         # Windows keeps its CAs in a store.
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_default_certs()
         blocks += [Block(b"CERTIFICATE", der) for der in context.get_ca_certs(binary_form=True)]
+    usable = []
     # Like Go, omit certificates with OpenSSL's trust settings, which may be there to distrust them.
-    return tuple(dict.fromkeys(block for block in blocks if block and block.label == b"CERTIFICATE"))
+    for block in dict.fromkeys(block for block in blocks if block and block.label == b"CERTIFICATE"):
+        with contextlib.suppress(ssl.SSLError):
+            context.load_verify_locations(cadata=block.der)
+            usable.append(block)
+    return tuple(usable)

@@ -10,7 +10,6 @@ because a member without TLS does not need them.
 """
 
 import asyncio
-import contextlib
 import logging
 import ssl
 from collections.abc import Mapping
@@ -259,8 +258,7 @@ def _trust_system(context: ssl.SSLContext) -> None:
     from raftkv.system import pem
 
     for block in pem.system_authorities():
-        with contextlib.suppress(ssl.SSLError):
-            context.load_verify_locations(cadata=block.der)
+        context.load_verify_locations(cadata=block.der)
 
 
 def _flaws(certificate: Path | None, ca: Path | None, role: Literal["server", "client"], *, grpc: bool) -> list[str]:
@@ -286,7 +284,7 @@ def _problem(error: OSError | ValueError, certificate: Path | None, key: Path | 
         weak = f"{certificate} has an RSA key below 2048 bits, or a signature with SHA-1: issue it again"
         return "; ".join(_flaws(certificate, None, "server", grpc=False)) or weak
     named = " or ".join(str(path) for path in (certificate, key, ca) if path is not None)
-    return f"a PEM block in {named} is damaged, or of a type that OpenSSL lacks ({_reason(error)}): replace that file"
+    return f"a PEM block in {named} is damaged, or of a type that OpenSSL lacks: replace that file"
 
 
 def _no_password() -> str:

@@ -60,7 +60,7 @@ def test_openssl_gets_a_key_from_memory(tmp_path, form):
     standard = key.read_bytes()
     key.write_bytes(FORMS[form](standard))
     with pem.read(key, "private key").for_openssl() as path:
-        assert (os.readlink(path), Path(path).read_bytes()) == ("/memfd:pem (deleted)", standard)
+        assert (os.readlink(path), Path(path).read_bytes()) == ("/memfd:raftkv (deleted)", standard)
         assert not os.get_inheritable(int(Path(path).name))
     assert not os.path.exists(path)
 
@@ -93,3 +93,26 @@ def test_a_pipe_can_be_read_again(tmp_path):
     os.close(writing)
     with open(reading, "rb"):
         assert [ClientTls(ca=f"/dev/fd/{reading}").read().roots for _ in range(2)] == [data, data]
+
+
+DAMAGED = pem.Block(b"CERTIFICATE", b"abc").text
+
+
+def test_a_damaged_ca_of_the_system_does_not_hide_the_others(tmp_path, monkeypatch):
+    file = Authority(tmp_path).file
+    own = file.read_bytes()
+    file.write_bytes(DAMAGED + own)
+    monkeypatch.setenv("SSL_CERT_FILE", str(file))
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path / "none"))
+    monkeypatch.delenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", raising=False)
+    assert ClientTls().credentials("localhost:1", 1).roots == own
+    assert len(DialTls().context().get_ca_certs()) == 1
+    file.unlink()
+    assert ClientTls().credentials("localhost:1", 1).roots is None
+    assert DialTls().context().get_ca_certs() == []
+
+
+def test_the_refusal_of_a_damaged_block_has_no_position_in_c_code(tmp_path):
+    (file := tmp_path / "ca.pem").write_bytes(DAMAGED)
+    with pytest.raises(ValueError, match=r"ca\.pem is damaged, or of a type that OpenSSL lacks: replace"):
+        DialTls(ca=file).context()
