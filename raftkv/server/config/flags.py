@@ -13,7 +13,7 @@ from dataclasses import fields, replace
 from typing import Any
 
 from raftkv.protocol.duration import parse_duration
-from raftkv.protocol.literals import ControlCharacter, parse_integer
+from raftkv.protocol.literals import ControlCharacter, parse_integer, without_controls
 from raftkv.server.config import etcd_flags
 from raftkv.server.config import flag_types as kinds
 from raftkv.server.config.flag_types import Given
@@ -92,6 +92,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
         _check_agreement(settings, given)
         _check_same_data(path, settings, given)
     _check_variables(environ, given)
+    _check_misnamed_data(given)
     values = {}
     first_start_problems = []
     for flag, one in given.items():
@@ -137,17 +138,28 @@ def _check_agreement(settings: Mapping[str, Given], given: Mapping[str, Given]) 
 
 def _check_same_data(path: str, settings: Mapping[str, Given], given: Mapping[str, Given]) -> None:
     """Refuse variables of etcd that lead away from the data that etcd, or the file alone, has in the default place."""
-
-    def data_dir(found: Mapping[str, Given]) -> str:
-        name = found["name"].text if "name" in found else Config().name
-        return found["data-dir"].text if "data-dir" in found else _default_data_dir(name)
-
     etcds = _of_etcd(given)
     others = {flag: one for flag, one in given.items() if flag not in etcds}
-    used, default = data_dir(given), data_dir({**settings, **others})
+    used, default = _data_dir(given), _data_dir({**settings, **others})
     if os.path.isdir(f"{default}/member") and os.path.realpath(used) != os.path.realpath(default):
         text, variable, _ = etcds.get("data-dir") or etcds["name"]
         raise _contradiction({variable: f"{text!r}, but --config-file {path} alone selects the data in {default!r}"})
+
+
+def _check_misnamed_data(given: Mapping[str, Given]) -> None:
+    """Name the data in a directory with a control character. Correcting only the setting would start empty."""
+    try:
+        without_controls(path := _data_dir(given))
+    except ControlCharacter as error:
+        if os.path.isdir(f"{path}/member"):
+            flag = "data-dir" if "data-dir" in given else "name"
+            problem = f"--{flag}: {error}. First rename the directory {path!r}, which has this member's data"
+            raise _refusal(problem, given[flag]) from error
+
+
+def _data_dir(given: Mapping[str, Given]) -> str:
+    name = given["name"].text if "name" in given else Config().name
+    return given["data-dir"].text if "data-dir" in given else _default_data_dir(name)
 
 
 def _contradiction(conflicts: Mapping[str, str]) -> ConfigError:

@@ -2,6 +2,7 @@
 
 import random
 import re
+from pathlib import Path
 
 import pytest
 
@@ -28,6 +29,19 @@ def test_a_variable_from_a_file_with_crlf_is_refused(flag: str) -> None:
         f"--{flag}: the value has the control character '\\r' at its end: remove it, or save the file that it comes "
         f"from with LF instead of CRLF (from {name})"
     )
+
+
+@pytest.mark.parametrize(
+    ("directory", "environ"),
+    [("data\r", {"ETCD_NAME": "n1\r", "ETCD_DATA_DIR": "data\r"}), ("n1\r.raftkv", {"ETCD_NAME": "n1\r"})],
+)
+def test_the_remedy_for_crlf_does_not_lead_away_from_the_data(
+    directory: str, environ: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert "rename" not in refusal(**environ)
+    Path(directory, "member").mkdir(parents=True)
+    assert f"instead of CRLF. First rename the directory {directory!r}" in refusal(**environ)
 
 
 @pytest.mark.parametrize("character", "\0\t\n\x1b\x7f\x85\u2028\ufeff")
