@@ -47,8 +47,7 @@ class FlagType(NamedTuple):
         """
         if len(given.text) > MAX_LENGTH:
             raise ValueError(f"the value is longer than the limit of {MAX_LENGTH:,} characters: shorten it")
-        # An item of a list in a file may contain a comma, as the common name "Example, Inc." does.
-        return _trimmed(given.items) if given.items and self is LIST else self.parse(given.text)
+        return _trimmed(given.items) if given.items and self is COMMON_NAMES else self.parse(given.text)
 
 
 def integer(minimum: int = 1, maximum: int | None = None, metavar: str = "N") -> FlagType:
@@ -187,6 +186,8 @@ BYTES: FlagType = integer(metavar="BYTES")
 BOOLEAN: FlagType = FlagType("BOOLEAN", _boolean)
 DURATION: FlagType = duration("100ms")
 LIST: FlagType = _list_of("LIST", _texts)
+COMMON_NAMES: FlagType = _list_of("LIST", _texts)
+"""In a file, an item may contain a comma, as "Example, Inc." does."""
 ORIGINS: FlagType = _list_of("LIST", _origins)
 LISTEN_URLS: FlagType = _list_of("URLS", partial(_urls, listen=True, unix=True))
 ADVERTISED_URLS: FlagType = _list_of("URLS", partial(_urls, listen=False, unix=True))

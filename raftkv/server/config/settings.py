@@ -240,7 +240,9 @@ class Config:
         False, "Require client certificates from --trusted-ca-file; the common name identifies the user."
     )
     client_crl_file: str = _setting("", "Certificate revocation list for clients (PEM or DER).", kinds.FILE)
-    client_cert_allowed_cn: tuple[str, ...] = _setting((), "Accepted common names in client certificates.", shown="all")
+    client_cert_allowed_cn: tuple[str, ...] = _setting(
+        (), "Accepted common names in client certificates.", kinds.COMMON_NAMES, shown="all"
+    )
     client_cert_allowed_hostname: tuple[str, ...] = _setting(
         (), "Accepted host names in client certificates.", shown="all"
     )
@@ -259,7 +261,7 @@ class Config:
     peer_client_cert_auth: bool = _setting(False, "Require certificates from --peer-trusted-ca-file of other members.")
     peer_crl_file: str = _setting("", "Certificate revocation list for members (PEM or DER).", kinds.FILE)
     peer_cert_allowed_cn: tuple[str, ...] = _setting(
-        (), "Accepted common names in the certificates of other members.", shown="all"
+        (), "Accepted common names in the certificates of other members.", kinds.COMMON_NAMES, shown="all"
     )
     peer_cert_allowed_hostname: tuple[str, ...] = _setting(
         (), "Accepted host names in the certificates of other members.", shown="all"

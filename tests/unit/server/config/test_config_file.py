@@ -96,6 +96,11 @@ def test_nanoseconds_and_small_durations_are_accepted(read: Read, flag: str, tex
 def test_an_item_of_a_list_keeps_its_comma(read: Read) -> None:
     section = "{cert-file: c, key-file: k, trusted-ca-file: ca, allowed-cn: ['Example, Inc.', b]}"
     assert read(f"peer-transport-security: {section}").peer_cert_allowed_cn == ("Example, Inc.", "b")
+    assert read(f"client-transport-security: {section}").client_cert_allowed_cn == ("Example, Inc.", "b")
+
+
+def test_items_of_other_lists_are_split_at_commas(read: Read) -> None:
+    assert read("log-outputs:\n- stderr,member.log").log_outputs == ("stderr", "member.log")
 
 
 @pytest.mark.parametrize(
