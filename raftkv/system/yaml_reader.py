@@ -52,6 +52,8 @@ _FLOAT = re.compile(r"[+-]?(?:\.[0-9]+|[0-9]++(?:\.[0-9]*)?)(?:[eE][+-]?[0-9]+)?
 _LOOSE_UNDERSCORE = re.compile("(?<![0-9])_|_(?![0-9])")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _JSON_START = re.compile(r"[ \t\r\n]*+(?=\{)")
+_JSON_VALUE = re.compile(r""""(?:[^"\\]++|\\.)*+"?|[\[{]|[^\s,:\]}][^,:\]}"\[{]*+""")
+"""A string, the start of a collection, or any other value."""
 _DIRECTIVE = re.compile(rb"%\0?T\0?A\0?G\0?[ \t]")
 _TAG = "tag:yaml.org,2002:"
 _COLLECTION_TAGS = (None, "!", *(_TAG + name for name in ("map", "omap", "pairs", "seq", "set")))
@@ -152,15 +154,13 @@ class _Refusal(Exception):
 
 def _parse_json(data: bytes) -> Node | None:
     """Return a JSON object, or None to leave the document to libyaml, whose errors have a line."""
-    # The JSON parser cannot be stopped at a limit. Every value follows one of these characters.
-    if sum(map(data.count, b"[{,:")) >= MAX_VALUES:
-        return None
     decoder = json.JSONDecoder(
         object_pairs_hook=tuple, parse_int=_json_number, parse_float=_json_number, parse_constant=_json_number
     )
     try:
         text = data.decode(encoding(data)).removeprefix("\ufeff")
-        if not (start := _JSON_START.match(text)):
+        # The JSON parser cannot be stopped at a limit, so the values are counted first.
+        if not (start := _JSON_START.match(text)) or any(islice(_JSON_VALUE.finditer(text), MAX_VALUES, None)):
             return None
         found, end = decoder.raw_decode(text, start.end())
         node = _json_node(found, 1)

@@ -116,6 +116,13 @@ def test_values_are_limited(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "exceeds the limit" in refusal(text)
 
 
+def test_json_stays_json_whatever_its_strings_contain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(yaml_reader, "MAX_VALUES", 7)
+    # libyaml would refuse the emoji, which Python writes as a surrogate pair.
+    value = {"a": '\N{ROCKET} "[{,:\\' * 100, "b": [1.5, None]}
+    assert parse(json.dumps(value).encode(), "f").plain() == value
+
+
 def test_size_and_directives_are_limited() -> None:
     assert "longer than the limit" in refusal(b"#" * (MAX_BYTES + 1))
     directives = "".join(f"%TAG !a{n}! x\n" for n in range(1001)) + "---\n"
