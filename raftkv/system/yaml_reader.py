@@ -94,15 +94,15 @@ class Node:
         return int(self.value) if is_whole else self.value
 
 
-def read_file(path: str | os.PathLike[str], source: str) -> bytes:
+def read_file(path: str | os.PathLike[str], source: str, limit: int = MAX_BYTES) -> bytes:
     """Return the bytes of a file, for `parse`.
 
     Raises:
         OSError: it cannot be read.
-        InputError: it is larger than `MAX_BYTES`.
+        InputError: it is larger than `limit`.
     """
     with open(path, "rb") as file:
-        return read_bytes(file, source, MAX_BYTES)
+        return read_bytes(file, source, limit)
 
 
 def parse(data: bytes, source: str) -> Node:

@@ -12,7 +12,7 @@ from raftkv.backup.archive import aws, block_codec
 from raftkv.client._core import credentials
 from raftkv.protocol import wire
 from raftkv.server.api import messages
-from raftkv.server.config import Config, flag_types
+from raftkv.server.config import Config, config_file, flag_types
 from raftkv.store.auth import passwords
 from raftkv.system import pem, yaml_reader
 from raftkv.transport.http import requests, websocket
@@ -29,6 +29,7 @@ LIMITS = {
     "a member's name": [messages.MAX_MEMBER_BYTES],
     "the members of": [messages.MAX_LISTED_MEMBERS],
     "a flag": [flag_types.MAX_LENGTH],
+    "the configuration file": [config_file.MAX_BYTES],
     "a YAML": [yaml_reader.MAX_BYTES, yaml_reader.MAX_VALUES, yaml_reader.MAX_DEPTH, yaml_reader.MAX_DIRECTIVES],
     "a file of certificates": [pem.MAX_BYTES],
     "a file of revocation lists": [pem.MAX_LIST_BYTES],

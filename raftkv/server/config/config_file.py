@@ -13,6 +13,9 @@ from raftkv.system import yaml_reader
 from raftkv.system.text import InputError
 from raftkv.system.yaml_reader import Node
 
+MAX_BYTES = 2 << 20
+"""Maximum size of a file. At the size of a Kubernetes object, refusing one long value could take 350 MiB."""
+
 TypeOfKey = Callable[[str], FlagType]
 """Returns the type of a flag, or raises ValueError if a file cannot have such a key."""
 
@@ -36,7 +39,7 @@ def _read_file(path: str, type_of: TypeOfKey) -> tuple[dict[str, Given], bytes]:
     """Return the settings in a YAML file whose keys are names of flags, and its bytes."""
     file = f"--config-file {path}"
     try:
-        data = yaml_reader.read_file(path, file)
+        data = yaml_reader.read_file(path, file, MAX_BYTES)
         root = yaml_reader.parse(data, file)
     except OSError as error:
         raise ConfigError(f"cannot read {file}: {(error.strerror or str(error)).lower()}") from error

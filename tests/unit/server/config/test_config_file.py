@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.server.config import Config, ConfigError, generated
+from raftkv.server.config import Config, ConfigError, config_file, generated
 from raftkv.server.config.flags import FLAGS, PUBLIC, SETTINGS, parse
-from raftkv.system import yaml_reader
 
 Read = Callable[[str | bytes], Config]
 DURATIONS = [flag for flag in PUBLIC if FLAGS[flag].metavar == "DURATION"]
@@ -130,7 +129,7 @@ def test_a_file_is_refused_rather_than_misread(read: Read, content: str | bytes,
 
 def test_a_file_has_a_limit(read: Read) -> None:
     with pytest.raises(ConfigError, match="is longer than the limit"):
-        read(b"#" * (yaml_reader.MAX_BYTES + 1))
+        read(b"#" * (config_file.MAX_BYTES + 1))
 
 
 def test_a_bom_and_crlf_are_no_edit_of_a_generated_file(read: Read) -> None:
