@@ -7,6 +7,7 @@ _INTEGER = "[+-]?(?:0x(?:_?[0-9a-f])+|0b(?:_?[01])+|0o(?:_?[0-7])+|(0)(?:_?[0-7]
 _CONTROL = "[\0-\x1f\x7f-\x9f\u2028\u2029\ufeff]"
 _CAUSES = {
     "\r": "remove it, or save the file that it comes from with LF instead of CRLF",
+    "\n": "remove it (in YAML, a block ends with one unless it begins with >- or |-)",
     "\ufeff": "remove it, or save the file that it comes from as UTF-8 without a BOM",
     "\0": "save the file that it comes from in the encoding UTF-8",
 }

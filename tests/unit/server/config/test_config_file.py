@@ -106,7 +106,7 @@ def test_items_of_other_lists_are_split_at_commas(read: Read) -> None:
     ("content", "words"),
     [
         ("data-dir: [a, b]", "line 1: data-dir takes one value, not a list"),
-        ("data-dir: |\n  data\n", "control character '\\n' at its end"),
+        ("data-dir: |\n  data\n", "control character '\\n' at its end: remove it (in YAML, a block ends with"),
         ('data-dir: "a\\0"', "control character '\\x00'"),
         ("data-dir: a\ndata-dir: b", "line 2: a key occurs twice"),
         ("max-learners: 1\nexperimental-max-learners: 2", "line 2: another key already sets max-learners"),
