@@ -95,7 +95,8 @@ def test_nanoseconds_and_small_durations_are_accepted(read: Read, flag: str, tex
 def test_an_item_of_a_list_keeps_its_comma(read: Read) -> None:
     section = "{cert-file: c, key-file: k, trusted-ca-file: ca, allowed-cn: ['Example, Inc.', b]}"
     assert read(f"peer-transport-security: {section}").peer_cert_allowed_cn == ("Example, Inc.", "b")
-    assert read(f"client-transport-security: {section}").client_cert_allowed_cn == ("Example, Inc.", "b")
+    urls = "listen-client-urls: https://127.0.0.1:1\nadvertise-client-urls: https://127.0.0.1:1\n"
+    assert read(f"{urls}client-transport-security: {section}").client_cert_allowed_cn == ("Example, Inc.", "b")
 
 
 def test_items_of_other_lists_are_split_at_commas(read: Read) -> None:
