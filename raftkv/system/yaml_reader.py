@@ -21,7 +21,9 @@ import yaml
 from raftkv.system.text import InputError, read_bytes
 
 MAX_BYTES = 16 << 20
-"""Maximum size of a document, and of its text after aliases are expanded."""
+"""Maximum size of a document."""
+MAX_CHARACTERS = 4 << 20
+"""Maximum text in keys and values, after aliases are expanded. The API server of Kubernetes accepts 3 MiB."""
 MAX_VALUES = 300_000
 """Maximum number of keys and values, after aliases are expanded."""
 MAX_DEPTH = 150
@@ -63,8 +65,8 @@ NO_LIBYAML = "PyYAML was built without libyaml: run `pip install --force-reinsta
 _SECOND_DOCUMENT = "a second document begins: give each document its own file"
 _TOO_DEEP = f"it is nested deeper than the limit of {MAX_DEPTH} levels: flatten it"
 _TOO_MANY = (
-    f"it exceeds the limit of {MAX_VALUES:,} keys and values, or of {MAX_BYTES:,} bytes, with its aliases expanded: "
-    "make it smaller"
+    f"it exceeds the limit of {MAX_VALUES:,} keys and values, or of {MAX_CHARACTERS:,} characters in them, with its "
+    "aliases expanded: make it smaller"
 )
 
 
@@ -159,9 +161,12 @@ def _parse_json(data: bytes) -> Node | None:
     )
     try:
         text = data.decode(encoding(data)).removeprefix("\ufeff")
-        # The JSON parser cannot be stopped at a limit, so the values are counted first.
-        if not (start := _JSON_START.match(text)) or any(islice(_JSON_VALUE.finditer(text), MAX_VALUES, None)):
+        if not (start := _JSON_START.match(text)):
             return None
+        # The JSON parser cannot be stopped at a limit, so the values are counted first.
+        sizes = [one.end() - one.start() for one in islice(_JSON_VALUE.finditer(text), MAX_VALUES + 1)]
+        if len(sizes) > MAX_VALUES or sum(sizes) > MAX_CHARACTERS:
+            raise _Refusal(_TOO_MANY)
         found, end = decoder.raw_decode(text, start.end())
         node = _json_node(found, 1)
     except (ValueError, RecursionError):
@@ -271,7 +276,7 @@ class _Composer:
     def _count(self, values: int, characters: int, depth: int, line: int) -> None:
         self._values += values
         self._characters += characters
-        if self._values > MAX_VALUES or self._characters > MAX_BYTES:
+        if self._values > MAX_VALUES or self._characters > MAX_CHARACTERS:
             raise _Refusal(_TOO_MANY, line)
         if depth > self._deepest:
             self._deepest = depth

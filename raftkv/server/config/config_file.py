@@ -14,7 +14,7 @@ from raftkv.system.text import InputError
 from raftkv.system.yaml_reader import Node
 
 MAX_BYTES = 2 << 20
-"""Maximum size of a file. At the size of a Kubernetes object, refusing one long value could take 350 MiB."""
+"""Maximum size of a file. At the reader's own limit, refusing one long value could take over 200 MiB."""
 
 TypeOfKey = Callable[[str], FlagType]
 """Returns the type of a flag, or raises ValueError if a file cannot have such a key."""

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftkv.system import yaml_reader
 from raftkv.system.text import InputError
-from raftkv.system.yaml_reader import MAX_BYTES, MAX_DEPTH, parse
+from raftkv.system.yaml_reader import MAX_BYTES, MAX_CHARACTERS, MAX_DEPTH, parse
 
 LAUGHS = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{','.join([f'*a{n}'] * 10)}]\n" for n in range(7))
 
@@ -103,7 +103,7 @@ def test_nesting_is_limited(opening: str, closing: str) -> None:
 
 def test_aliases_count_as_copies() -> None:
     assert "exceeds the limit of 300,000" in refusal(LAUGHS)
-    assert "exceeds the limit" in refusal(f"a: &a {'x' * 100_000}\nb: [{'*a,' * 200}]")
+    assert "exceeds the limit" in refusal(f"a: &a {'x' * 100_000}\nb: [{'*a,' * 50}]")
     assert "deeper than" in refusal("- &a []\n" + "".join(f"- &{'a' * (n + 1)} [*{'a' * n}]\n" for n in range(1, 200)))
 
 
@@ -125,6 +125,8 @@ def test_json_stays_json_whatever_its_strings_contain(monkeypatch: pytest.Monkey
 
 def test_size_and_directives_are_limited() -> None:
     assert "longer than the limit" in refusal(b"#" * (MAX_BYTES + 1))
+    assert "4,194,304 characters" in refusal(f"a: {'x' * MAX_CHARACTERS}")
+    assert "4,194,304 characters" in refusal(json.dumps({"a": "x" * MAX_CHARACTERS}))
     directives = "".join(f"%TAG !a{n}! x\n" for n in range(1001)) + "---\n"
     assert "%TAG directives" in refusal(directives)
     assert "%TAG directives" in refusal(directives.encode("utf-16"))
