@@ -17,7 +17,8 @@ _SHOWN_CHARACTERS = 100
 """Number of characters that remain of each end of a long error message."""
 # The repetitions are possessive, because the others need memory for each character.
 _WORD = re.compile(rf""""(?:[^"\\]++|\\.)*+"|'[^']*+'|[^{SEPARATORS}]++""")
-_QUOTES = "\"'`"
+_SINGLE_QUOTE = re.compile(r"\B'|'\B")
+"""Matches a ' that is not an apostrophe between letters, as in o'brien."""
 
 
 @contextlib.contextmanager
@@ -56,6 +57,7 @@ def split_words(line: str) -> list[str]:
             `MAX_WORDS` words.
     """
     words: list[str] = []
+    quotes = "\"`'" if "'" in line and _SINGLE_QUOTE.search(line) else '"`'
     open_quotes: set[str] = set()
     for found in _WORD.finditer(line):
         word, quote = found[0], line[found.start()]
@@ -67,7 +69,7 @@ def split_words(line: str) -> list[str]:
                 raise Failure(
                     f"the quotes up to {word} do not join words: put \" or ' around a whole word", INVALID_INPUT
                 )
-            open_quotes |= {one for one in _QUOTES if word.count(one) % 2}
+            open_quotes |= {one for one in quotes if word.count(one) % 2}
             words.append(word)
         elif line[found.end() : found.end() + 1] not in SEPARATORS:
             raise Failure(

@@ -32,6 +32,11 @@ def test_only_ascii_spaces_separate_words(character: str) -> None:
     assert (deleted.key, deleted.range_end) == (raw(f"/app/山田{character}太郎"), b"")
 
 
+def test_apostrophes_are_not_quotes() -> None:
+    (request,) = read("\nput /users/o'brien l'été\n\n\n").success
+    assert (request.request_put.key, request.request_put.value) == (b"/users/o'brien", raw("l'été"))
+
+
 def test_a_bom_crlf_and_empty_lines_at_the_end_make_no_difference() -> None:
     for script in ('mod("k") = "0"\n\nput k "a b"\n\nget k\n\n', "\nput k v\n\n\n"):
         assert read("\ufeff" + script.replace("\n", "\r\n") + "\r\n \n") == read(script)
@@ -53,6 +58,8 @@ def test_a_bom_crlf_and_empty_lines_at_the_end_make_no_difference() -> None:
         ('\ndel "a"z\n\n\n', 'line 2: text adjoins the closing quote of "a"'),
         ("\ndel 'it''s'\n\n\n", "line 2: text adjoins the closing quote of 'it'"),
         ('\ndel /app/"a z"\n\n\n', 'line 2: the quotes up to z" do not join words'),
+        ("\ndel app'a z'\n\n\n", "line 2: the quotes up to z' do not join words"),
+        ("\ndel /app/'a y'z\n\n\n", "line 2: the quotes up to y'z do not join words"),
         ("\ndel `a z`\n\n\n", "line 2: the quotes up to z` do not join words"),
         ("\ndel --prefix /app/\u3000\n\n\n", r"line 2: the last word ends with the space U\+3000"),
         ("\nput k -1\n\n\n", "line 2: unknown flag -1: .* put -- before"),
