@@ -33,7 +33,9 @@ def command(*words: str | bytes | int | os.PathLike[str] | Operand) -> str:
 
 def _word(text: str) -> str:
     if text.isprintable():
-        return shlex.quote(text)
+        quoted = shlex.quote(text)
+        # zsh replaces =NAME with the path of that program.
+        return f"'{text}'" if quoted.startswith("=") else quoted
     # POSIX leaves open where a hexadecimal escape ends, but an octal one has at most three digits.
     parts = (one if one.isprintable() and one not in "\\'!" else _octal(one) for one in text)
     return f"$'{''.join(parts)}'"

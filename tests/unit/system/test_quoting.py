@@ -12,17 +12,19 @@ import pytest
 from raftkv.system import logs, systemd
 from raftkv.system.quoting import Operand, command
 
-PIECES = [*" '\"\\`$!*?~#;&|<>{}=-\n\r\t\x1b\x7f\x85\xa0\u2028\udcffé山a7", "$(echo MARK)", "  "]
+PIECES = [*" '\"\\`$!*?~#;&|<>{}=-\n\r\t\x1b\x7f\x85\xa0\u2028\udcffé山a7", "$(echo MARK)", "  ", "=sh"]
 SUGGESTION = command("raftctl", "get", "a  b")
 
 
-@pytest.mark.skipif(not shutil.which("bash"), reason="bash is not installed")
-def test_bash_receives_the_words() -> None:
+@pytest.mark.parametrize("shell", ["bash", "zsh"])
+def test_a_shell_receives_the_words(shell: str) -> None:
+    if not shutil.which(shell):
+        pytest.skip(f"{shell} is not installed")
     choose = random.Random(1)
     words = ["".join(choose.choices(PIECES, k=choose.randrange(6))) for _ in range(1000)]
     line = command("printf", r"%s\0", *words)
     assert line.isprintable()
-    received = subprocess.run(["bash", "-c", line], capture_output=True, check=True).stdout
+    received = subprocess.run([shell, "-c", line], capture_output=True, check=True).stdout
     assert received.split(b"\0")[:-1] == list(map(os.fsencode, words))
 
 
