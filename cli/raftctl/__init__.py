@@ -4,6 +4,7 @@
 
 flags           click commands that parse flags as etcdctl does; `completion` completes keys in the shell
 session         the global flags, and the client and printer that they configure; `discovery` finds endpoints in DNS
+passwords       reads a password from the terminal or from standard input
 startup         waits for a cluster that is starting
 failure         exit statuses; `client_errors` maps the client's errors to them
 reading/        reads keys and their changes from a cluster, a snapshot file or an archive

@@ -27,6 +27,8 @@ def failure(error: ClientError) -> Failure:
     notes: tuple[str, ...] = ()
     if isinstance(error, OutcomeUnknown):
         notes = ("the request was sent, but there was no response: it may have taken effect, and was not sent again",)
+    if isinstance(error, errors.AuthFailed) and session().password_has_marks:
+        notes = ("the password has a BOM or a final CR: save the file that it comes from with LF and without a BOM",)
     return Failure(text(error), BAD_CONNECTION if isinstance(error, LOGIN_FAILED) else ERROR, notes=notes)
 
 

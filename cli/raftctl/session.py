@@ -9,10 +9,8 @@ import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property, partial
-from getpass import GetPassWarning, getpass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
-from warnings import catch_warnings, simplefilter
 
 import click
 
@@ -20,8 +18,6 @@ from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.literals import without_controls
-from raftkv.system import terminal
-from raftkv.system.text import InputError, TooLong, decode, read_line
 
 if TYPE_CHECKING:
     from raftctl.printers import Printer
@@ -40,8 +36,6 @@ TABLE_FORMATS = ("fields", "json", "simple", "table")
 """The formats of lists that are not a single message."""
 INPUT_BYTES = 128 << 20
 """Maximum size of a value, a transaction or a line that is read, unless --max-request-bytes is larger."""
-PASSWORD_BYTES = 64 << 10
-"""Maximum size of a password on standard input, with the empty lines before it."""
 
 
 class Setting(NamedTuple):
@@ -119,52 +113,6 @@ class _Found(NamedTuple):
     @property
     def is_variable(self) -> bool:
         return not self.source.startswith("--")
-
-
-def ask_password(prompt: str) -> str:
-    """Read a password from the terminal without echo or, if there is none, with `read_password`.
-
-    Raises:
-        Failure: the password is too long, or not in UTF-8.
-    """
-    prompt = terminal.one_line(prompt)
-    with catch_warnings():
-        # getpass warns before it reads standard input, which it would do without a limit.
-        simplefilter("error", GetPassWarning)
-        try:
-            return getpass(prompt)
-        except EOFError:
-            return ""
-        except UnicodeDecodeError as error:
-            raise Failure("the password is not in the encoding UTF-8: set the terminal to it", BAD_ARGUMENTS) from error
-        except GetPassWarning:
-            print(prompt, file=sys.stderr)
-    return read_password()
-
-
-def read_password() -> str:
-    """Return the next line of standard input that is not empty, or nothing at its end.
-
-    Raises:
-        Failure: the password is too long, or not in UTF-8.
-    """
-    source, size = "the password on standard input", 0
-    try:
-        while line := read_line(sys.stdin.buffer, source, PASSWORD_BYTES):
-            if (size := size + len(line)) > PASSWORD_BYTES:
-                raise TooLong(source, PASSWORD_BYTES)
-            if password := decode(line, source).rstrip("\r\n"):
-                return password
-    except InputError as error:
-        raise Failure(str(error), BAD_ARGUMENTS) from error
-    return ""
-
-
-def _without_marks(password: str) -> str:
-    """Return a variable's password without the BOM and the CR that a shell keeps from a file of Windows."""
-    password = password.removeprefix("\ufeff")
-    # A final LF alone stays: a password from a Kubernetes Secret often has one, for all of its clients.
-    return password.rstrip("\r\n") if password.endswith("\r") else password
 
 
 class Session:
@@ -301,6 +249,8 @@ class Session:
 
     def too_long(self, source: str, status: int) -> Failure:
         """Return the error for an input of more than `input_bytes`."""
+        from raftkv.system.text import TooLong
+
         return Failure(f"{TooLong(source, self.input_bytes)}, or raise --max-request-bytes", status)
 
     @cached_property
@@ -410,6 +360,12 @@ class Session:
         return bool(self.user)
 
     @property
+    def password_has_marks(self) -> bool:
+        """Whether the password has the BOM or the final CR that a shell keeps from a file of Windows."""
+        _, password = self._login
+        return password.startswith("\ufeff") or password.endswith("\r")
+
+    @property
     def user(self) -> str:
         """The user that logs in with a password; empty if none does."""
         user, _ = self._login
@@ -426,11 +382,13 @@ class Session:
         """User and password; both are empty for requests without authentication."""
         if self["auth-jwt-token"] or not self["user"]:
             return "", ""
-        user, found = self["user"], self._find("password")
-        if not found.text:
-            user, given, text = user.partition(":")
-            found = _Found(text, self._find("user").source) if given else _Found(ask_password("Password: "), "--user")
-        password = _without_marks(found.text) if found.is_variable else found.text
+        user, password = self["user"], self["password"]
+        if not password:
+            user, given, password = user.partition(":")
+            if not given:
+                from raftctl.passwords import ask_password
+
+                password = ask_password("Password: ")
         return (user, password) if user and password else ("", "")
 
     def _file(self, name: str) -> Path | None:

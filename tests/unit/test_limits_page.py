@@ -5,6 +5,7 @@ import re
 from raftctl import script, session
 from raftctl.cluster import directory
 from raftctl.commands import txn
+from raftctl.passwords import PASSWORD_BYTES
 from raftctl.printers import values
 from raftkv.admin.browse import diff, json_text
 from raftkv.admin.console import site
@@ -46,7 +47,7 @@ LIMITS = {
     "the value of `put`": [session.INPUT_BYTES],
     "the lines of `txn`": [session.INPUT_BYTES // txn.BYTES_PER_LINE],
     "the words in a line": [script.MAX_WORDS],
-    "a password on standard input": [session.PASSWORD_BYTES],
+    "a password on standard input": [PASSWORD_BYTES],
     "a call of the console": [site.MAX_BODY_BYTES],
     "edits of lines": [diff.MAX_EDITS],
     "JSON that is indented": [json_text.MAX_JSON_DEPTH, json_text.MAX_JSON_LINES],

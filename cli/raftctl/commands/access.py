@@ -9,8 +9,9 @@ from raftctl.commands.kv import key_range
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.golang import raw
+from raftctl.passwords import ask_password, read_password
 from raftctl.printers import shown, write_line
-from raftctl.session import ask_password, read_password, session
+from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv import errors
 from raftkv.client import rpcs

@@ -127,15 +127,19 @@ def test_a_password_is_read_as_people_save_it(tmp_path: Path) -> None:
         assert "is not in the encoding UTF-8" in refused.stderr
         assert zygote.raftctl(*flags, "user", "add", "root", "--interactive=false", stdin=saved).status == 0
         assert zygote.raftctl(*flags, "user", "add", "ann:s3cret-a\n").status == 0
+        assert zygote.raftctl(*flags, "user", "add", "bob:\ufeffs3cret-b\r").status == 0
         assert zygote.raftctl(*flags, "auth", "enable").status == 0
         with Client(endpoint, user="root", password=password, timeout=60) as client:
             client.put("k", "v")
         for user, variables in [
-            ("root", {"RAFTCTL_USER": "root", "RAFTCTL_PASSWORD": f"\ufeff{password}\r"}),
-            ("root", {"ETCDCTL_USER": f"root:{password}\r"}),
+            ("bob", {"RAFTCTL_USER": "bob", "RAFTCTL_PASSWORD": "\ufeffs3cret-b\r"}),
+            ("bob", {"ETCDCTL_USER": "bob:\ufeffs3cret-b\r"}),
             ("ann", {"RAFTCTL_USER": "ann", "RAFTCTL_PASSWORD": "s3cret-a\n"}),
         ]:
             assert zygote.raftctl(*flags, "user", "get", user, **variables).status == 0, variables
+        for wrong, is_marked in [(f"{password}\r", True), (f"\ufeff{password}", True), ("other", False)]:
+            refused = zygote.raftctl(*flags, "get", "k", ETCDCTL_USER=f"root:{wrong}")
+            assert (refused.status, "has a BOM or a final CR" in refused.stderr) == (2, is_marked)
         # Without a terminal, the prompt takes one line of standard input, and leaves the others to the command.
         done = subprocess.run(
             [sys.executable, "-m", "raftctl", *flags, "--user", "root", "txn"],
