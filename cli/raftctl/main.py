@@ -5,7 +5,6 @@ import gc
 import importlib
 import os
 import sys
-from typing import NamedTuple
 
 import click
 
@@ -17,12 +16,12 @@ from raftkv import ETCD_API_VERSION, __version__
 from raftkv.system.stdio import print_lines, run_command
 
 
-class CommandEntry(NamedTuple):
+class CommandEntry:
     """Module and name of a command, and the first sentence of its help, for the list of commands."""
 
-    module: str
-    name: str
-    summary: str
+    # Creating a NamedTuple or a dataclass would slow down every start.
+    def __init__(self, module: str, name: str, summary: str) -> None:
+        self.module, self.name, self.summary = module, name, summary
 
 
 PLACES = {
@@ -31,7 +30,7 @@ PLACES = {
     "backup": CommandEntry("backup", "backup", "Manage the archive of a continuous backup."),
     "check": CommandEntry("check", "check", "Check the cluster's performance, or its readiness for a rollout."),
     "cluster": CommandEntry("cluster", "cluster", "Prepare a secure cluster, and manage its certificates."),
-    "compaction": CommandEntry("kv", "compaction", "Compact the history up to REVISION."),
+    "compaction": CommandEntry("compaction", "compaction", "Compact the history up to REVISION."),
     "console": CommandEntry("console", "console", "Browse, watch and edit the cluster in a web browser."),
     "defrag": CommandEntry("maintenance", "defrag", "Defragment the storage of the members."),
     "del": CommandEntry("kv", "delete", "Delete a key or a range of keys."),

@@ -38,17 +38,16 @@ INPUT_BYTES = 128 << 20
 """Maximum size of a value, a transaction or a line that is read, unless --max-request-bytes is larger."""
 
 
-class Setting(NamedTuple):
+class Setting:
     """A global flag, whose value is a boolean if it has no metavar.
 
     It is also read from RAFTCTL_… and, with lower priority, from ETCDCTL_… in the environment. Flags without a help
     text have no effect, and exist for compatibility with etcdctl.
     """
 
-    default: str
-    metavar: str
-    help: str
-    short: str = ""
+    # Creating a NamedTuple or a dataclass would slow down every start.
+    def __init__(self, default: str, metavar: str, help: str, short: str = "") -> None:
+        self.default, self.metavar, self.help, self.short = default, metavar, help, short
 
 
 SETTINGS = {

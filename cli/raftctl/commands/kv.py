@@ -1,4 +1,4 @@
-"""put, get, del, compaction."""
+"""put, get, del."""
 
 import contextlib
 import math
@@ -15,12 +15,11 @@ from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, Failure, warn
 from raftctl.flags import INT, Command, GoType, force, from_file, match, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer, write_line
-from raftctl.progress import waiting
 from raftctl.reading.ranges import Range, Spool, read
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftkv.client._sync.connections import Connections
 from raftkv.client.errors import ClientError, OutcomeUnknown
-from raftkv.client.rpcs import COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT
+from raftkv.client.rpcs import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.prefix import prefix_end
@@ -399,24 +398,3 @@ def delete_request(
     refuse_surplus(surplus)
     first, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     return rpc_pb2.DeleteRangeRequest(key=first, range_end=end, prev_kv=prev_kv)
-
-
-@click.command("compaction", cls=Command, arguments="REVISION")
-@switch("--physical", help="Wait until the member has removed the history from its store.")
-def compaction(revision: str, *, physical: bool) -> None:
-    """Compact the history up to REVISION.
-
-    Superseded versions of keys are discarded, and reads of earlier revisions fail. Current values are kept.
-
-    \b
-    Example:
-      raftctl compaction 1234
-    """
-    try:
-        number = golang.parse_int(revision)
-    except ValueError as error:
-        raise Failure(f"REVISION: {error}") from error
-    with session().client() as client, waiting(f"compacting to revision {number}"):
-        # Send the raw RPC, so that a negative revision reaches the server, as it does with etcdctl.
-        client.call(COMPACT, rpc_pb2.CompactionRequest(revision=number, physical=physical))
-    print(f"compacted revision {number}")

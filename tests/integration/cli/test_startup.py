@@ -18,7 +18,7 @@ finally:
     print(*sys.modules, file=sys.stderr)
 """
 NEEDED = {
-    "raftctl": "commands failure flags golang main printers progress reading session signals",
+    "raftctl": "commands failure flags golang main printers reading session signals",
     "raftctl.commands": "kv",
     "raftctl.printers": "formats simple",
     "raftctl.reading": "ranges",
