@@ -47,6 +47,13 @@ class Setting:
 
     # Creating a NamedTuple or a dataclass would slow down every start.
     def __init__(self, default: str, metavar: str, help: str, short: str = "") -> None:
+        """Describe a flag.
+
+        Args:
+            default: its text if it is not set.
+            metavar, help: the placeholder of its value, and its description.
+            short: the letter of its short form, if it has one.
+        """
         self.default, self.metavar, self.help, self.short = default, metavar, help, short
 
 
