@@ -12,9 +12,11 @@ _QUOTED = {code: b"\\x%02x" % code for code in (*range(0x20), 0x7F)} | {
 }
 """The escapes of ASCII characters, except that of the backslash."""
 _OTHER_BYTES = bytes(code for code in range(256) if code not in _QUOTED)
-_NOT_ASCII = re.compile(r"[^\0-\x7f]")
-_PLAIN = re.compile(r'[^"\\]+')
-_NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")
+# These are compiled on first use, which most starts of raftctl do not reach.
+_NOT_ASCII = r"[^\0-\x7f]"
+_PLAIN = r'[^"\\]+'
+_DIGITS = {0: r"\w+", 10: "[0-9]+", 16: "[0-9a-fA-F]+"}
+_NUMERIC = r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})"
 
 
 def raw(text: str) -> bytes:
@@ -105,7 +107,7 @@ def quote(data: bytes) -> str:
     for code in set(data.translate(None, _OTHER_BYTES)):
         data = data.replace(code.to_bytes(), _QUOTED[code])
     text = data.decode("utf-8", "backslashreplace")
-    return f'"{text if text.isascii() or text.isprintable() else _NOT_ASCII.sub(_quoted_character, text)}"'
+    return f'"{text if text.isascii() or text.isprintable() else re.sub(_NOT_ASCII, _quoted_character, text)}"'
 
 
 def name(key: bytes) -> str:
@@ -140,7 +142,7 @@ def scan_quoted(text: str) -> tuple[bytes, str]:
     while at < len(text):
         if text[at] == '"':
             return bytes(out), text[at + 1 :]
-        plain = _PLAIN.match(text, at)
+        plain = re.compile(_PLAIN).match(text, at)
         piece, at = (raw(plain[0]), plain.end()) if plain else _escape(text, at + 1)
         out += piece
     raise ValueError("the closing quote is missing")
@@ -149,7 +151,7 @@ def scan_quoted(text: str) -> tuple[bytes, str]:
 def _escape(text: str, at: int) -> tuple[bytes, int]:
     if text[at : at + 1] and text[at] in _ESCAPES:
         return bytes([_ESCAPES[text[at]]]), at + 1
-    match = _NUMERIC.match(text, at)
+    match = re.compile(_NUMERIC).match(text, at)
     if match is None:
         raise ValueError(f"unknown escape {text[at - 1 : at + 1]}")
     byte = int(match[1], 16) if match[1] else int(match[2], 8) if match[2] else None
