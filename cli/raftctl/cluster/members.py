@@ -13,6 +13,7 @@ import yaml
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftkv.client._core.credentials import CA, CERTIFICATE, KEY
 from raftkv.server.config.generated import sealed
+from raftkv.system import quoting
 
 CONFIG = "raftkv.yaml"
 REVOKED = "crl.pem"
@@ -102,7 +103,7 @@ def parse_members(
         if name in found:
             raise Failure(f"there is already a member {name}: choose another name", BAD_ARGUMENTS)
         if not moving and known.get(name, address) != address:
-            remedy = f"choose another name, or move it with `{command(f'move {item.strip()}')}`"
+            remedy = f"choose another name, or move it with `{command(quoting.command('move', item.strip()))}`"
             raise Failure(f"there is already a member {name}: {remedy}", BAD_ARGUMENTS)
         found[name] = address
     return found
