@@ -72,6 +72,8 @@ def unpacked(path: str, progress: Progress = no_progress) -> Iterator[IO[bytes]]
 
     try:
         with open(path, "rb") as file:
+            if not file.seekable():
+                raise OfflineError(f"{path} is a pipe, but a snapshot is not read in order: save it to a file first")
             stream = packing.contents(file)
             if stream is file and not file.peek(len(_ZIP)).startswith(_ZIP):
                 yield file

@@ -189,6 +189,13 @@ def test_large_values_need_little_memory(keys: Keys, tmp_path: Path) -> None:
     assert list(map(len, keys.values().values())) == [11_000_000] * 2
 
 
+def test_a_snapshot_in_a_pipe_is_refused_with_the_cause(keys: Keys, tmp_path: Path) -> None:
+    os.mkfifo(pipe := tmp_path / "pipe")
+    with open(pipe, "r+b", buffering=0):
+        result = keys.run("ls", "--from", str(pipe))
+    assert (result.status, "is a pipe" in result.stderr) == (1, True)
+
+
 def test_packed_zeros_are_refused_before_they_are_unpacked(keys: Keys, tmp_path: Path) -> None:
     """Each file lacks its end, which would be the error if it were reached."""
     zeros, file = gzip.compress(bytes(1_000_000)) * 400, tmp_path / "zeros.gz"
