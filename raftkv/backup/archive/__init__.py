@@ -24,6 +24,8 @@ The archive:
     limits       the largest entry, block and object
     bucket       where objects are kept: `directory` or `s3`, as `urls` chooses
     aws          the server, the CA and the credentials for `s3`
+    s3_uploads   tells a slow upload from a dead one
+    s3_errors    the cause and the remedy of a failed request
     errors       `ArchiveError`, `Damaged` and `ObjectMissing`
 """
 

@@ -1,34 +1,31 @@
 """A bucket on an S3 server."""
 
+import base64
 import contextlib
-import re
+import hashlib
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from raftkv.backup.archive.aws import hide_secrets, read_settings
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing, missing_extra
-from raftkv.backup.archive.limits import check_stored_size
+from raftkv.backup.archive.limits import MAX_OBJECT_BYTES, check_stored_size
+from raftkv.backup.archive.s3_errors import explain, response_of
+from raftkv.backup.archive.s3_uploads import SLOWEST_BYTES_PER_SECOND, LongUploads
 
 if TYPE_CHECKING:
-    from obstore.store import ClientConfig
+    from obstore.store import ClientConfig, S3Config, S3Store
 
 _SILENCE_SECONDS = 30.0
-"""Maximum time for an upload, and between two parts of a response."""
-_DOWNLOAD_SECONDS = 600
+"""Maximum time until a response begins, and between two of its parts. `LongUploads` has other limits."""
 _RETRY_SECONDS = 5
 """Time after which a failed request is no longer repeated. The default of three minutes would hide an outage."""
-_CHECK_ACCESS = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or AWS_PROFILE, and the permissions of that key"
-_CHECK_SERVER = "check that the server is running, and that AWS_ENDPOINT_URL, AWS_REGION and the credentials are set"
-_TRUST = "set AWS_CA_BUNDLE to a file with the certificate of the CA that has signed it"
-_RENEW = "renew the certificate, or correct this machine's clock"
-_CERTIFICATE = {
-    "NotValidForName": "use a host name in AWS_ENDPOINT_URL that the certificate has as a subject alternative name",
-    "Expired": _RENEW,
-    "NotValidYet": _RENEW,
-    "CaUsedAsEndEntity": "give the server a certificate that is not a CA's own (CA:FALSE)",
-}
-"""Remedies other than `_TRUST`, by the reason for which rustls refuses a certificate."""
+_BATCH = 1000
+"""Maximum number of objects in one DeleteObjects request."""
+Checksum = Literal["none", "sha256", "md5"]
+_CHECKSUMS: tuple[Checksum, ...] = ("none", "sha256", "md5")
+"""The checksum headers of an upload, in the order in which they are tried. Object Lock needs one, but some stores refuse
+SHA-256. MD5 comes last, because it takes a new client for each object."""
 
 
 class S3Bucket:
@@ -44,48 +41,87 @@ class S3Bucket:
             from obstore.store import S3Store
         except ModuleNotFoundError:
             raise missing_extra(f"the archive {self.url}", "s3") from None
-        settings = read_settings(bucket)
-        self._credentials = settings.credentials
+        self._new_store = S3Store
+        self._bucket, self._prefix, self._silence_seconds = bucket, prefix, silence_seconds
+        self._settings = read_settings(bucket)
+        with self._explained("open"):
+            self._store = self._client()
+        self._uploaders: dict[tuple[Checksum, bool], S3Store] = {("none", False): self._store}
+        """The clients for each checksum, for short and for long uploads."""
+        self._long_uploads = LongUploads(self._store, silence_seconds)
+        self._checksum: Checksum = "none"
+        """The checksum with which the last upload has succeeded."""
+        self._single_deleter: S3Store | None = None
+        """The client that deletes one object at a time; None while the store is not known to refuse batches."""
+
+    def _client(
+        self, checksum: Checksum = "none", data: bytes = b"", *, long: bool = False, batches: bool = True
+    ) -> "S3Store":
+        """Return a new client. Its options are fixed, so one with the checksum md5 can only upload `data`."""
+        settings, silence = self._settings, timedelta(seconds=self._silence_seconds)
+        longest = silence + timedelta(seconds=MAX_OBJECT_BYTES / SLOWEST_BYTES_PER_SECOND)
         options: ClientConfig = {
             "allow_http": settings.bucket_url.lower().startswith("http:"),
-            "read_timeout": timedelta(seconds=silence_seconds),
-            "timeout": timedelta(seconds=_DOWNLOAD_SECONDS),
+            # The TLS handshake may queue behind an upload.
+            "connect_timeout": silence / 2,
+            "read_timeout": longest if long else silence,
+            "timeout": longest,
         }
         if settings.authorities is not None:
             options["root_certificate"] = settings.authorities
             # As in Amazon's tools, the bundle replaces the system's CAs. obstore's type hints lack this option.
             options["disable_system_certificates"] = True  # type: ignore[typeddict-unknown-key]
-        with self._explained("open"):
-            self._store = S3Store(
-                bucket,
-                prefix=prefix or None,
-                # With these keys, obstore takes the URL as it is, whatever the variables say.
-                config={
-                    "aws_endpoint_url_s3": settings.bucket_url,
-                    "virtual_hosted_style_request": True,
-                    "region": settings.region,
-                },
-                credential_provider=settings.credentials,
-                client_options=options,
-                retry_config={
-                    "max_retries": 3,
-                    "retry_timeout": timedelta(seconds=min(_RETRY_SECONDS, silence_seconds)),
-                },
-            )
+        # With these keys, obstore takes the URL as it is, whatever the variables say.
+        config: S3Config = {
+            "aws_endpoint_url_s3": settings.bucket_url,  # type: ignore[typeddict-unknown-key]
+            "virtual_hosted_style_request": True,
+            "region": settings.region,
+        }
+        if not batches:
+            config["disable_bulk_delete"] = True
+        if checksum == "sha256":
+            config["checksum_algorithm"] = "SHA256"
+        elif checksum == "md5":
+            digest = hashlib.md5(data, usedforsecurity=False).digest()
+            options["default_headers"] = {"Content-MD5": base64.b64encode(digest).decode()}
+        return self._new_store(
+            self._bucket,
+            prefix=self._prefix or None,
+            config=config,
+            credential_provider=settings.credentials,
+            client_options=options,
+            retry_config={"max_retries": 3, "retry_timeout": min(timedelta(seconds=_RETRY_SECONDS), silence)},
+        )
 
     def put(self, name: str, data: bytes) -> None:
         with self._request(f"write {name} to"):
-            # Avoid multipart uploads: the parts of an interrupted one would take space forever, unseen in listings.
-            self._store.put(name, data, use_multipart=False)
+            refusals = []
+            for checksum in dict.fromkeys((self._checksum, *_CHECKSUMS)):
+                try:
+                    self._put(name, data, checksum)
+                except Exception as error:
+                    if (response := response_of(error)) is None or not response.refuses_form:
+                        raise
+                    refusals.append(error)
+                else:
+                    self._checksum = checksum
+                    return
+            raise refusals[0]
+
+    def _put(self, name: str, data: bytes, checksum: Checksum) -> None:
+        long = len(data) >= self._long_uploads.min_bytes
+        store = self._uploaders.get((checksum, long)) or self._client(checksum, data, long=long)
+        if checksum != "md5":
+            self._uploaders[checksum, long] = store
+        # Avoid multipart uploads: the parts of an interrupted one would take space forever, unseen in listings.
+        if long:
+            self._long_uploads.put(store, name, data)
+        else:
+            store.put(name, data, use_multipart=False)
 
     def get(self, name: str) -> bytes:
-        with self._request(f"read {name} from"):
-            try:
-                response = self._store.get(name)
-            except FileNotFoundError as error:
-                if "NoSuchBucket" in str(error):
-                    raise
-                raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
+        with self._request(f"read {name} from"), self._missing(name):
+            response = self._store.get(name)
             check_stored_size(name, response.meta["size"])
             return bytes(response.bytes())
 
@@ -117,15 +153,42 @@ class S3Bucket:
         return found
 
     def delete(self, names: Sequence[str]) -> None:
-        if names:
+        # obstore would send the batches at once, but callers order the names so that an interruption does no harm.
+        for start in range(0, len(names), _BATCH):
             with self._request("delete objects from"):
-                self._store.delete([*names])
+                self._delete([*names[start : start + _BATCH]])
+
+    def _delete(self, names: Sequence[str]) -> None:
+        store, lasting = self._single_deleter, True
+        if store is None:
+            try:
+                self._store.delete(names)
+            except Exception as error:
+                if (response := response_of(error)) is None or not response.refuses_batch:
+                    raise
+                store, lasting = self._client(batches=False), response.status < 500 or response.refuses_form
+            else:
+                return
+        for name in names:
+            with contextlib.suppress(ObjectMissing), self._missing(name):
+                store.delete(name)
+        if lasting:
+            self._single_deleter = store
+
+    @contextlib.contextmanager
+    def _missing(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except FileNotFoundError as error:
+            if "NoSuchBucket" in str(error):
+                raise
+            raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
 
     @contextlib.contextmanager
     def _request(self, action: str) -> Iterator[None]:
-        if self._credentials is not None:
+        if self._settings.credentials is not None:
             # Fetch them first, because obstore would wrap the error in one of its own.
-            self._credentials()
+            self._settings.credentials()
         with self._explained(action):
             yield
 
@@ -136,39 +199,6 @@ class S3Bucket:
         except ArchiveError:
             raise
         except Exception as error:
+            cause, remedy = explain(error)
             # Suppress the original error: a traceback would show its text, which may contain credentials.
-            raise ArchiveError(f"cannot {action} the archive {self.url} {self._explain(str(error))}") from None
-
-    def _explain(self, text: str) -> str:
-        """Return the cause and the remedy for an error of obstore.
-
-        A server's response may quote the signed request, including a token that obstore fetched by itself. So only the
-        status and the error code of a response are kept.
-        """
-        summary = text.partition("\n\nDebug source")[0]
-        if status := re.search(r"status code: (\d{3})", summary):
-            code = re.search(r"<Code>([A-Za-z.]{1,60})</Code>", summary)
-            cause = f"HTTP status {status[1]}" + (f", {code[1]}" if code else "")
-            remedy = {"401": _CHECK_ACCESS, "403": _CHECK_ACCESS, "404": "create the bucket, or correct its name"}.get(
-                status[1], "check that the server is healthy and not full, and that AWS_REGION is correct"
-            )
-            if code and code[1] == "RequestTimeTooSkewed":
-                remedy = "synchronise this machine's clock with the server's"
-        elif "object with invalid path" in summary:
-            cause, remedy = repr(summary[:200]), "remove that object, or give the archive a folder of its own"
-        elif certificate := re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", text):
-            reason = certificate[1].removesuffix("Context")
-            cause, remedy = f"the server's certificate is refused: {reason}", _CERTIFICATE.get(reason, _TRUST)
-        else:
-            cause, remedy = _connection_failure(summary, text), _CHECK_SERVER
-        return f"({hide_secrets(cause)}): {remedy}"
-
-
-def _connection_failure(summary: str, text: str) -> str:
-    """Return why a request got no response. Only the debug part of obstore's `text` says that."""
-    if server := re.search(r"Error performing [A-Z]+ (https?://[^/\s@]+)/", summary):
-        if "kind: Timeout" in text or "TimedOut" in text:
-            return f"{server[1]} did not respond in time"
-        reason = re.search(r'(?:message|error): "([\w :-]{1,100})"', text)
-        return f"no response from {server[1]}" + (f": {reason[1]}" if reason else "")
-    return re.sub(r"(?<=://)[^/\s]*@|\?\S*", "", summary.partition("\n")[0])
+            raise ArchiveError(f"cannot {action} the archive {self.url} ({hide_secrets(cause)}): {remedy}") from None

@@ -67,7 +67,7 @@ def test_a_response_that_quotes_the_request_is_reduced_to_its_code(
             self.end_headers()
             self.wfile.write(body)
 
-        do_PUT = do_POST = do_GET
+        do_PUT = do_POST = do_DELETE = do_GET
 
     with serving(Refusing) as endpoint:
         monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)

@@ -1,0 +1,71 @@
+"""Telling a slow upload from a dead one. obstore shows no progress, and sending does not reset its read timeout.
+
+So a long upload has no read timeout, and ends in one of three ways instead:
+- The server does not answer a second request, which is sent at intervals.
+- TCP cannot deliver for 30 s. obstore's HTTP client sets TCP_USER_TIMEOUT on Linux, and keepalives everywhere.
+- It takes far longer than its size explains. This is for a server that answers everything else.
+"""
+
+import asyncio
+import time
+from typing import TYPE_CHECKING
+
+from raftkv.backup.archive.names import LABEL
+from raftkv.backup.archive.s3_errors import response_of
+
+if TYPE_CHECKING:
+    from obstore.store import S3Store
+
+SLOWEST_BYTES_PER_SECOND = 16_000
+"""Lowest rate of a transfer that must succeed: that of a link of 1 Mbit/s, shared by eight."""
+SLOWDOWN = 8
+"""Factor by which an upload may be slower than the last one."""
+MEASURED_BYTES = 1 << 20
+"""Minimum size of an upload whose duration shows the rate of the link."""
+
+
+class LongUploads:
+    """Sends the objects that may take longer than the read timeout. Several threads may use it at once."""
+
+    def __init__(self, pinged: "S3Store", silence_seconds: float) -> None:
+        """`pinged` is a client with a read timeout of `silence_seconds`."""
+        self.min_bytes = SLOWEST_BYTES_PER_SECOND * silence_seconds / 4
+        """Size from which an upload counts as long."""
+        self._pinged = pinged
+        self._silence_seconds = silence_seconds
+        self._rate: float = SLOWEST_BYTES_PER_SECOND
+        """Lowest rate that is expected of the next upload (bytes per second)."""
+
+    def put(self, store: "S3Store", name: str, data: bytes) -> None:
+        """Upload with a client that has no read timeout. Blocks, and raises TimeoutError or obstore's errors."""
+        started = time.monotonic()
+        try:
+            # Only obstore's asynchronous calls can be cancelled.
+            asyncio.run(self._put(store, name, data))
+        except TimeoutError:
+            self._rate = SLOWEST_BYTES_PER_SECOND
+            raise
+        if len(data) >= MEASURED_BYTES:
+            seconds = max(time.monotonic() - started, 0.001)
+            self._rate = max(len(data) / seconds / SLOWDOWN, SLOWEST_BYTES_PER_SECOND)
+
+    async def _put(self, store: "S3Store", name: str, data: bytes) -> None:
+        seconds = self._silence_seconds + len(data) / self._rate
+        upload = asyncio.create_task(store.put_async(name, data, use_multipart=False))
+        ping = asyncio.create_task(self._ping())
+        await asyncio.wait((upload, ping), timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+        # `asyncio.run` cancels whatever has not ended.
+        silence = ping.result() if ping.done() else None
+        if not upload.done():
+            raise silence or TimeoutError(f"the server has not accepted {len(data)} bytes within {seconds:.0f} s")
+        upload.result()
+
+    async def _ping(self) -> Exception:
+        """Run until the server fails to respond, and return that error. A refusal is a sign of life too."""
+        while True:
+            await asyncio.sleep(self._silence_seconds / 3)
+            try:
+                await self._pinged.head_async(LABEL)
+            except Exception as error:
+                if response_of(error) is None and "Error performing" in str(error):
+                    return error
