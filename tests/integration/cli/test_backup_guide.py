@@ -8,18 +8,24 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import botocore.session
 import pytest
 
+from raftkv.backup.archive import format_time, open_bucket
+from raftkv.backup.archive.names import LABEL
 from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.builders.lost_cluster import shorten_silences
 from tests.support.paths import ROOT
 from tests.support.programs import zygote
+from tests.support.programs.etcd_build import CACHE
 from tests.support.programs.etcd_programs import find, required
 from tests.support.programs.processes import CALL_SECONDS, free_ports
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
@@ -43,6 +49,8 @@ WALK = (
     "If a restore point is unavailable",
 )
 """Headings of the sections that continue one another."""
+INTRUDER = "After an intruder has deleted the archive"
+RCLONE = shutil.which("rclone", path=CACHE / "rclone-1.73.3/bin") or shutil.which("rclone")
 
 
 def examples(heading: str) -> Iterator[tuple[str, str | None]]:
@@ -84,8 +92,8 @@ class Reader:
                 self._serve(command)
             else:
                 if command.startswith("raftctl backup") and self._archiving:
-                    until(lambda url=words[2]: self._is_archived(url), "the archive has every change")
-                if command.startswith("raftctl backup verify"):
+                    until(lambda url=words[2]: self.is_archived(url), "the archive has every change")
+                if command.startswith("raftctl backup verify") and self._server is not None:
                     until(lambda words=words: self._is_verified(words), "the cluster has recorded a hash", pause=0.5)
                 output = self.run(command)
                 if printed is not None:
@@ -121,8 +129,8 @@ class Reader:
         self.replacements.update(pair for pair in zip(parts[1::2], found.groups(), strict=True) if " " not in pair[0])
 
     def _serve(self, command: str) -> None:
-        if restoring := re.search(r"--restore-from (\S+)", command):
-            until(lambda: self._is_archived(restoring[1]), "the archive has every change")
+        if (restoring := re.search(r"--restore-from (\S+)", command)) and self._server is not None:
+            until(lambda: self.is_archived(restoring[1]), "the archive has every change")
         self.close()
         if restoring:
             shorten_silences(restoring[1])
@@ -141,7 +149,7 @@ class Reader:
             )
         until(self._revision, f"`{command}` is ready")
         if url := re.search(r"--backup-url (\S+)", command):
-            until(lambda: self._is_archived(url[1]), "the first base backup is archived")
+            until(lambda: self.is_archived(url[1]), "the first base backup is archived")
 
     def _revision(self) -> int:
         assert self._server is not None
@@ -149,7 +157,7 @@ class Reader:
         with Client(self._endpoint, timeout=1.0) as client:
             return client.range("any").revision
 
-    def _is_archived(self, url: str) -> bool:
+    def is_archived(self, url: str) -> bool:
         listed = zygote.raftctl("backup", "list", url, "-w", "json", **self._exported)
         return listed.status == 0 and json.loads(listed.stdout)["spans"][-1]["last"]["revision"] == self._revision()
 
@@ -162,6 +170,7 @@ class Reader:
         if self._server is not None:
             self._server.kill()
             self._server.wait(CALL_SECONDS)
+        self._server, self._archiving = None, False
 
 
 @pytest.fixture
@@ -184,19 +193,48 @@ def test_encryption(reader: Reader) -> None:
 def test_no_section_is_left_out() -> None:
     about_the_archive = re.sub(r"^## \w+ a snapshot$.*?(?=^# |\Z)", "", PAGES, flags=re.MULTILINE | re.DOTALL)
     headings = re.findall(r"^#+ (.*)", about_the_archive, re.MULTILINE)
-    assert {heading for heading in headings if any(examples(heading))} == {*WALK, "Encryption", "To S3"}
+    assert {heading for heading in headings if any(examples(heading))} == {*WALK, "Encryption", "To S3", INTRUDER}
 
 
 @pytest.mark.soak
-def test_the_s3_commands_of_the_guide_work(reader: Reader, tmp_path: Path) -> None:
+@pytest.mark.skipif(RCLONE is None, reason="needs rclone")
+def test_a_locked_bucket_is_restored_after_an_attack(reader: Reader, tmp_path: Path) -> None:
+    lock = json.loads(re.findall(r'^{"ObjectLockEnabled.*', PAGES, re.MULTILINE)[0])
     with s3_server(tmp_path / "s3") as server:
+        with contextlib.closing(botocore.session.Session().create_client("s3", "us-east-1")) as admin:
+            admin.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+            admin.put_object_lock_configuration(Bucket="locked", ObjectLockConfiguration=lock)
         reader.replacements |= {
             "https://s3.example.com": server.endpoint,
             "=KEY_ID": f"={CREDENTIALS['AWS_ACCESS_KEY_ID']}",
             "=SECRET": f"={CREDENTIALS['AWS_SECRET_ACCESS_KEY']}",
+            "backups/": "locked/",
+            "/mnt/rescued": str(tmp_path / "copy"),
+            "rclone copy": f"{RCLONE} copy",
         }
         # Only the page's commands may set the variables.
         with pytest.MonkeyPatch.context() as patch:
             for name in ("AWS_ENDPOINT_URL", *CREDENTIALS):
                 patch.delenv(name)
             reader.follow("To S3")
+        bucket = open_bucket("s3://locked/production")
+        reader.run("raftctl put /config/color blue")
+        until(lambda: reader.is_archived(bucket.url), "the archive has every change")
+        reader.close()
+
+        # The times of versions are whole seconds.
+        before = int(time.time()) + 1
+        until(lambda: time.time() > before + 1, "the next second has passed")
+        reader.replacements["2026-03-02T09:00:00Z"] = format_time(before * 10**6)
+        names = [*bucket.list()]
+        for name in names[::2]:
+            bucket.put(name, b"ransom")
+        bucket.delete(names[1:])
+        assert zygote.raftctl("backup", "verify", bucket.url).status == 1
+
+        reader.follow(INTRUDER)
+        assert reader.run("raftctl get /config/color --print-value-only") == "blue\n"
+        # These two are written only once, so their locks end first.
+        for path in [tmp_path / "copy" / LABEL, *(tmp_path / "copy").glob("*-manifest")]:
+            path.unlink()
+        reader.run(f"raftctl backup export file://{tmp_path}/copy unlabelled.db")

@@ -75,6 +75,10 @@ def test_the_sandbox_is_tight(unit: Path) -> None:
     analyze("security", "--offline=true", "--threshold=20", unit)
 
 
+def test_the_member_outlives_the_oom_kill_of_its_verifier() -> None:
+    assert directive("OOMPolicy") == ["continue"]
+
+
 def test_history_is_compacted_and_the_data_is_where_the_member_may_write(tmp_path: Path) -> None:
     config = parse(command(prepare(tmp_path, "n1=10.0.0.1") / "members/n1")[1:], variables())
     assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", "1h")
