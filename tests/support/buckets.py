@@ -11,9 +11,10 @@ from raftkv.backup.archive.names import LABEL
 
 
 def clear_aws_settings(patch: pytest.MonkeyPatch) -> None:
-    """Unset the variables of AWS and of proxies."""
+    """Unset the variables of AWS and of proxies, and keep botocore away from this machine's metadata service."""
     for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
         patch.delenv(name)
+    patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
 
 
 def check_bucket(bucket: Bucket) -> None:

@@ -1,7 +1,7 @@
 """The settings of AWS: which server to use, whom to trust, and as whom to sign (docs/reference/recovery.md).
 
 obstore sends the requests, but ignores profiles and many variables. So botocore, Amazon's own library, resolves the
-settings. It is large, and is not loaded if the variables simply name a server and a key.
+settings.
 """
 
 import codecs
@@ -52,8 +52,6 @@ _NEEDS = {
 _FILES = {"AWS_CONFIG_FILE": "~/.aws/config", "AWS_SHARED_CREDENTIALS_FILE": "~/.aws/credentials"}
 _ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
 _REGIONS = ("AWS_REGION", "AWS_DEFAULT_REGION")
-_SIMPLE = {*_ENDPOINTS, *_REGIONS, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_CA_BUNDLE"}
-"""Variables that do not need botocore."""
 _DEFAULT_REGION = "us-east-1"
 _ENDPOINT = re.compile(r"https?://(?:[\w.-]+|\[[0-9a-f:.]+\])(?::(\d{1,5}))?(/[\w./-]*)?", re.ASCII | re.IGNORECASE)
 _SECRET = re.compile(r"AWS_\w*(KEY|KEY_ID|KEY_BASE64|TOKEN)")
@@ -64,9 +62,16 @@ _CHECK_PROFILE = "check AWS_PROFILE and its files, or set AWS_ACCESS_KEY_ID and 
 class CredentialChain:
     """A credential provider for obstore. botocore finds the credentials at the first call, and renews them in time."""
 
-    def __init__(self, session: Any) -> None:
-        self._session = session
+    def __init__(self, region: str) -> None:
+        self._region = region
+        self._session: Any = None
+        self._versions: list[tuple[int, ...]] | None = None
+        """`_file_versions` from before the session was created; None: the next call creates another session."""
         self._lock = threading.Lock()
+
+    def forget(self) -> None:
+        """Look for the credentials again at the next call, because the server has refused them."""
+        self._versions = None
 
     def __call__(self) -> "S3Credential":
         """Return the current credentials. Blocks.
@@ -75,6 +80,11 @@ class CredentialChain:
             ArchiveError: there are none.
         """
         with self._lock, _explained("get credentials for S3"):
+            # A session reads its files only once, but an agent may renew the credentials in them.
+            if (versions := _file_versions()) != self._versions:
+                self._session = _new_session()
+                self._session.set_config_variable("region", self._region)
+                self._versions = versions
             if (found := self._session.get_credentials()) is None:
                 raise ArchiveError(f"found no credentials for S3: {_CHECK_PROFILE}")
             key = found.get_frozen_credentials()
@@ -96,28 +106,23 @@ class AwsSettings(NamedTuple):
     region: str
     authorities: bytes | None
     """The certificates of the CA bundle (PEM), if there is one."""
-    credentials: CredentialChain | None
-    """None: the key is in the variables, where obstore finds it."""
+    credentials: CredentialChain
 
 
 def read_settings(bucket: str) -> AwsSettings:
     """Return the settings for a bucket, from the variables and the shared files. This sends no request.
 
+    Empty AWS_* variables are removed from the environment of the process.
+
     Raises:
         ArchiveError: a setting is invalid or not supported, or the extra `s3` is not installed.
     """
+    # Compose and Helm often pass empty variables. Both libraries read the environment, and would take them for values.
+    for name in [name for name, value in os.environ.items() if name.startswith("AWS_") and not value]:
+        os.environ.pop(name, None)
     variables = _variables()
     _check_variables(variables)
-    endpoint = next(filter(None, map(variables.get, _ENDPOINTS)), None)
     region = next(filter(None, map(variables.get, _REGIONS)), None)
-    has_files = any(os.path.exists(os.path.expanduser(path)) for path in _FILES.values())
-    for name, default in _FILES.items():
-        # Amazon's tools skip a default file that they cannot read.
-        path = os.path.expanduser(default)
-        if name in variables or (os.path.isfile(path) and os.access(path, os.R_OK)):
-            _check_file(name, variables.get(name, default))
-    if endpoint and "AWS_ACCESS_KEY_ID" in variables and variables.keys() <= _SIMPLE and not has_files:
-        return AwsSettings(f"{endpoint.rstrip('/')}/{bucket}", region or _DEFAULT_REGION, _authorities(None), None)
     with _explained("read the AWS settings"):
         return _resolve(bucket, region)
 
@@ -196,46 +201,66 @@ def _authorities(path_in_profile: str | None) -> bytes | None:
     return bundle
 
 
-def _resolve(bucket: str, region: str | None) -> AwsSettings:
-    """Return the settings that Amazon's own tools would use."""
+def _file_versions() -> list[tuple[int, ...]]:
+    """Return a value that changes whenever a shared file is written, replaced, created or removed."""
+    versions: list[tuple[int, ...]] = []
+    for name, default in _FILES.items():
+        with contextlib.suppress(OSError):
+            found = os.stat(os.path.expanduser(os.environ.get(name, default)))
+            versions.append((found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns))
+    return versions
+
+
+def _new_session() -> Any:
+    """Return a session of botocore with the current contents of the shared files."""
     try:
-        import botocore.config
         import botocore.session
     except ModuleNotFoundError:
         raise missing_extra("an archive on S3", "s3") from None
     # Its log quotes the responses and the programs that provide credentials.
     logging.getLogger("botocore").setLevel(logging.CRITICAL)
-    session = botocore.session.Session(_without_empty_variables(botocore.session.Session.SESSION_VARIABLES))
+    variables = _variables()
+    for name, default in _FILES.items():
+        # Amazon's tools skip a default file that they cannot read.
+        path = os.path.expanduser(default)
+        if name in variables or (os.path.isfile(path) and os.access(path, os.R_OK)):
+            _check_file(name, variables.get(name, default))
+    session = botocore.session.Session()
     profile = session.get_scoped_config()
-    if "mfa_serial" in profile and "role_arn" in profile and "AWS_ACCESS_KEY_ID" not in _variables():
+    if "mfa_serial" in profile and "role_arn" in profile and "AWS_ACCESS_KEY_ID" not in variables:
         raise ArchiveError("mfa_serial of the AWS profile is not supported: use a profile that asks for no code")
+    return session
+
+
+def _resolve(bucket: str, region: str | None) -> AwsSettings:
+    """Return the settings that Amazon's own tools would use."""
+    session = _new_session()
+    profile = session.get_scoped_config()
     region = region or profile.get("region") or _DEFAULT_REGION
-    session.set_config_variable("region", region)
     authorities = _authorities(profile.get("ca_bundle"))
-    # A client that signs would fetch its credentials now, and so delay the start of a member.
-    client = session.create_client("s3", config=botocore.config.Config(signature_version=botocore.UNSIGNED))
-    endpoint = client.meta.endpoint_url.rstrip("/")
+    endpoint = _endpoint(session, region).rstrip("/")
     _check_endpoint("endpoint_url of the AWS profile", endpoint)
-    options = client.meta.config.s3 or {}
-    if options.get("use_accelerate_endpoint"):
+    options = session.get_config_variable("s3") or {}
+    if str(options.get("use_accelerate_endpoint")).lower() == "true":
         raise ArchiveError("use_accelerate_endpoint of the AWS profile is not supported: use a profile without it")
     # Amazon's FIPS endpoints accept the bucket only in the host name.
     virtual = options.get("addressing_style") == "virtual" or "//s3-fips." in endpoint
     url = endpoint.replace("://", f"://{bucket}.") if virtual else f"{endpoint}/{bucket}"
-    return AwsSettings(url, region, authorities, CredentialChain(session))
+    return AwsSettings(url, region, authorities, CredentialChain(region))
 
 
-def _without_empty_variables(sources: dict[str, Any]) -> dict[str, Any]:
-    """Return those of botocore's sources of settings that name an empty variable, each without that variable.
+def _endpoint(session: Any, region: str) -> str:
+    """Return the configured URL of the server, or else Amazon's for the region."""
+    from botocore import UNSIGNED
+    from botocore.config import Config
+    from botocore.configprovider import ConfiguredEndpointProvider
 
-    Compose and Helm often pass such variables. botocore would take one for the name of a profile, or of a CA bundle.
-    """
-    changed = {}
-    for setting, (key, variables, *rest) in sources.items():
-        names = [variables] if isinstance(variables, str) else variables or []
-        if any(os.environ.get(name) == "" for name in names):
-            changed[setting] = (key, [name for name in names if os.environ.get(name)], *rest)
-    return changed
+    # A client would find this URL too, but refuses a host name with an underscore, as Compose gives its containers.
+    url: str | None = ConfiguredEndpointProvider(session.full_config, session.get_scoped_config(), "s3").provide()
+    if not url or session.get_config_variable("ignore_configured_endpoint_urls"):
+        # A client that signs would fetch its credentials now, and so delay the start of a member.
+        return str(session.create_client("s3", region, config=Config(signature_version=UNSIGNED)).meta.endpoint_url)
+    return url
 
 
 @contextlib.contextmanager

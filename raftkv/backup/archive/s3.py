@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal
 from raftkv.backup.archive.aws import hide_secrets, read_settings
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing, missing_extra
 from raftkv.backup.archive.limits import MAX_OBJECT_BYTES, check_stored_size
-from raftkv.backup.archive.s3_errors import explain, response_of
+from raftkv.backup.archive.s3_errors import STALE_KEY, explain, response_of
 from raftkv.backup.archive.s3_uploads import SLOWEST_BYTES_PER_SECOND, LongUploads
 
 if TYPE_CHECKING:
@@ -24,8 +24,8 @@ _BATCH = 1000
 """Maximum number of objects in one DeleteObjects request."""
 Checksum = Literal["none", "sha256", "md5"]
 _CHECKSUMS: tuple[Checksum, ...] = ("none", "sha256", "md5")
-"""The checksum headers of an upload, in the order in which they are tried. Object Lock needs one, but some stores refuse
-SHA-256. MD5 comes last, because it takes a new client for each object."""
+"""The checksum headers of an upload, in the order in which they are tried. Object Lock needs one, but some stores
+refuse SHA-256. MD5 comes last, because it takes a new client for each object."""
 
 
 class S3Bucket:
@@ -73,7 +73,7 @@ class S3Bucket:
             options["disable_system_certificates"] = True  # type: ignore[typeddict-unknown-key]
         # With these keys, obstore takes the URL as it is, whatever the variables say.
         config: S3Config = {
-            "aws_endpoint_url_s3": settings.bucket_url,  # type: ignore[typeddict-unknown-key]
+            "aws_endpoint_url_s3": settings.bucket_url,
             "virtual_hosted_style_request": True,
             "region": settings.region,
         }
@@ -186,9 +186,8 @@ class S3Bucket:
 
     @contextlib.contextmanager
     def _request(self, action: str) -> Iterator[None]:
-        if self._settings.credentials is not None:
-            # Fetch them first, because obstore would wrap the error in one of its own.
-            self._settings.credentials()
+        # Fetch them first, because obstore would wrap the error in one of its own.
+        self._settings.credentials()
         with self._explained(action):
             yield
 
@@ -199,6 +198,8 @@ class S3Bucket:
         except ArchiveError:
             raise
         except Exception as error:
+            if (response := response_of(error)) is not None and response.code in STALE_KEY:
+                self._settings.credentials.forget()
             cause, remedy = explain(error)
             # Suppress the original error: a traceback would show its text, which may contain credentials.
             raise ArchiveError(f"cannot {action} the archive {self.url} ({hide_secrets(cause)}): {remedy}") from None

@@ -23,6 +23,8 @@ from raftkv.backup.archive.aws import MAX_FILE_BYTES, REFUSED, read_settings
 from tests.support.buckets import clear_aws_settings
 from tests.support.certificates import Authority
 from tests.support.paths import ROOT
+from tests.support.programs.s3_mock import error as s3_error
+from tests.support.programs.s3_mock import s3_mock
 from tests.support.programs.s3_proxy import serving
 
 Configure = Callable[..., None]
@@ -126,6 +128,51 @@ def test_the_more_specific_variable_wins_and_an_empty_one_is_unset(configure: Co
     assert signer() == "variable two"
 
 
+def test_every_empty_variable_is_unset(configure: Configure, endpoint: str, tmp_path: Path) -> None:
+    """botocore and obstore each read some of these by themselves."""
+    names = (
+        "ACCESS_KEY_ID SECRET_ACCESS_KEY SESSION_TOKEN PROFILE DEFAULT_PROFILE REGION DEFAULT_REGION CA_BUNDLE "
+        "CONFIG_FILE SHARED_CREDENTIALS_FILE CREDENTIAL_FILE ROLE_ARN WEB_IDENTITY_TOKEN_FILE "
+        "CONTAINER_CREDENTIALS_FULL_URI "
+        "CONTAINER_CREDENTIALS_RELATIVE_URI ENDPOINT_URL_S3 RETRY_MODE MAX_ATTEMPTS DEFAULTS_MODE CHECKSUM_ALGORITHM "
+        "SERVER_SIDE_ENCRYPTION UNSIGNED_PAYLOAD REQUEST_PAYER CONDITIONAL_PUT DISABLE_BULK_DELETE ALLOW_HTTP TIMEOUT"
+    )
+    (tmp_path / ".aws/credentials").write_text(f"[default]\n{key('default')}")
+    empty = dict.fromkeys([*names.split(), *(name.removeprefix("AWS_") for name in REFUSED)], "")
+    configure(**empty, ENDPOINT_URL=endpoint)
+    assert (signer(), request()) == ("default us-east-1", "/bucket/request")
+
+
+@pytest.mark.parametrize("name", ["credentials", "config"])
+def test_credentials_that_are_renewed_in_their_file_are_used(
+    configure: Configure, endpoint: str, tmp_path: Path, name: str
+) -> None:
+    configure(ENDPOINT_URL=endpoint)
+    bucket, path, new = open_bucket("s3://bucket"), tmp_path / ".aws" / name, tmp_path / "new"
+    for identity in ("first", "second"):
+        path.write_text(f"[default]\n{key(identity)}")
+        assert bucket.get("signer").decode() == f"{identity} us-east-1"
+    # Kubernetes replaces the target of a link.
+    new.write_text(f"[default]\n{key('linked')}")
+    path.unlink()
+    path.symlink_to(new)
+    assert bucket.get("signer").decode() == "linked us-east-1"
+
+
+def test_refused_credentials_are_fetched_again(configure: Configure, tmp_path: Path) -> None:
+    with s3_mock() as mock:
+        mock.rules.append(
+            lambda _, headers: s3_error(400, "ExpiredToken") if "=old/" in headers["Authorization"] else None
+        )
+        configure(f"[default]\ncredential_process = cat {tmp_path}/key\n", ENDPOINT_URL=mock.endpoint)
+        (tmp_path / "key").write_text(json.dumps({**TEMPORARY, "Version": 1, "AccessKeyId": "old"}))
+        bucket = open_bucket("s3://bucket")
+        with pytest.raises(ArchiveError, match="renew the temporary credentials"):
+            bucket.list()
+        (tmp_path / "key").write_text(json.dumps({**TEMPORARY, "Version": 1, "AccessKeyId": "new"}))
+        assert bucket.list() == {}
+
+
 def test_profiles_and_variables_have_the_usual_precedence(configure: Configure, endpoint: str, tmp_path: Path) -> None:
     (tmp_path / ".aws/credentials").write_text(f"[default]\n{key('default')}[backup]\n{key('named')}")
     configure(f"[default]\nendpoint_url = {endpoint}\n[profile backup]\nendpoint_url = {endpoint}\nregion = one\n")
@@ -165,6 +212,7 @@ def test_credentials_are_awaited_and_renewed(configure: Configure, endpoint: str
     ("config", "variables", "url"),
     [
         ("", {}, "https://s3.us-west-2.amazonaws.com/b"),
+        ("", {"ENDPOINT_URL": "http://app_minio_1:9000", "REGION": "site_1"}, "http://app_minio_1:9000/b"),
         ("", {"REGION": "cn-north-1"}, "https://s3.cn-north-1.amazonaws.com.cn/b"),
         ("", {"USE_FIPS_ENDPOINT": "true"}, "https://b.s3-fips.us-west-2.amazonaws.com"),
         ("", {"USE_DUALSTACK_ENDPOINT": "true"}, "https://s3.dualstack.us-west-2.amazonaws.com/b"),
@@ -264,7 +312,7 @@ def test_every_refused_variable_is_replaced_as_advised(
     assert request() == "/bucket/request"
 
     # The identity. An empty variable counts as unset.
-    configure(**NO_KEY)
+    configure(**NO_KEY, EC2_METADATA_DISABLED="", EC2_METADATA_SERVICE_ENDPOINT=NOWHERE)
     replace("AWS_METADATA_ENDPOINT", AWS_EC2_METADATA_SERVICE_ENDPOINT=endpoint)
     assert signer() == "instance us-east-1"
     (tmp_path / "token").write_text("s3cret-identity")
