@@ -8,9 +8,9 @@ cluster's archive is. A member uploads nothing unless its own flags agree with t
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from raftkv.backup.archive.catalog import Catalog
 from raftkv.backup.archive.errors import ArchiveError, Damaged
@@ -82,7 +82,7 @@ class ArchiveAccess:
             ArchiveError: the archive fails.
         """
         if not self._granted:
-            await self._prove(probe=False)
+            await self._prove(self._context.for_uploads, probe=False)
         if not self._granted:
             raise Refused("this member must not write to its archive")
 
@@ -105,17 +105,17 @@ class ArchiveAccess:
         problem = f"{context.bucket.url} has not responded for {HUNG_SECONDS:.0f} s: check its server and the network"
         timer = asyncio.get_running_loop().call_later(HUNG_SECONDS, context.status.report, Problem.UNREACHABLE, problem)
         try:
-            await self._prove(probe=probe)
+            await self._prove(context.for_proofs, probe=probe)
         finally:
             timer.cancel()
 
-    async def _prove(self, *, probe: bool) -> None:
+    async def _prove(self, run: Callable[[Callable[[], Any]], Awaitable[Any]], *, probe: bool) -> None:
         context, marker = self._context, self._context.source.marker
         if self._is_elsewhere(marker):
             self._decide(self._other_url(marker), exists=False)
             return
         try:
-            refusal, exists = await context.for_uploads(partial(self._read_label, marker))
+            refusal, exists = await run(partial(self._read_label, marker))
         except ArchiveError:
             # Writes may still succeed, but the recipients may have changed meanwhile.
             self._granted = False
@@ -124,7 +124,7 @@ class ArchiveAccess:
         if probe and self._granted:
             # A leader that misses its own uploads needs no advice: it takes a base backup.
             leads = context.source.leads(marker.term)
-            shared = await context.for_maintenance(partial(self._probe, None if leads else marker))
+            shared = await run(partial(self._probe, None if leads else marker))
             problem = (
                 f"{context.bucket.url} lacks changes that the leader has archived, so the members do not share one "
                 "archive: check the mount, or AWS_ENDPOINT_URL, of each member"

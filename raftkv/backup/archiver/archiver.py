@@ -39,6 +39,12 @@ LATE_SECONDS, WARNING_SECONDS = 10.0, 60.0
 """Delay of the uploads at which the leader warns, and the pause between two warnings."""
 MAX_HASH_SECONDS = 3600.0
 """Longest pause between two state hashes while there are writes."""
+SEGMENT_SECONDS = 10.0
+"""Target duration of an upload. A restore takes a timeline that does not grow for one whose cluster has stopped."""
+SEGMENT_RANGE = 16
+"""Ratio of `object_bytes` to the smallest limit on a log segment, at which a request is still worth its round trip."""
+SEGMENT_GROWTH = 4
+"""Largest ratio of that limit to the last upload."""
 
 
 class Archiver:
@@ -81,6 +87,10 @@ class Archiver:
         """Bytes applied since the last upload began, and bytes uploaded since the last timeline marker."""
         self._filling = asyncio.Event()
         """Set when the next upload must not wait for its interval, because the backlog would overflow."""
+        self._segment_bytes = context.options.object_bytes // SEGMENT_RANGE
+        """Limit on the next upload, by the rate of the last one."""
+        self._is_behind = False
+        """Whether more changes wait than the current upload carries."""
         self._follow(source.marker)
 
     def start(self) -> None:
@@ -261,7 +271,12 @@ class Archiver:
         self._timeline, self._hashes = marker.timeline, []
         self._reach(marker.lacks_until)
         maintenance = self._maintenance = ArchiveMaintenance(
-            self._context, self._access, self._clock, uploaded=lambda: self._uploaded, exposed_at=self._exposed_at
+            self._context,
+            self._access,
+            self._clock,
+            uploaded=lambda: self._uploaded,
+            is_behind=lambda: self._is_behind,
+            exposed_at=self._exposed_at,
         )
         work = self._keep_uploading(), self._keep_hashing(marker.term), self._keep_marking(marker, maintenance)
         tasks = [self._spawn(one) for one in work]
@@ -276,13 +291,20 @@ class Archiver:
         async def upload() -> None:
             if (end := self._source.index) > self._uploaded:
                 await self._clock.compare()
-                await self._upload(end)
+                try:
+                    await self._upload(end)
+                except BaseException:
+                    self._is_behind = False
+                    raise
 
         while True:
             due = self._loop.time() + self._options.upload_seconds
             self._waiting_bytes = 0
             self._filling.clear()
             await self.status.persist(Problem.UPLOAD, upload)
+            if self._is_behind and self._next_upload():
+                continue
+            self._is_behind = False
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(due):
                     await self._filling.wait()
@@ -292,18 +314,29 @@ class Archiver:
         while self._uploaded < end and (entries := self._next_upload()):
             before, before_at, last = self._uploaded, self._uploaded_at, entries[-1].changes.applied_index
             hashes = [one for one in self._hashes if one.applied_index <= last]
+            size_bytes, started = sum(entry.size_bytes for entry in entries), self._loop.time()
+            self._is_behind = size_bytes >= self._segment_bytes and last < self._source.index
             await self._put(self._timeline, entries, hashes)
+            self._fit_segments(size_bytes, self._loop.time() - started)
+            # On a slow link, the rest of the backlog may take many minutes.
+            self.status.report(Problem.UPLOAD, None)
             del self._hashes[: len(hashes)]
             self._reach(last)
             self._writes += any(entry.is_write for entry in entries)
-            self._unmarked_bytes += sum(entry.size_bytes for entry in entries)
-            skipped = entries[0].changes.applied_index > before + 1 or any(entry.too_large for entry in entries)
-            if self._maintenance is not None and skipped:
-                self._maintenance.lost_changes(before_at)
+            self._unmarked_bytes += size_bytes
+            skipped = last if any(entry.too_large for entry in entries) else entries[0].changes.applied_index - 1
+            if self._maintenance is not None and skipped > before:
+                self._maintenance.lost_changes(before_at, skipped)
+
+    def _fit_segments(self, size_bytes: int, seconds: float) -> None:
+        most = self._options.object_bytes
+        # A small upload may fit into a buffer on the way, so it says little about the rate.
+        fitting = int(size_bytes * SEGMENT_SECONDS / max(seconds, SEGMENT_SECONDS / SEGMENT_GROWTH))
+        self._segment_bytes = min(max(fitting, most // SEGMENT_RANGE), most)
 
     def _next_upload(self) -> list[Applied]:
         term = self._source.marker.term
-        entries = self._backlog.after(self._uploaded, self._options.object_bytes)
+        entries = self._backlog.after(self._uploaded, self._segment_bytes)
         return [*takewhile(lambda entry: entry.changes.term <= term, entries)]
 
     async def _keep_marking(self, first: TimelineMarker, maintenance: ArchiveMaintenance) -> None:

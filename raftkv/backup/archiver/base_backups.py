@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from raftkv.backup.archive.blocks import encode_chunks
@@ -37,8 +37,8 @@ class BaseBackups:
         """Return the parts of a failed base backup, unless the listing shows that it is complete after all."""
         return [] if self._attempted is None else timeline.partial.get(self._attempted, [])
 
-    async def take(self, timeline: str) -> None:
-        """Upload the current state to a timeline.
+    async def take(self, timeline: str, give_way: Callable[[int], Awaitable[None]]) -> None:
+        """Upload the current state to a timeline. Each part waits for `give_way`, which gets the index of that state.
 
         Raises:
             ArchiveError: a part cannot be uploaded.
@@ -52,6 +52,7 @@ class BaseBackups:
         base = BaseBackup(timeline, point, parts, context.source.keys, now.elapsed_ms, context.encoder.fingerprint)
         self._attempted = base
         for number, name in enumerate(base.names):
+            await give_way(point.index)
             await self._access.require()
             await self._upload_part(packer, base, name, number * part_bytes)
         self._attempted = None

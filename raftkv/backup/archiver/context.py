@@ -30,6 +30,10 @@ class ArchiveContext:
         """Run short work on which new changes wait, in the upload thread."""
         return in_thread(self.environment.upload_thread, work)
 
+    def for_proofs(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        """Run a call of the regular proof of access, in a thread that sends nothing large."""
+        return in_thread(self.environment.proof_thread, work)
+
     def for_maintenance(self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run work in the maintenance thread: any other call of the archive, and any pass over a listing."""
         return in_thread(self.environment.maintenance_thread, work)

@@ -67,6 +67,7 @@ class ArchiveMaintenance:
         clock: ArchiveClock,
         *,
         uploaded: Callable[[], int],
+        is_behind: Callable[[], bool],
         exposed_at: float | None,
     ) -> None:
         """Prepare the maintenance, which is idle until `run`.
@@ -76,6 +77,7 @@ class ArchiveMaintenance:
             access: says whether this member may write to the archive.
             clock: the wall clock.
             uploaded: returns the index of the newest change in the archive.
+            is_behind: returns whether the changes need the whole link to the archive.
             exposed_at: the value of that attribute that the last leader has left.
         """
         self.exposed_at = exposed_at
@@ -85,6 +87,9 @@ class ArchiveMaintenance:
         self._access = access
         self._clock = clock
         self._uploaded = uploaded
+        self._is_behind = is_behind
+        self._lost_until = 0
+        """An index after which this leader has lost no changes."""
         self._loop = asyncio.get_running_loop()
         self._marker, self._began = context.source.marker, context.environment.monotonic()
         self._wanted = asyncio.Event()
@@ -106,8 +111,9 @@ class ArchiveMaintenance:
     def _now(self) -> retention.Now:
         return retention.Now(self._clock.now_us(), self.elapsed_ms())
 
-    def lost_changes(self, since: float) -> None:
-        """Record a gap in the uploads from `since` (loop time, seconds), and start the next round early."""
+    def lost_changes(self, since: float, until: int) -> None:
+        """Record a gap in the uploads from `since` (loop time, seconds) to the index `until`. Start a round early."""
+        self._lost_until = until
         self._expose(since)
         self._wanted.set()
 
@@ -156,7 +162,7 @@ class ArchiveMaintenance:
         can_delete = await status.attempt(Problem.DELETION, self._delete_obsolete(timeline))
         if (not covered or found.due) and not found.backs_off:
             try:
-                await self._base_backups.take(timeline.id)
+                await self._base_backups.take(timeline.id, self._give_way)
             except ArchiveError:
                 # Nothing expires before it has been checked, so a full archive would otherwise stay full.
                 await self._scrub(timeline)
@@ -178,6 +184,15 @@ class ArchiveMaintenance:
         elif covered and not found.due:
             self._verifier.consider(timeline, found.verified)
         return True
+
+    async def _give_way(self, index: int) -> None:
+        """Hold up the base backup at `index` while the changes after it need the link.
+
+        With only half of it they could overflow the backlog, and each base backup would cause the need for the next.
+        Once that has happened nevertheless, the writes are faster than the link, and waiting would never end.
+        """
+        while self._is_behind() and self._lost_until <= index:  # noqa: ASYNC110 (no event joins the two)
+            await asyncio.sleep(self._context.options.marker_seconds / 4)
 
     def _list(self, members: list[str]) -> Timeline:
         """Return a fresh listing of the timeline, with all known damage. Blocks."""
@@ -284,6 +299,9 @@ class ArchiveMaintenance:
             lambda: [*islice(retention.merges(usable().intact(), context.options), MERGES_PER_ROUND)]
         )
         for run in runs:
+            # A merge sends the changes again, which a slow link may have no room for.
+            if self._is_behind():
+                return
             if await context.for_maintenance(partial(self._concatenate, timeline, run)):
                 deleting = context.for_maintenance(partial(self._delete, timeline, [one.name for one in run]))
                 if not await context.status.attempt(Problem.DELETION, deleting):

@@ -69,12 +69,14 @@ class ArchiveOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveEnvironment:
-    """Threads, clock and randomness. A slow archive holds up only the first two threads."""
+    """Threads, clock and randomness. A slow archive holds up only the first three threads."""
 
     upload_thread: Blocking
     """Uploads changes."""
     maintenance_thread: Blocking
     """Lists, merges, deletes, and uploads base backups."""
+    proof_thread: Blocking
+    """Proves the access regularly. Behind an upload on a slow link, the archive would seem to hang."""
     store_thread: Blocking
     """Reads and hashes the store."""
     now_us: Callable[[], int]

@@ -62,6 +62,7 @@ class Archiving:
         environment = ArchiveEnvironment(
             upload_thread=thread("backup-upload"),
             maintenance_thread=thread("backup-maintenance"),
+            proof_thread=thread("backup-proof"),
             store_thread=thread("backup-store"),
             now_us=lambda: time.time_ns() // 1000,
             monotonic=time.monotonic,

@@ -246,6 +246,7 @@ class Datacenter:
         environment = ArchiveEnvironment(
             upload_thread=BucketThread(self.bucket, process.loop, self.rng).run,
             maintenance_thread=BucketThread(self.bucket, process.loop, self.rng).run,
+            proof_thread=BucketThread(self.bucket, process.loop, self.rng).run,
             store_thread=SimulatedThread(process.machine, process.loop, "archive", lambda _: None).run,
             now_us=self._clocks.true_us,
             monotonic=process.loop.time,

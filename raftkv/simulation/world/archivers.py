@@ -144,6 +144,7 @@ class Archivers:
         environment = ArchiveEnvironment(
             upload_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             maintenance_thread=BucketThread(self.bucket, process.loop, self._rng).run,
+            proof_thread=BucketThread(self.bucket, process.loop, self._rng).run,
             store_thread=SimulatedThread(process.machine, process.loop, "archive", lambda _: None).run,
             now_us=partial(self.clocks.now_us, process.number),
             monotonic=lambda: self._scheduler.now / SECOND - booted,

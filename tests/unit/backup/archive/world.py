@@ -121,7 +121,7 @@ class ArchivedMember:
         self.encoder = BlockEncoder()
         self.verify: Callable[[str, int], Awaitable[None]] | None = None
         """The member's means to verify its archive, such as `replay`."""
-        self.upload_thread = Thread()
+        self.upload_thread, self.maintenance_thread, self.proof_thread = Thread(), Thread(), Thread()
         self.offset_us = 0
         """Added to the member's clock."""
         self._directory = directory
@@ -148,7 +148,8 @@ class ArchivedMember:
         self.replica = assemble(identity, self._wal, contents, store, membership, environment, options)
         own = ArchiveEnvironment(
             upload_thread=self.upload_thread.run,
-            maintenance_thread=Thread().run,
+            maintenance_thread=self.maintenance_thread.run,
+            proof_thread=self.proof_thread.run,
             store_thread=Thread().run,
             now_us=self.now_us,
             monotonic=asyncio.get_running_loop().time,

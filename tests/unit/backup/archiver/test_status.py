@@ -20,10 +20,11 @@ def seconds_since(moment: float | None) -> float:
 
 async def test_an_archive_that_hangs_is_reported_until_it_responds(tmp_path: Path) -> None:
     async with ArchivedMember(tmp_path, access_seconds=1) as world:
-        world.upload_thread.held = True
+        world.upload_thread.held = world.proof_thread.held = True
         await asyncio.sleep(HUNG_SECONDS + 2)
         assert world.problems == {Problem.UNREACHABLE}
         world.upload_thread.resume()
+        world.proof_thread.resume()
         await asyncio.sleep(1)
         assert not world.problems
 
