@@ -298,9 +298,10 @@ class ArchiveMaintenance:
         runs = await context.for_maintenance(
             lambda: [*islice(retention.merges(usable().intact(), context.options), MERGES_PER_ROUND)]
         )
+        until = self._loop.time() + context.options.round_seconds
         for run in runs:
-            # A merge sends the changes again, which a slow link may have no room for.
-            if self._is_behind():
+            # A merge sends the changes again. On a slow link, that must hold up neither new ones nor the checks.
+            if self._is_behind() or self._loop.time() > until:
                 return
             if await context.for_maintenance(partial(self._concatenate, timeline, run)):
                 deleting = context.for_maintenance(partial(self._delete, timeline, [one.name for one in run]))

@@ -112,3 +112,15 @@ async def test_the_archive_grows_steadily_after_a_burst_and_no_problem_is_report
             assert not world.problems
         assert max(later - earlier for earlier, later in pairwise(link.segments_at)) < 37
         world.check_restores()
+
+
+async def test_slow_merges_do_not_hold_up_the_next_round(tmp_path: Path) -> None:
+    """There are four merges of over two minutes each."""
+    async with ArchivedMember(tmp_path, object_bytes=(16 << 20) // SCALE) as world:
+        await world.write(64, value_bytes=VALUE_BYTES)
+        listed_at = world.bucket.record("get", "-manifest")
+        task = asyncio.create_task(Link(world, MBIT).run())
+        await asyncio.sleep(700)
+        task.cancel()
+        assert max(later - earlier for earlier, later in pairwise(listed_at)) < 300
+        assert len(listed_at) > 3
