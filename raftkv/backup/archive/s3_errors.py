@@ -91,7 +91,7 @@ def explain(error: Exception) -> tuple[str, str]:
     if (response := response_of(error)) is not None:
         code = response.code or ("but no valid response" if response.status == 200 else "")
         cause = ", ".join(filter(None, [f"HTTP status {response.status}", code]))
-        return cause, response.remedy or f"{_CHECK_HEALTH}, and that AWS_ENDPOINT_URL and AWS_REGION are correct"
+        return cause, response.remedy or f"{_CHECK_HEALTH}, and that AWS_REGION is correct"
     if "object with invalid path" in summary:
         return repr(summary[:200]), "remove that object, or give the archive a folder of its own"
     if certificate := re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", text):

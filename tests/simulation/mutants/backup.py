@@ -42,9 +42,9 @@ def followers_do_not_help(original: Any) -> Any:
 def takes_one_base_backup(original: Any) -> Any:
     """No base backup follows a gap."""
 
-    async def take(self: BaseBackups, timeline: str) -> None:
+    async def take(self: BaseBackups, timeline: str, give_way: Any) -> None:
         if not self._context.bucket.list(f"{timeline}-base-"):
-            await original(self, timeline)
+            await original(self, timeline, give_way)
 
     return take
 
