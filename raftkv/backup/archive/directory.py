@@ -1,6 +1,7 @@
 """A bucket in a directory. obstore's `LocalStore` is not used, because it never syncs."""
 
 import contextlib
+import errno
 import os
 import stat
 from collections.abc import Iterator, Sequence
@@ -51,7 +52,11 @@ class DirectoryBucket:
                     size_bytes = os.fstat(file.fileno()).st_size
                     check_stored_size(name, size_bytes)
                     return file.read(size_bytes)
-            except FileNotFoundError:
+            except OSError as error:
+                # NFS ends the reading of a file that another machine deletes. Only errors of `open` have a file name,
+                # and there ESTALE means that the mount is broken.
+                if error.errno != errno.ENOENT and (error.errno != errno.ESTALE or error.filename):
+                    raise
                 raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
 
     def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
@@ -67,7 +72,9 @@ class DirectoryBucket:
         sizes, changed = {}, False
         with self._explained("list", "check that it is mounted and readable"):
             try:
-                names, changed_at = os.listdir(self._path), os.stat(self._path).st_mtime
+                # One pass may miss both the result of a merge and its inputs (readdir(3)), but then the next has it.
+                names = {*os.listdir(self._path), *os.listdir(self._path)}
+                changed_at = os.stat(self._path).st_mtime
             except FileNotFoundError:
                 return {}, False
             for name in sorted(names):

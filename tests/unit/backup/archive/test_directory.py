@@ -4,6 +4,7 @@ import errno
 import os
 import stat
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -145,3 +146,35 @@ def test_a_merge_during_a_listing_does_not_look_like_a_gap(tmp_path: Path, monke
 
     monkeypatch.setattr(os, "listdir", list_and_merge)
     assert bucket.list() == {LABEL: 0, "whole": 2}
+
+
+def test_a_pass_that_misses_both_sides_of_a_merge_is_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    bucket, listdir = open_bucket(f"file://{tmp_path}"), os.listdir
+    bucket.put(LABEL, b"")
+    bucket.put("part", b"1")
+
+    def merge_while_listing(path: Path) -> list[str]:
+        before = listdir(path)
+        if "part" in before:
+            bucket.put("whole", b"12")
+            bucket.delete(["part"])
+        return [name for name in listdir(path) if name in before]
+
+    monkeypatch.setattr(os, "listdir", merge_while_listing)
+    assert bucket.list() == {LABEL: 0, "whole": 2}
+
+
+def test_a_stale_file_is_missing_but_a_stale_mount_is_not(tmp_path: Path) -> None:
+    bucket = open_bucket(f"file://{tmp_path}")
+    bucket.put(LABEL, b"")
+
+    def error_with_stale(call, name):
+        with (
+            mock.patch(call, side_effect=OSError(errno.ESTALE, "Stale file handle", name)),
+            pytest.raises(ArchiveError) as raised,
+        ):
+            bucket.get(LABEL)
+        return raised.type
+
+    assert error_with_stale("os.fstat", None) is ObjectMissing
+    assert error_with_stale("builtins.open", LABEL) is ArchiveError
