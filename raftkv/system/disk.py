@@ -69,7 +69,7 @@ class Disk(Protocol):
     def remove(self, path: str) -> None: ...
 
     def list(self, directory: str) -> list[str]:
-        """Return the sorted names in a directory; empty if it does not exist."""
+        """Return the sorted names in a directory, except those that begin with a dot; empty if it does not exist."""
 
     def make_directory(self, path: str) -> None:
         """Durably create a directory and its parents, if they are missing."""
@@ -80,7 +80,13 @@ class Disk(Protocol):
     def sync_directory(self, path: str) -> None: ...
 
     def free_bytes(self, directory: str) -> int:
-        """Return the free space of the file system that contains a directory."""
+        """Return the free space of the file system that contains a directory, or `UNLIMITED`.
+
+        The space of a removed file may be missing from it for a while: on ZFS, CephFS and btrfs.
+        """
+
+    def release_space(self, directory: str) -> None:
+        """Ask the file system of a directory to count removed files as free soon. This may slow other writes."""
 
     def free_inodes(self, directory: str) -> int:
         """Return the number of files that the file system of a directory can still create, or `UNLIMITED`."""
@@ -213,7 +219,9 @@ class OsDisk:
 
     def list(self, directory: str) -> list[str]:
         try:
-            return sorted(os.listdir(directory))
+            # Hidden names are never ours. NFS and FUSE keep a removed file under one while it is open, and macOS adds
+            # `._NAME` to a copy of NAME.
+            return sorted(name for name in os.listdir(directory) if not name.startswith("."))
         except FileNotFoundError:
             return []
 
@@ -234,6 +242,9 @@ class OsDisk:
 
     def free_bytes(self, directory: str) -> int:
         return free_bytes(directory)
+
+    def release_space(self, directory: str) -> None:
+        files.release_space(directory)
 
     def free_inodes(self, directory: str) -> int:
         return files.free_inodes(directory)
@@ -286,7 +297,7 @@ def free_bytes(path: str) -> int:
         failpoints.inject("free-space")
     except OSError:
         return 0
-    return shutil.disk_usage(path).free
+    return files.free_bytes(path)
 
 
 def fsync(path: str) -> None:

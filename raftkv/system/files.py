@@ -27,6 +27,7 @@ INODE_BYTES = 2 << 20
 _F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
 _FSTORE = struct.Struct("=Iiqqq")
 """`fstore_t` of macOS: flags, position mode, offset, length and bytes allocated (fcntl(2))."""
+_BTRFS_IOC_START_SYNC = 0x80089418
 _RWF_NOWAIT = 8
 _CACHED_READ_BYTES = 2 << 20
 _this_thread = threading.local()
@@ -165,17 +166,51 @@ def sync_data(fd: int) -> None:
         sync(fd)
 
 
+def free_bytes(path: str) -> int:
+    """Return the space that users other than root have left on the file system of `path`, or `UNLIMITED`."""
+    import shutil
+
+    usage = shutil.disk_usage(path)
+    # ramfs, a tmpfs without a size, and many FUSE servers report a total of 0.
+    return max(0, min(usage.free, UNLIMITED)) if usage.total > 0 else UNLIMITED
+
+
 def free_inodes(path: str) -> int:
-    """Return the number of files that the file system of `path` can still create; `UNLIMITED` if it counts none."""
+    """Return the number of files that the file system of `path` can still create, or `UNLIMITED`."""
     if sys.platform == "win32":
         return UNLIMITED
     else:
         status = os.statvfs(path)
-        return max(0, status.f_favail) if status.f_files > 0 else UNLIMITED
+        # Without a limit, btrfs reports a total of 0, and CephFS reports that -1 are available.
+        return min(status.f_favail, UNLIMITED) if status.f_files > 0 and status.f_favail >= 0 else UNLIMITED
+
+
+def release_space(directory: str) -> None:
+    """Ask the file system to count removed files as free soon. btrfs otherwise does so at its next commit, in 30 s."""
+    if sys.platform == "linux":
+        fd = open_directory(directory)
+        # The others do not know this request.
+        with contextlib.suppress(OSError):
+            fcntl.ioctl(fd, _BTRFS_IOC_START_SYNC, bytes(8))
+        os.close(fd)
 
 
 def allocate(fd: int, size: int) -> None:
-    """Extend a file with zeros to `size` bytes, and allocate their space if the file system can."""
+    """Extend a file with zeros to `size` bytes, and allocate their space if the file system can.
+
+    If that fails, the file keeps its size.
+    """
+    previous = os.fstat(fd).st_size
+    try:
+        _extend(fd, size)
+    except OSError:
+        # ext4 keeps the part that it could allocate, which is all the space that was left.
+        with contextlib.suppress(OSError):
+            os.ftruncate(fd, previous)
+        raise
+
+
+def _extend(fd: int, size: int) -> None:
     if sys.platform == "win32":
         windows.extend(fd, size)
     elif sys.platform == "darwin":
@@ -340,13 +375,24 @@ def lock_holder(fd: int) -> int | None:
     """Return the ID of the process that has locked an open file. None: unknown, as it always is except on Linux."""
     if sys.platform == "linux":
         status = os.fstat(fd)
-        place = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}:{status.st_ino}"
         with contextlib.suppress(OSError), open("/proc/locks", encoding="ascii") as file:
             # "1: FLOCK  ADVISORY  WRITE 4711 fe:01:131075 0 EOF"; in the lines of waiting processes, "->" comes second.
             for fields in map(str.split, file):
-                if fields[1] == "FLOCK" and fields[5] == place and int(fields[4]) > 0:
-                    return int(fields[4])
+                if fields[1] == "FLOCK" and fields[5].endswith(f":{status.st_ino}") and int(fields[4]) > 0:
+                    device = os.makedev(*(int(number, 16) for number in fields[5].split(":")[:2]))
+                    # On btrfs, `stat` names the subvolume instead of the device.
+                    if device == status.st_dev or _has_open(fields[4], status):
+                        return int(fields[4])
     return None
+
+
+def _has_open(pid: str, file: os.stat_result) -> bool:
+    with contextlib.suppress(OSError):
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(FileNotFoundError):
+                if os.path.samestat(os.stat(f"/proc/{pid}/fd/{name}"), file):
+                    return True
+    return False
 
 
 def permission_bits(path: str) -> int:

@@ -185,7 +185,7 @@ class DataDir:
             raise StartError(self._etcd_problem(also_ours=os.path.lexists(self.store)))
 
     def _check_contents(self) -> None:
-        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART, FORCE_USED, VERIFICATION}
+        names = set(OsDisk().list(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART, FORCE_USED, VERIFICATION}
         self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
         self.was_empty = not names
         if MEMBER in names:

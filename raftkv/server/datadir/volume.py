@@ -26,6 +26,7 @@ class DataVolume:
 
     def delete_retired(self) -> None:
         delete_retired(self._disk, f"{self._directory}/wal")
+        self._disk.release_space(self._directory)
 
     def delete_quarantined(self, wanted_bytes: int) -> None:
         self._quarantine.make_room(wanted_bytes)

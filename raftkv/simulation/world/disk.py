@@ -248,6 +248,9 @@ class FaultyDisk:
     def free_bytes(self, directory: str) -> int:
         return 1 << 60 if self.size_bytes is None else max(0, self.size_bytes - self.used_bytes())
 
+    def release_space(self, directory: str) -> None:
+        pass
+
     def free_inodes(self, directory: str) -> int:
         return 1 << 30
 

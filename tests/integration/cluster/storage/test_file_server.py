@@ -81,3 +81,15 @@ def test_a_file_system_without_fallocate_gets_no_write_for_each_block(machines: 
 def test_other_file_systems_allocate_the_space(tmp_path: Path) -> None:
     OsDisk().create(str(tmp_path / "segment"), 4 << 20).close()
     assert os.stat(tmp_path / "segment").st_blocks * 512 >= 4 << 20
+
+
+def test_a_removed_file_that_is_still_open_is_not_listed(machines: tuple[Path, Path]) -> None:
+    disk, directory = OsDisk(), machines[0] / "member"
+    directory.mkdir()
+    with contextlib.closing(disk.create(str(directory / "segment"), 1)):
+        disk.remove(str(directory / "segment"))
+        assert len(os.listdir(directory)) == 1, "the server keeps it under another name"
+        assert disk.list(str(directory)) == []
+        with contextlib.closing(DataDir(str(machines[0]))) as data_dir:
+            data_dir.lock()
+            assert data_dir.was_empty
