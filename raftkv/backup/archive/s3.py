@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Literal
 from raftkv.backup.archive.aws import hide_secrets, read_settings
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing, missing_extra
 from raftkv.backup.archive.limits import MAX_OBJECT_BYTES, check_stored_size
-from raftkv.backup.archive.s3_errors import STALE_KEY, explain, response_of
+from raftkv.backup.archive.names import LABEL
+from raftkv.backup.archive.s3_errors import CHECK_HEALTH, STALE_KEY, explain, response_of
 from raftkv.backup.archive.s3_uploads import SLOWEST_BYTES_PER_SECOND, LongUploads
 
 if TYPE_CHECKING:
@@ -126,31 +127,45 @@ class S3Bucket:
             return bytes(response.bytes())
 
     def list(self, prefix: str = "", after: str = "") -> dict[str, int]:
+        start = max(after, prefix[:-1]) if prefix else ""
         with self._request("list"):
-            # obstore can either begin at a name or leave out subfolders, but not both. A range without an end would run
-            # into the subfolders, which may hold anything.
-            found = self._list_range(prefix, after) if prefix else None
-            if found is None:
-                found = {one["path"]: one["size"] for one in self._store.list_with_delimiter()["objects"]}
-        return {name: found[name] for name in sorted(found) if name > after and name.startswith(prefix)}
+            # obstore takes an error inside a 200 for an empty last page. The label sorts after every timeline, so a
+            # listing that ends before it was cut short, unless the label is missing or has only just been written.
+            for _ in range(2):
+                # obstore can either begin at a name or leave out subfolders, but not both. A range without an end would
+                # run into the subfolders, which may hold anything.
+                found = self._list_range(prefix, start) if prefix else None
+                if found is None:
+                    found = {one["path"]: one["size"] for one in self._store.list_with_delimiter()["objects"]}
+                last = max(found, default=start)
+                if last >= LABEL or (prefix and last[: len(prefix)] > prefix) or not self._has_label():
+                    return {name: found[name] for name in sorted(found) if name > after and name.startswith(prefix)}
+        raise ArchiveError(f"cannot list the archive {self.url} (the listing is incomplete): {CHECK_HEALTH}")
 
-    def _list_range(self, prefix: str, after: str) -> dict[str, int] | None:
-        """List from the first name that is wanted to the end of `prefix`. Return None if subfolders are in the way."""
+    def _list_range(self, prefix: str, start: str) -> dict[str, int] | None:
+        """List from `start` up to the first name beyond `prefix`. Return None if subfolders are in the way."""
         from obstore.exceptions import InvalidPathError
 
         found = {}
         try:
             # A larger chunk could request a page that is not needed.
-            for (one,) in self._store.list(offset=max(after, prefix[:-1]) or None, chunk_size=1):
+            for (one,) in self._store.list(offset=start or None, chunk_size=1):
+                found[one["path"]] = one["size"]
                 if one["path"][: len(prefix)] > prefix:
                     break
                 if "/" in one["path"]:
                     return None
-                found[one["path"]] = one["size"]
         except InvalidPathError:
             # The last page may reach into a subfolder, and obstore rejects a page with a key such as "logs//1".
             return None
         return found
+
+    def _has_label(self) -> bool:
+        try:
+            self._store.get(LABEL)
+        except FileNotFoundError:
+            return False
+        return True
 
     def delete(self, names: Sequence[str]) -> None:
         # obstore would send the batches at once, but callers order the names so that an interruption does no harm.

@@ -10,7 +10,7 @@ STALE_KEY = ("ExpiredToken", "InvalidToken", "TokenRefreshRequired", "InvalidAcc
 """Error codes after which the source of the credentials may have newer ones."""
 _CHECK_ACCESS = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or AWS_PROFILE, and the permissions of that key"
 _CHECK_SERVER = "check that the server is running, and that AWS_ENDPOINT_URL, AWS_REGION and the credentials are set"
-_CHECK_HEALTH = "check that the server is healthy and not full"
+CHECK_HEALTH = "check that the server is healthy and not full"
 _REMEDIES = {
     "renew the temporary credentials in their file, or renew AWS_SESSION_TOKEN and restart": (
         "ExpiredToken InvalidToken TokenRefreshRequired"
@@ -31,7 +31,7 @@ _REMEDIES = {
     "check that the bucket's KMS key is enabled, and that these credentials may use it": "KMS",
     "ask the provider why the account is blocked": "AccountProblem NotSignedUp UserSuspended",
     "check that AWS_ENDPOINT_URL names the S3 API of the server": "NotImplemented MethodNotAllowed 405 501",
-    _CHECK_HEALTH: "InternalError ServiceUnavailable QuotaExceeded XMinioStorageFull XMinioAdminBucketQuotaExceeded",
+    CHECK_HEALTH: "InternalError ServiceUnavailable QuotaExceeded XMinioStorageFull XMinioAdminBucketQuotaExceeded",
 }
 """Each remedy with its error codes, and with the statuses that call for it if the code is unknown."""
 _REMEDY_OF = {key: remedy for remedy, keys in _REMEDIES.items() for key in keys.split()}
@@ -91,7 +91,7 @@ def explain(error: Exception) -> tuple[str, str]:
     if (response := response_of(error)) is not None:
         code = response.code or ("but no valid response" if response.status == 200 else "")
         cause = ", ".join(filter(None, [f"HTTP status {response.status}", code]))
-        return cause, response.remedy or f"{_CHECK_HEALTH}, and that AWS_REGION is correct"
+        return cause, response.remedy or f"{CHECK_HEALTH}, and that AWS_REGION is correct"
     if "object with invalid path" in summary:
         return repr(summary[:200]), "remove that object, or give the archive a folder of its own"
     if certificate := re.search(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)", text):

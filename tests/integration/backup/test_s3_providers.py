@@ -10,6 +10,7 @@ from email.message import Message
 import pytest
 
 from raftkv.backup.archive import ArchiveError, open_bucket
+from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archive.s3 import S3Bucket
 from tests.support.buckets import check_bucket, clear_aws_settings
 from tests.support.programs.s3_mock import Reply, Rule, S3Mock, error, object_lock, s3_mock
@@ -136,6 +137,27 @@ def test_an_upload_with_an_error_inside_a_200_fails(mock: S3Mock, size: int) -> 
     mock.rules.append(refusing("PUT", error(200, "InternalError")))
     with pytest.raises(ArchiveError, match=r"200, but no valid response\): check that the server is healthy"):
         open_bucket("s3://bucket").put("x", bytes(size))
+
+
+@pytest.mark.parametrize("prefix", ["", "0a"])
+@pytest.mark.parametrize("page", [0, 1])
+def test_a_listing_with_an_error_inside_a_200_is_never_taken_for_the_archive(
+    mock: S3Mock, prefix: str, page: int
+) -> None:
+    """A member could found an empty cluster beside the backup, and a restore could stop early."""
+    mock.objects, mock.page_objects = {f"a/{name}": b"1" for name in ("0a-1", "0a-2", "0a-3", "0b-1", LABEL)}, 2
+    bucket = open_bucket("s3://bucket/a")
+    whole = bucket.list(prefix)
+    assert len(mock.requests) == (2 if prefix else 3)
+    failing = {page}
+    mock.rules.append(lambda *_: error(200, "InternalError") if len(mock.requests) - 1 in failing else None)
+    mock.requests.clear()
+    assert bucket.list(prefix) == whole
+    # The request between the two attempts is for the label.
+    failing.add(2 * page + 2)
+    mock.requests.clear()
+    with pytest.raises(ArchiveError, match=r"the listing is incomplete\): check that the server is healthy"):
+        bucket.list(prefix)
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,7 @@ class S3Mock:
         self.closed = threading.Event()
         """Set at the end. A rule that never replies waits for it."""
         self.endpoint = ""
+        self.page_objects = 1000
 
     def answer(self, method: str, target: str, headers: Message, body: bytes) -> tuple[int, str | bytes]:
         self.requests.append(method)
@@ -62,12 +63,16 @@ class S3Mock:
                 f"<DeleteResult>{''.join(f'<Deleted><Key>{one}</Key></Deleted>' for one in keys)}</DeleteResult>",
             )
         if "list-type" in query:
+            prefix, after = query.get("prefix", ""), query.get("continuation-token", query.get("start-after", ""))
+            found = sorted(one for one in self.objects.copy().items() if one[0].startswith(prefix) and one[0] > after)
+            page = found[: self.page_objects]
             contents = "".join(
                 f"<Contents><Key>{name}</Key><Size>{len(data)}</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
                 "</Contents>"
-                for name, data in sorted(self.objects.copy().items())
-                if name.startswith(query.get("prefix", "")) and name > query.get("start-after", "")
+                for name, data in page
             )
+            if len(page) < len(found):
+                contents += f"<NextContinuationToken>{page[-1][0]}</NextContinuationToken>"
             return 200, f"<ListBucketResult>{contents}</ListBucketResult>"
         # Like Google's store, and unlike Amazon's, it reports the deletion of a missing object.
         data = self.objects.pop(key, None) if method == "DELETE" else self.objects.get(key)
