@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal
 from raftkv.backup.archive.aws import hide_secrets, read_settings
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing, missing_extra
 from raftkv.backup.archive.limits import MAX_OBJECT_BYTES, check_stored_size
-from raftkv.backup.archive.names import LABEL
+from raftkv.backup.archive.names import LABEL, PROBE
 from raftkv.backup.archive.s3_errors import CHECK_HEALTH, STALE_KEY, explain, response_of
 from raftkv.backup.archive.s3_uploads import SLOWEST_BYTES_PER_SECOND, LongUploads
 
@@ -49,7 +49,7 @@ class S3Bucket:
             self._store = self._client()
         self._uploaders: dict[tuple[Checksum, bool], S3Store] = {("none", False): self._store}
         """The clients for each checksum, for short and for long uploads."""
-        self._long_uploads = LongUploads(self._store, silence_seconds)
+        self._long_uploads = LongUploads(silence_seconds)
         self._checksum: Checksum = "none"
         """The checksum with which the last upload has succeeded."""
         self._single_deleter: S3Store | None = None
@@ -116,9 +116,13 @@ class S3Bucket:
             self._uploaders[checksum, long] = store
         # Avoid multipart uploads: the parts of an interrupted one would take space forever, unseen in listings.
         if long:
-            self._long_uploads.put(store, name, data)
+            self._long_uploads.put(store, name, data, lambda: self._ping(checksum))
         else:
             store.put(name, data, use_multipart=False)
+
+    def _ping(self, checksum: Checksum) -> None:
+        self._put(PROBE, b"", checksum)
+        self._delete([PROBE])
 
     def get(self, name: str) -> bytes:
         with self._request(f"read {name} from"), self._missing(name):

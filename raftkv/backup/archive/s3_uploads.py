@@ -1,16 +1,16 @@
 """Telling a slow upload from a dead one. obstore shows no progress, and sending does not reset its read timeout.
 
 So a long upload has no read timeout, and ends in one of three ways instead:
-- The server does not answer a second request, which is sent at intervals.
+- The server does not answer an empty upload, which is sent at intervals. A read would miss a server whose writes hang.
 - TCP cannot deliver for 30 s. obstore's HTTP client sets TCP_USER_TIMEOUT on Linux, and keepalives everywhere.
 - It takes far longer than its size explains. This is for a server that answers everything else.
 """
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftkv.backup.archive.names import LABEL
 from raftkv.backup.archive.s3_errors import response_of
 
 if TYPE_CHECKING:
@@ -27,21 +27,22 @@ MEASURED_BYTES = 1 << 20
 class LongUploads:
     """Sends the objects that may take longer than the read timeout. Several threads may use it at once."""
 
-    def __init__(self, pinged: "S3Store", silence_seconds: float) -> None:
-        """`pinged` is a client with a read timeout of `silence_seconds`."""
+    def __init__(self, silence_seconds: float) -> None:
         self.min_bytes = SLOWEST_BYTES_PER_SECOND * silence_seconds / 4
         """Size from which an upload counts as long."""
-        self._pinged = pinged
         self._silence_seconds = silence_seconds
         self._rate: float = SLOWEST_BYTES_PER_SECOND
         """Lowest rate that is expected of the next upload (bytes per second)."""
 
-    def put(self, store: "S3Store", name: str, data: bytes) -> None:
-        """Upload with a client that has no read timeout. Blocks, and raises TimeoutError or obstore's errors."""
+    def put(self, store: "S3Store", name: str, data: bytes, ping: Callable[[], None]) -> None:
+        """Upload with a client that has no read timeout. Blocks, and raises TimeoutError or obstore's errors.
+
+        `ping` sends the empty upload, with a read timeout of `silence_seconds`.
+        """
         started = time.monotonic()
         try:
             # Only obstore's asynchronous calls can be cancelled.
-            asyncio.run(self._put(store, name, data))
+            asyncio.run(self._put(store, name, data, ping))
         except TimeoutError:
             self._rate = SLOWEST_BYTES_PER_SECOND
             raise
@@ -49,23 +50,22 @@ class LongUploads:
             seconds = max(time.monotonic() - started, 0.001)
             self._rate = max(len(data) / seconds / SLOWDOWN, SLOWEST_BYTES_PER_SECOND)
 
-    async def _put(self, store: "S3Store", name: str, data: bytes) -> None:
+    async def _put(self, store: "S3Store", name: str, data: bytes, ping: Callable[[], None]) -> None:
         seconds = self._silence_seconds + len(data) / self._rate
+        until = time.monotonic() + seconds
+        # `asyncio.run` cancels it if it has not ended.
         upload = asyncio.create_task(store.put_async(name, data, use_multipart=False))
-        ping = asyncio.create_task(self._ping())
-        await asyncio.wait((upload, ping), timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
-        # `asyncio.run` cancels whatever has not ended.
-        silence = ping.result() if ping.done() else None
-        if not upload.done():
-            raise silence or TimeoutError(f"the server has not accepted {len(data)} bytes within {seconds:.0f} s")
-        upload.result()
-
-    async def _ping(self) -> Exception:
-        """Run until the server fails to respond, and return that error. A refusal is a sign of life too."""
         while True:
-            await asyncio.sleep(self._silence_seconds / 3)
+            await asyncio.wait([upload], timeout=min(self._silence_seconds / 3, until - time.monotonic()))
+            if upload.done():
+                upload.result()
+                return
+            if time.monotonic() >= until:
+                raise TimeoutError(f"the server has not accepted {len(data)} bytes within {seconds:.0f} s")
             try:
-                await self._pinged.head_async(LABEL)
+                # The upload goes on in obstore's threads. A thread of asyncio would delay the exit of the process.
+                ping()
             except Exception as error:
+                # A refusal is a sign of life too.
                 if response_of(error) is None and "Error performing" in str(error):
-                    return error
+                    raise

@@ -173,13 +173,15 @@ def test_transfers_that_share_a_link_may_outlast_the_timeout(
 ) -> None:
     data = random.Random(1).randbytes(size)
     mock.objects |= {"c": data, "d": data}
+    sizes: list[str | None] = []
+    mock.rules.append(lambda method, headers: sizes.append(headers["Content-Length"]))
     with slow_link(mock.endpoint, rate) as link, ThreadPoolExecutor(4) as pool:
         monkeypatch.setenv("AWS_ENDPOINT_URL", link.endpoint)
         bucket = S3Bucket("bucket", "", silence_seconds=silence_seconds)
         uploads = [pool.submit(bucket.put, name, data) for name in "ab"]
         assert [*pool.map(bucket.get, "cd")] == [data, data]
         assert [one.result() for one in uploads] == [None, None]
-    assert (mock.objects, mock.requests.count("PUT")) == (dict.fromkeys("abcd", data), 2)
+    assert (mock.objects, sizes.count(str(size))) == (dict.fromkeys("abcd", data), 2)
 
 
 def test_a_black_hole_ends_an_upload(mock: S3Mock, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -193,9 +195,20 @@ def test_a_black_hole_ends_an_upload(mock: S3Mock, monkeypatch: pytest.MonkeyPat
         timer.join()
 
 
-def test_an_upload_that_alone_gets_no_response_is_given_up(mock: S3Mock) -> None:
+@pytest.mark.parametrize("rules", [[], [object_lock]])
+def test_a_server_that_answers_only_reads_ends_an_upload(mock: S3Mock, rules: list[Rule]) -> None:
     def hang(method: str, headers: Message) -> None:
         if method == "PUT":
+            mock.closed.wait()
+
+    mock.rules += [*rules, hang]
+    with pytest.raises(ArchiveError, match="did not respond in time"):
+        S3Bucket("bucket", "", silence_seconds=1).put("x", bytes(1 << 20))
+
+
+def test_an_upload_that_alone_gets_no_response_is_given_up(mock: S3Mock) -> None:
+    def hang(method: str, headers: Message) -> None:
+        if method == "PUT" and int(headers.get("Content-Length", 0)):
             mock.closed.wait()
 
     bucket = S3Bucket("bucket", "", silence_seconds=2)
