@@ -35,9 +35,13 @@ class LongUploads:
         """Lowest rate that is expected of the next upload (bytes per second)."""
 
     def put(self, store: "S3Store", name: str, data: bytes, ping: Callable[[], None]) -> None:
-        """Upload with a client that has no read timeout. Blocks, and raises TimeoutError or obstore's errors.
+        """Upload an object. Blocks, and raises TimeoutError or obstore's errors.
 
-        `ping` sends the empty upload, with a read timeout of `silence_seconds`.
+        Args:
+            store: a client that has no read timeout.
+            name: the name of the object.
+            data: its contents.
+            ping: sends the empty upload, with a read timeout of `silence_seconds`.
         """
         started = time.monotonic()
         try:
