@@ -1,18 +1,21 @@
 """What the continuous backup sees of a replica: each entry's changes, the store, hashes and timeline markers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing
 from typing import TypeVar
 
 from raftkv.pb import log_pb2, peer_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, Role
+from raftkv.replica.persistence.disk_space import DiskSpace, Reader
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView, Until
 from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.replica.state.state_machine import TIMELINE_MARKER, ReplicatedState
 from raftkv.store.auth import MEMBER
 from raftkv.store.engine import META, Packer
+from raftkv.transport.grpc.cancellation import TaskCancelScope
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 T = TypeVar("T")
@@ -38,6 +41,7 @@ class ArchiveSource:
         propose: Proposer,
         linearizable: Linearizable,
         flushed: Callable[[], Awaitable[None]],
+        space: DiskSpace,
         until: Until,
         agreed_hash: Callable[[], Awaitable[StateHash | None]],
         peers: PeerClient,
@@ -52,6 +56,7 @@ class ArchiveSource:
             propose: replicates an operation through the log.
             linearizable: waits until a read of the local state is linearizable.
             flushed: waits until the store's files hold everything that has been applied.
+            space: ends a stalled upload that holds the space of a full disk.
             until: waits for a condition.
             agreed_hash: returns the hash of the state at a new entry; None unless a majority has the same.
             peers: calls other members.
@@ -68,6 +73,7 @@ class ArchiveSource:
         self._propose = propose
         self._linearizable = linearizable
         self._flushed = flushed
+        self._space = space
         self._jobs = jobs
 
     def subscribe(self, listener: Callable[[EntryChanges], None]) -> None:
@@ -125,10 +131,16 @@ class ArchiveSource:
         """Replicate a timeline marker. It has no effect unless the leader of its term appends it."""
         await self._propose("timeline_marker", marker.SerializeToString(), MEMBER)
 
-    async def pack_store(self) -> Packer:
-        """Return a copy of the store with every entry applied so far. It holds its files until it is dropped."""
+    @asynccontextmanager
+    async def pack_store(self) -> AsyncIterator[tuple[Packer, Reader]]:
+        """Hold a copy of the store with every entry applied so far. The block may be ended with `ReaderStalled`."""
         await self._flushed()
-        return Packer(self._state.store.backend)
+        with (
+            TaskCancelScope() as end,
+            self._space.reading("base backup", self._state.store.backend.durable.segments, end) as reader,
+            closing(Packer(self._state.store.backend)) as packer,
+        ):
+            yield packer, reader
 
     def read(self, thread: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run work that reads the store in a thread. The store stays open until it has ended."""

@@ -192,6 +192,7 @@ def connect(
             propose=core.consensus.propose,
             linearizable=core.consensus.linearizable,
             flushed=persistence.flusher.flushed,
+            space=persistence.space,
             until=runtime.conditions.until,
             agreed_hash=integrity.consistency_checker.agreed_hash,
             peers=environment.peers,
@@ -505,6 +506,7 @@ def _build_persistence(
     compaction = CompactionTask(state.store, runtime.timings, clock=environment.clock, fail=runtime.fail_stop.fail)
     outgoing = OutgoingSnapshots(
         state.store,
+        space=space,
         match_indexes=node.match_indexes,
         send=environment.send_snapshot,
         report=inputs.inbox.snapshot_sent,
@@ -562,6 +564,7 @@ def _build_persistence(
         state.store,
         flusher,
         space=space,
+        snapshot_refused=outgoing.pauses,
         jobs=runtime.jobs,
         thread=environment.reclaim_thread,
         flush_thread=environment.flush_thread,
@@ -586,6 +589,7 @@ def _build_persistence(
     maintenance = Maintenance(
         state,
         reclaimer,
+        space=space,
         fail_stop=runtime.fail_stop,
         until=runtime.conditions.until,
         wait_for_compaction=compaction.wait,

@@ -18,6 +18,7 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REPAIRS, Options
 from raftkv.simulation.world.machine import Machine
 from raftkv.simulation.world.scheduler import SECOND
+from raftkv.system.disk import write_file
 from tests.simulation.calls import PUT, call, get, put
 from tests.simulation.searching import sim
 
@@ -78,7 +79,7 @@ def damage(machine: Machine) -> None:
 def keep(machine: Machine, kind: str) -> str:
     """Give a member a quarantined file of the size of a store, and return its directory."""
     path = os.path.join(machine.data_dir.path, "old")
-    machine.disk.create(path, len(VALUE)).sync()
+    write_file(machine.disk, path, VALUE)
     return Quarantine(machine.disk, machine.data_dir.path).add(kind, [path], "a test")
 
 
@@ -254,7 +255,7 @@ def test_an_alarm_waits_briefly_for_the_deletion_of_quarantined_files(cluster: S
     assert ("old" in follower.disk.list(directory)) != healthy
 
 
-def test_a_put_that_does_not_fit_yet_raises_no_alarm_before_the_deletion(cluster: SimulatedCluster) -> None:
+def test_a_put_waits_for_the_deletion_of_quarantined_files(cluster: SimulatedCluster) -> None:
     leader, follower, _ = roles(cluster)
     cluster.kill(follower.number, power=False)
     keep(follower, LOST)
@@ -266,9 +267,8 @@ def test_a_put_that_does_not_fit_yet_raises_no_alarm_before_the_deletion(cluster
     replica(follower).components.space.measure()
     request = rpc_pb2.PutRequest(key=b"large", value=b"v" * RESERVE).SerializeToString()
     last = replica(leader).node.log.last_index
-    with pytest.raises(StatusError, match=errors.NoSpace.TEXT):
-        call(cluster, follower.number, PUT, request)
-    assert replica(leader).node.log.last_index == last
+    call(cluster, follower.number, PUT, request)
+    assert (replica(leader).node.log.last_index, alarmed(leader)) == (last + 1, False)
 
 
 @pytest.mark.slow

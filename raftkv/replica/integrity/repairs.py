@@ -15,7 +15,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
 from raftkv.replica.integrity.consistency import Comparison, ConsistencyChecker
 from raftkv.replica.integrity.state_hashes import StateHashes
-from raftkv.replica.persistence.disk_space import LEAVING_HEADROOM, REPAIR, DiskSpace
+from raftkv.replica.persistence.disk_space import REPAIR, DiskSpace
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
 from raftkv.replica.runtime.protocols import RaftView, Until
@@ -161,7 +161,7 @@ class Repairs:
         if not voters.has_quorum({*voters.voters} - {self._node.id}):
             return False
         # Stay unless the replacement store would fit on the disk. It is about as large as this one.
-        if not await self._space.make_room(REPAIR, self._state.store.backend.size_bytes, LEAVING_HEADROOM):
+        if not await self._space.make_room(REPAIR, self._state.store.backend.size_bytes, leaving=True):
             return False
         try:
             index, enough = await self._hashes.check(), partial(may_leave, self._node.id)

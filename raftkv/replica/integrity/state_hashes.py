@@ -6,7 +6,6 @@ Members apply entries at different times, so they can be compared only at an ind
 
 import asyncio
 from collections.abc import Callable
-from contextlib import closing
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.persistence.maintenance import Maintenance
@@ -14,7 +13,7 @@ from raftkv.replica.runtime.protocols import Proposer, Until
 from raftkv.replica.state.changes import StateHash, hash_state
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import MEMBER
-from raftkv.store.engine import Tables
+from raftkv.store.engine import Tables, View
 from raftkv.store.mvcc.records import stored_compaction
 from raftkv.system.timeouts import BEHIND_SECONDS
 
@@ -91,12 +90,12 @@ class StateHashes:
         return found
 
     async def _hash(self, tables: Tables, index: int) -> StateHash | None:
+        def compute(view: View) -> StateHash | None:
+            # The view may be newer than the check. The hash can skip later records, but cannot recover those that a
+            # later compaction has removed.
+            return hash_state(view, index, tables) if stored_compaction(view) == stored_compaction(tables) else None
+
         try:
-            with closing(await self._maintenance.settled_view()) as view:
-                # The view may be newer than the check. The hash can skip later records, but cannot recover those that a
-                # later compaction has removed.
-                if stored_compaction(view) != stored_compaction(tables):
-                    return None
-                return await self._maintenance.in_thread(lambda: hash_state(view, index, tables))
+            return await self._maintenance.read_view(compute)
         except StatusError:
             return None

@@ -12,6 +12,6 @@ Followers that are behind:
     snapshot_files      reads and writes the files of such a transfer
 
 Disk space:
-    disk_space          measures, grants and frees the space of the disk
+    disk_space          the account of the disk: what is free, reserved, lent, and held by readers
     quota               limits the store and its index, and raises the NOSPACE alarm
 """

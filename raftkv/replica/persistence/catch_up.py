@@ -176,7 +176,7 @@ class RetiredLog:
         self._space = space
         self._jobs = jobs
         self._delete_thread = thread
-        self._deleting = False
+        self._deleting, self._retired_bytes = False, 0
         self._decided_by: tuple[int, bool] | None = None
         """The oldest needed entry at the last deletion, and whether any could stay; None: a deletion is due."""
 
@@ -187,7 +187,7 @@ class RetiredLog:
 
     def tick(self) -> None:
         """Delete the segments that no member needs, that exceed the store's size, or whose space is needed."""
-        if self._deleting or not (self._decided_by is None or self._space.retired_bytes):
+        if self._deleting or not (self._decided_by is None or self._retired_bytes):
             return
         store_bytes, needed = self._store.backend.size_bytes, self._node.log.replicated
         # Leave room for a second store: rewrites, repairs and the verification of backups need up to that much.
@@ -208,7 +208,7 @@ class RetiredLog:
         def done() -> None:
             self._deleting = False
             if kept:
-                self._space.retired_bytes = kept[0]
+                self._retired_bytes = kept[0]
 
         self._deleting = True
         self._jobs.run(self._delete_thread, delete, done)

@@ -1,34 +1,40 @@
-"""The free space of a member's disk: what fits, what is missing, and when to delete quarantined files.
+"""The account of a member's disk: what is free, what is reserved, what is lent, and what open readers hold.
 
-Writes, snapshots, repairs and rejoins all ask here first, so nothing that does not fit fills the disk.
-docs/decisions/0006 has the rules.
+Writes, rewrites, snapshots, repairs and rejoins all ask here first. docs/decisions/0006 has the rules.
 """
 
 import asyncio
 import errno
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
+from typing import TypeVar
 
+from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.protocols import Volume
+from raftkv.store.engine.files import Files
+from raftkv.store.engine.segment import Segment
 from raftkv.store.mvcc import Store
 from raftkv.system.files import INODE_BYTES
 from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
+T = TypeVar("T")
+
 RESERVE_BYTES = 64 << 20
 """Least free disk space that writes may not use. It is needed for a flush, for the log of requests that free space, and
-for other programs. The next three constants are free space beyond the reserve, as multiples of this size."""
+for other programs. The next two constants are free space beyond the reserve, as multiples of this size."""
 HEADROOM = 0.5
 """Space that must remain after a store has arrived. It keeps the next few writes from raising NOSPACE."""
 CLEAR_MARGIN = 1.5
 """Most space that a member needs to clear its alarm. It exceeds a segment of the log (64 MiB), because free space
 changes by that much whenever a segment is created or deleted."""
-LEAVING_HEADROOM = HEADROOM + CLEAR_MARGIN
-"""`HEADROOM` before a member leaves for a repair. The store must still fit if the log takes another segment first."""
+STALL_SECONDS = 30.0
+"""Time without progress after which a reader is ended, if the disk needs the space that it holds."""
 RELIEF_SECONDS = 1.0
 """Interval at which a member that is low on space looks for quarantined files."""
 ALARM_DELAY_SECONDS = 2.0
@@ -42,6 +48,35 @@ _WORDS = {SNAPSHOT: "a snapshot", REPAIR: "a repair", ENTRIES: "more entries", F
 def reserve_for(deletion_bytes: int, least_bytes: int) -> int:
     """Return the reserve of a store whose complete deletion writes this much. docs/decisions/0006 derives it."""
     return max(least_bytes, deletion_bytes + min(3 * deletion_bytes, 3 * least_bytes // 2))
+
+
+def _file_bytes(segments: Iterable[Segment]) -> dict[str, int]:
+    return {one.file.path: one.file.values_bytes + one.file.index_bytes for one in segments if one.file}
+
+
+class ReaderStalled(StatusError):
+    """A reader was ended, because it held the space of a full disk."""
+
+
+class Reader:
+    """A long read of the store. Its files keep their space, even after they are removed."""
+
+    def __init__(self, name: str, segments: Iterable[Segment], end: Callable[[Exception], None] | None) -> None:
+        self.name, self.files, self.end = name, _file_bytes(segments), end
+        self._clock = asyncio.get_running_loop().time
+        self.progressed_at = self._clock()
+
+    def progressed(self) -> None:
+        """Record that the other side has taken data. Any thread may call this."""
+        self.progressed_at = self._clock()
+
+    async def during(self, work: Awaitable[T]) -> T:
+        """Wait for work of this member, which never counts as a stall."""
+        self.progressed_at = math.inf
+        try:
+            return await work
+        finally:
+            self.progressed()
 
 
 class DiskSpace:
@@ -68,8 +103,15 @@ class DiskSpace:
         self._margin_bytes = int(CLEAR_MARGIN * self._reserve_bytes)
         self._measured_bytes: int | None = None
         """Result of the last measurement, which any thread may replace."""
-        self._admitted_bytes = 0
-        """Cost of the requests that were admitted since the last measurement."""
+        self._usable_bytes = UNLIMITED
+        """That result, with the loans that were outstanding then."""
+        self._loans: dict[tuple[Files, str], int] = {}
+        """Space that counts as free for puts until a file is closed, because closing it gives the space back."""
+        self._readers: list[Reader] = []
+        self._floor_bytes = 0
+        """Space that the store being received must leave free; 0: none is being received."""
+        self._admitted_bytes = self._refused_bytes = 0
+        """Cost of the requests that were admitted since the last measurement, and of the last one if it was refused."""
         self._failed_flush: tuple[int, int] | None = None
         """The errno of a flush that has found no room, and the bytes that it has yet to write."""
         self.scarcest = "bytes"
@@ -77,14 +119,9 @@ class DiskSpace:
         self.is_alarmed = False
         """Whether this member's NOSPACE alarm is active, as last reported."""
         self._stays_full = False
-        self._relief: asyncio.Task[None] | None = None
+        self._relief: asyncio.Task[int] | None = None
         self._relieved_at = -math.inf
-        self._fitted_at = self._loop.time()
-        """When the space was last taken to be enough. An attempt to delete files sets -inf, which ends the delay."""
-        self._quarantined = True
-        """Whether there may be quarantined files to delete. They are only created while no replica runs."""
-        self.retired_bytes = 0
-        """Size of the log's retired segments, as last reported. They are deleted before anything lacks space."""
+        self._delay_until = self._loop.time() + ALARM_DELAY_SECONDS
         self.is_watched = volume is not None
         self.missing_bytes = dict.fromkeys(_WORDS, 0)
         """Space that was lacking at the last check, by purpose."""
@@ -111,6 +148,7 @@ class DiskSpace:
         if self._volume is None:
             return
         self._admitted_bytes = 0
+        lent = self._lent_bytes()
         free, inodes, scarcest = self._volume.free_bytes(), self._volume.free_inodes(), "bytes"
         failed = self._failed_flush
         if inodes * INODE_BYTES < free:
@@ -121,6 +159,8 @@ class DiskSpace:
             # The flush failed although this space is reported as free.
             free = 0
         self._measured_bytes, self.scarcest = free, scarcest
+        # A loan may have begun or ended during the measurement.
+        self._usable_bytes = free + (0 if failed else max(lent, self._lent_bytes()))
         # The next flush is the one that removes dead files, and the log may take a short segment before that.
         self.missing_bytes[FLUSH] = self._unwritten_bytes() + self._reserve_bytes // 8 - free if failed else 0
 
@@ -141,10 +181,13 @@ class DiskSpace:
         reserve = reserve_for(0 if self._store is None else self._store.deletion_bytes, self._reserve_bytes)
         return self._unwritten_bytes() + cost_bytes + reserve + 1
 
+    def _spare_bytes(self, cost_bytes: int) -> int:
+        """Return what is really free beyond the reserve and this much more. It is negative if space is missing."""
+        return UNLIMITED if self._measured_bytes is None else self._measured_bytes - self._needed_bytes(cost_bytes)
+
     def fits(self, cost_bytes: int) -> bool:
-        """Return whether the disk can take this much more, and still keep its reserve."""
-        free = self._measured_bytes
-        return free is None or free >= self._needed_bytes(cost_bytes)
+        """Return whether the disk can take this much more, and has its reserve once the loans are repaid."""
+        return self._usable_bytes >= self._needed_bytes(cost_bytes)
 
     def admits(self, cost_bytes: int) -> bool:
         """Return whether a request of this cost fits, and count it if so."""
@@ -153,7 +196,9 @@ class DiskSpace:
         if not self.fits(cost_bytes + 2 * self._admitted_bytes):
             self.measure()
             if not self.fits(cost_bytes):
+                self._refused_bytes = cost_bytes
                 return False
+        self._refused_bytes = 0
         self._admitted_bytes += cost_bytes
         return True
 
@@ -170,7 +215,7 @@ class DiskSpace:
     @property
     def is_low(self) -> bool:
         """Whether at most `CLEAR_MARGIN` is free beyond the reserve."""
-        return not self.fits(self._margin_bytes)
+        return self._spare_bytes(self._margin_bytes) < 0
 
     @property
     def shortfall_bytes(self) -> int:
@@ -178,9 +223,7 @@ class DiskSpace:
 
         The margin is at most the size of the data that can still be deleted, so deleting all of it is always enough.
         """
-        if self._measured_bytes is None or self._store is None or not self.is_low:
-            return 0
-        return max(0, self._needed_bytes(min(self._margin_bytes, self._store.used_bytes)) - self._measured_bytes)
+        return max(0, -self._spare_bytes(min(self._margin_bytes, self._store.used_bytes))) if self._store else 0
 
     @property
     def refuses_puts(self) -> bool:
@@ -188,110 +231,175 @@ class DiskSpace:
         return self.is_full or self.missing_bytes[ENTRIES] > 0 or (self.is_alarmed and self.shortfall_bytes > 0)
 
     @property
-    def copy_bytes(self) -> int:
-        """Space that a rewrite may take until its old files are removed."""
-        if self._measured_bytes is None or self._store is None:
-            return UNLIMITED
-        if not self.refuses_puts:
-            # A copy that reached the reserve would raise NOSPACE. The other half is for the puts that arrive meanwhile.
-            return (self._measured_bytes - self._needed_bytes(0)) // 2
-        # Leave room for a deletion and for the log. If the reserve is already gone, small copies must still run.
-        free = max(0, self._measured_bytes - self._unwritten_bytes())
-        return max(free - self._store.deletion_bytes, min(free, self._reserve_bytes // 2)) * 3 // 4
+    def refuses_some_puts(self) -> bool:
+        """Whether it `refuses_puts`, or still has no room for the last one. That raises no alarm in a small store."""
+        return self.refuses_puts or not self.fits(self._refused_bytes)
 
     @property
     def room_bytes(self) -> int:
         """Space that can be used before it `is_low`."""
-        free = self._measured_bytes
-        return UNLIMITED if free is None else max(0, free - self._needed_bytes(self._margin_bytes))
+        return max(0, self._spare_bytes(self._margin_bytes))
 
     def check_entries(self, *, is_voter: bool) -> bool:
         """Return whether there is room for entries. A disk that was full has none until `HEADROOM` is free.
 
         Only a learner reports the space as missing. A voter raises NOSPACE instead.
         """
-        free, missing = self._measured_bytes, 0
-        if free is not None and (self._stays_full or self.is_full):
-            missing = max(0, self._needed_bytes(int(HEADROOM * self._reserve_bytes)) - free)
+        missing = 0
+        if self._stays_full or self.is_full:
+            missing = max(0, -self._spare_bytes(int(HEADROOM * self._reserve_bytes)))
         self.missing_bytes[ENTRIES] = 0 if is_voter else missing
         if self.missing_bytes[ENTRIES] and not self._stays_full:
             logger.error("%s. Until then, this learner receives no data, and is not promoted", self.problem(ENTRIES))
         self._stays_full = missing > 0
         return not missing
 
+    # Readers
+
+    @contextmanager
+    def reading(
+        self, name: str, segments: Iterable[Segment], end: Callable[[Exception], None] | None = None
+    ) -> Iterator[Reader]:
+        """Count the files of a reader as held. `end` ends it with an error, and `name` is for metrics and messages."""
+        reader = Reader(name, segments, end)
+        del segments
+        self._readers.append(reader)
+        try:
+            yield reader
+        finally:
+            self._readers.remove(reader)
+
+    def _held_bytes(self, paths: dict[str, int]) -> int:
+        """Return the dead bytes of some files. A file that the store no longer has is dead as a whole."""
+        segments = self._store.backend.history.segments if self._store else []
+        dead = {one.file.path: one.dead_bytes for one in segments if one.file}
+        return sum([dead.get(path, size) for path, size in paths.items()])
+
+    def held_bytes(self) -> dict[str, int]:
+        """Return the space that cannot be freed until readers end, by their name."""
+        files: dict[str, dict[str, int]] = {}
+        for reader in self._readers:
+            files.setdefault(reader.name, {}).update(reader.files)
+        return {name: self._held_bytes(paths) for name, paths in files.items()}
+
+    def _is_read(self, path: str) -> bool:
+        return any(path in reader.files for reader in self._readers)
+
+    def _end_stalled_readers(self, now: float) -> None:
+        for reader in self._readers:
+            if reader.end is None or now - reader.progressed_at < STALL_SECONDS:
+                continue
+            # A snapshot makes all files of the old store dead.
+            lacks = self.refuses_some_puts or self.missing_bytes[REPAIR]
+            if self.missing_bytes[SNAPSHOT] or (lacks and self._held_bytes(reader.files)):
+                text = f"the {reader.name} has read nothing for {STALL_SECONDS:g} s, and holds the space of a full disk"
+                logger.warning("%s, so it is ended", text)
+                reader.end(ReaderStalled(Code.ABORTED, f"raftkv: {text}: start it again, and read without pauses"))
+                reader.end = None
+
+    # Space for copies
+
+    def _lent_bytes(self) -> int:
+        return sum([size for (files, path), size in self._loans.copy().items() if files.is_open(path)])
+
+    def missing_for_copy(self, segments: Sequence[Segment]) -> int:
+        """Return the space that is missing for a rewrite of some segments; 0 if it may run."""
+        size, paths = sum([one.live_bytes for one in segments]), _file_bytes(segments)
+        gains = len(segments) > 1 or segments[0].dead_bytes > 0
+        if not gains or self._floor_bytes or any(map(self._is_read, paths)):
+            # It would not end with more free space, or would take that of the store being received.
+            return max(0, size - self.room_bytes)
+        if self._store is None or self._measured_bytes is None or not self.refuses_puts:
+            # The other half is for the puts that arrive meanwhile.
+            return max(0, 2 * (size - self._reserve_bytes // 8) - self._spare_bytes(0))
+        # Leave room for a deletion and for the log. If the reserve is already gone, small copies must still run.
+        free = max(0, self._measured_bytes - self._unwritten_bytes())
+        return max(0, size * 4 // 3 - max(free - self._store.deletion_bytes, min(free, self._reserve_bytes // 2)))
+
+    def lend(self, files: Files, path: str, size_bytes: int) -> None:
+        """Lend a copy of a file up to a quarter of the reserve, so that it raises no alarm. 0 cancels the loan."""
+        self._loans = {key: size for key, size in self._loans.items() if key[0].is_open(key[1])}
+        most = 0 if self.refuses_puts else max(0, self._reserve_bytes // 4 - self._lent_bytes())
+        self._loans[files, path] = min(size_bytes, most)
+
     # Space for the store of another member
 
-    async def make_room(self, purpose: str, size_bytes: int, headroom: float = HEADROOM, index_bytes: int = 0) -> bool:
-        """Return whether a store of this size fits, after deleting quarantined files if that is enough.
+    async def make_room(self, purpose: str, size_bytes: int, index_bytes: int = 0, *, leaving: bool = False) -> bool:
+        """Return whether a store fits, after deleting expendable files if that is enough. Call `transfer_ended` later.
 
         Args:
             purpose: what the space is reported as missing for.
             size_bytes: the size of the store's files.
-            headroom: the space that must remain beyond the reserve, as `HEADROOM`.
             index_bytes: the memory of the store's index, which bounds what its deletion would write.
+            leaving: whether the store arrives only after this member has left, when the log may have another segment.
         """
         if self._volume is None:
             return True
-        reserve = self._reserve_bytes
+        floor = least = self._reserve_bytes
+        spare = least + int(HEADROOM * least) + leaving * self._margin_bytes
+        old: dict[tuple[Files, str], int] = {}
         if purpose == SNAPSHOT and self._store is not None:
-            # The new store needs its own reserve only once the old one is gone.
-            reserve = max(reserve, reserve_for(min(index_bytes, size_bytes), reserve) - self._store.backend.size_bytes)
-        wanted = size_bytes + reserve + int(headroom * self._reserve_bytes)
-        missing = await self._free(self._volume, wanted, in_part=False)
-        self.missing_bytes[purpose] = missing
+            backend = self._store.backend
+            files = _file_bytes(backend.history.segments)
+            old = {(backend.files, path): size for path, size in files.items() if not self._is_read(path)}
+            freed = sum(old.values()) + backend.deltas.size_bytes + len(backend.durable.manifest)
+            # The new store needs its own reserve and the headroom only once the old one is gone.
+            spare = reserve_for(min(index_bytes, size_bytes), least) + min(int(HEADROOM * least), size_bytes) - freed
+            # A smaller store may use the reserve, except for two short segments of the log.
+            spare, floor = (least // 4, least // 8) if size_bytes < freed else (max(spare, least + least // 8), least)
+        missing = self.missing_bytes[purpose] = await self._free(self._volume, size_bytes + spare, in_part=False)
         if missing:
             logger.error("%s. The store has %d bytes", self.problem(purpose), size_bytes)
+        elif not leaving:
+            self._floor_bytes, self._loans = floor, self._loans | old
         return not missing
 
     def check_reserve(self) -> None:
-        """Measure, and raise OSError if the reserve is in use, as when another program fills the disk. Blocks."""
+        """Measure, and raise OSError if an arriving store must stop, because others fill the disk. Blocks."""
         # A member that has just got room for a snapshot must not raise NOSPACE because of an older measurement.
         self.measure()
-        if self._volume is not None and self._volume.free_bytes() <= self._reserve_bytes:
+        if self._volume is not None and self._volume.free_bytes() <= self._floor_bytes:
             raise OSError(errno.ENOSPC, "the disk is nearly full")
 
-    # Quarantined files
+    def transfer_ended(self) -> None:
+        """Keep only the loans for a store that has been replaced, whose files are about to be closed."""
+        if self._store is not None:
+            self._loans = {key: size for key, size in self._loans.items() if key[0] is not self._store.backend.files}
+        self._floor_bytes = 0
+
+    # Expendable files
 
     @property
     def delays_alarm(self) -> bool:
         """Whether space has become low so recently that NOSPACE must wait for the deletion of expendable files."""
-        expendable = self._quarantined or self.retired_bytes > 0
-        return expendable and self.is_low and self._loop.time() - self._fitted_at < ALARM_DELAY_SECONDS
+        return self.is_low and self._loop.time() < self._delay_until
 
     def end_delay(self) -> None:
         """Stop delaying NOSPACE until free space recovers."""
-        self._fitted_at = -math.inf
+        self._delay_until = -math.inf
+
+    async def wait_for_relief(self) -> None:
+        """Wait until this member no longer `delays_alarm`."""
+        self.tick()
+        if self._relief is not None and self.delays_alarm:
+            await asyncio.wait([self._relief], timeout=self._delay_until - self._loop.time())
+            self.end_delay()
 
     def tick(self) -> None:
-        """Delete quarantined files once the space `is_low`.
-
-        NOSPACE is only raised at a lower threshold, so the files are usually deleted before they can cause it. The
-        first call also finds out whether there are any.
-        """
-        if (volume := self._volume) is None:
-            return
-        now = self._loop.time()
-        if not self.is_low:
-            self._fitted_at = now
-            if self._relief is None:
-                self._relief = self._loop.create_task(self._relieve(volume, 0))
-        elif (self._relief is None or self._relief.done()) and now - self._relieved_at >= RELIEF_SECONDS:
-            self._relieved_at = now
-            self._relief = self._loop.create_task(self._relieve(volume, self._needed_bytes(self._margin_bytes)))
+        """End stalled readers, and delete expendable files once the space `is_low`, which is well before NOSPACE."""
+        now, idle = self._loop.time(), self._relief is None or self._relief.done()
+        self._end_stalled_readers(now)
+        if self._volume is None or not self.is_low:
+            self._delay_until, self._relieved_at = now + ALARM_DELAY_SECONDS, -math.inf
+        elif idle and now - self._relieved_at >= RELIEF_SECONDS:
+            wanted_bytes, self._relieved_at = self._needed_bytes(self._margin_bytes), now
+            self._relief = self._loop.create_task(self._free(self._volume, wanted_bytes, in_part=True))
+            self._relief.add_done_callback(lambda _: self.end_delay())
 
     def close(self) -> None:
         """Cancel the deletion that `tick` has begun."""
         if self._relief is not None:
             self._relief.cancel()
-
-    async def _relieve(self, volume: Volume, wanted_bytes: int) -> None:
-        await self._free(volume, wanted_bytes, in_part=True)
-        try:
-            self._quarantined = await in_thread(self._run_blocking, volume.quarantined_bytes) > 0
-        except OSError:
-            self._quarantined = True
-        if wanted_bytes:
-            self.end_delay()
 
     async def _free(self, volume: Volume, wanted_bytes: int, *, in_part: bool) -> int:
         """Try to get `wanted_bytes` of free space, and return the bytes that are still missing.
@@ -308,6 +416,7 @@ class DiskSpace:
             if quarantined and (in_part or free + quarantined >= wanted_bytes) and await self._confirm():
                 await in_thread(thread, partial(volume.delete_quarantined, wanted_bytes))
                 free = await in_thread(thread, volume.free_bytes)
+            await in_thread(thread, self.measure)
         except OSError as error:
             logger.warning("cannot delete files to free space: %s", error)
         return max(0, wanted_bytes - free)

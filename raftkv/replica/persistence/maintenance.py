@@ -7,6 +7,7 @@ from functools import partial
 from typing import TypeVar
 
 from raftkv import errors
+from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.fail_stop import FailStop
@@ -28,6 +29,7 @@ class Maintenance:
         state: ReplicatedState,
         reclaimer: Reclaimer,
         *,
+        space: DiskSpace,
         until: Until,
         wait_for_compaction: Callable[[], Awaitable[None]],
         jobs: BackgroundJobs,
@@ -41,6 +43,7 @@ class Maintenance:
         Args:
             state: the replicated state, which is only read.
             reclaimer: defragments the store.
+            space: knows which readers hold files.
             until: waits for a condition.
             wait_for_compaction: waits until the current compaction has removed everything.
             jobs: tracks work in threads, so that shutdown can wait for it.
@@ -52,6 +55,7 @@ class Maintenance:
         self._state = state
         self._store = state.store
         self._reclaimer = reclaimer
+        self.reading = space.reading
         self._until = until
         self._fail_stop = fail_stop
         self.wait_for_compaction = wait_for_compaction
@@ -122,12 +126,17 @@ class Maintenance:
     async def _hash(self, compute: Callable[[View, int], T], revision: int, seconds: Histogram) -> T:
         self._store.check_revision(revision)
         started = self._clock()
+        found = await self.read_view(lambda view: compute(view, revision))
+        seconds.observe(self._clock() - started)
+        return found
+
+    async def read_view(self, compute: Callable[[View], T]) -> T:
+        """Compute a hash from a `settled_view` in the thread. It waits for no client, so it cannot stall."""
         view = await self.settled_view()
 
         def work() -> T:
             with closing(view):
-                return compute(view, revision)
+                return compute(view)
 
-        found = await self.in_thread(work)
-        seconds.observe(self._clock() - started)
-        return found
+        with self.reading("hash", view.segments):
+            return await self.in_thread(work)

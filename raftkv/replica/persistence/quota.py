@@ -145,6 +145,8 @@ class Quota:
         if self._space.is_watched and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
             self._jobs.run(self._wal_thread, self._space.measure, self._measured)
+        if self._space.is_full and not self._fail_stop.stopped:
+            self._raise_alarm()
         # Keep the alarm until the free space has been measured: after a restart, the disk may still be full.
         if self._alarms.is_automatic(self._node.id) and self._space.is_known and self._has_room():
             self._propose_once(lambda: clear_alarm(self._propose, self._node.id, "has space again"))
@@ -182,8 +184,6 @@ class Quota:
 
     def _measured(self) -> None:
         self._measuring = False
-        if self._space.is_full and not self._fail_stop.stopped:
-            self._raise_alarm()
 
     @property
     def flush_problem(self) -> str:
@@ -214,7 +214,7 @@ class Quota:
             NoSpace: the store, its index or the disk is full, or the alarm of any member is active.
             StatusError: UNAVAILABLE if only this member has no room to catch up.
         """
-        if cost_bytes and not self._fits(cost_bytes):
+        if cost_bytes and not self._fits(cost_bytes) and not await self._fits_after_relief(cost_bytes):
             if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room() and self._may_raise():
                 await raise_alarm(self._propose, NOSPACE, self._node.id)
             if self._disk.shortage and not self._alarms.is_on(NOSPACE, self._node.id):
@@ -227,6 +227,11 @@ class Quota:
             await self._linearizable()
             if self._alarms.refuses_puts:
                 raise errors.NoSpace
+
+    async def _fits_after_relief(self, cost_bytes: int) -> bool:
+        # Clients take NoSpace as final, so hold the request while expendable files are being deleted.
+        await self._space.wait_for_relief()
+        return self._fits(cost_bytes)
 
     def can_spare_leases(self, count: int) -> bool:
         """Whether all leases, with `count` more, take at most a quarter of the limits, and no alarm comes near."""

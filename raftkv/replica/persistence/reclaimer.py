@@ -5,7 +5,10 @@ neither flushes nor backups wait for them. If memory is short, the index of the 
 """
 
 import asyncio
+import errno
 import logging
+import math
+from collections.abc import Callable
 
 from raftkv import errors
 from raftkv.replica.persistence.disk_space import DiskSpace
@@ -15,6 +18,7 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.engine import Backend, Rewrite, StoreDamaged
 from raftkv.store.engine.reclaim import DEAD_SHARE, LOW_DISK_SHARE
+from raftkv.store.engine.segment import Segment
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import FULL_ERRNOS
 
@@ -25,8 +29,6 @@ CHECK_SECONDS = 0.5
 COMPACTION_WAIT_SECONDS = 10.0
 """Longest wait for the end of a compaction, which may remove the records that a rewrite would copy. Also the pause
 after a rewrite has found the disk full."""
-_FREEING_FLUSHES = 2
-"""Flushes after a rewrite until its old files take no space: the first removes them, and the second closes them."""
 
 
 class Reclaimer:
@@ -42,6 +44,7 @@ class Reclaimer:
         flusher: Flusher,
         *,
         space: DiskSpace,
+        snapshot_refused: Callable[[], bool],
         jobs: BackgroundJobs,
         thread: Blocking,
         flush_thread: Blocking,
@@ -53,7 +56,8 @@ class Reclaimer:
         Args:
             store: the store whose segments are rewritten.
             flusher: commits the rewrites.
-            space: the free space of the disk.
+            space: decides which copies fit.
+            snapshot_refused: returns whether a peer has not taken this store, perhaps because it is too large.
             jobs: tracks work in threads, so that shutdown can wait for it.
             thread: rewrites segments, and removes replaced stores.
             flush_thread: the thread of `flusher`, for which the removal of a store waits.
@@ -64,8 +68,7 @@ class Reclaimer:
         self._store = store
         self._flusher = flusher
         self._space = space
-        self._copies: list[tuple[int, int]] = []
-        """For each recent rewrite: the number of the flush that frees its old files, and the bytes that it wrote."""
+        self._snapshot_refused = snapshot_refused
         self._jobs = jobs
         self._thread = thread
         self._flush_thread = flush_thread
@@ -98,12 +101,11 @@ class Reclaimer:
     def _begin_rewrite(self) -> Rewrite | None:
         dead_share = DEAD_SHARE
         # During a compaction, the same segment would be copied again for each few records that die.
-        if self._space.is_low and not self._store.compacting:
-            dead_share = 0.0 if self._space.refuses_puts else LOW_DISK_SHARE
-        # The last measurement may not include the latest copies.
-        copied = sum(size for flush, size in self._copies if flush > self._flusher.completed)
-        max_bytes = self._space.copy_bytes - copied
-        return self._store.backend.begin_rewrite(urgent=self._urgent, dead_share=dead_share, max_bytes=max_bytes)
+        if (self._space.is_low or self._snapshot_refused()) and not self._store.compacting:
+            dead_share = 0.0 if self._space.refuses_some_puts else LOW_DISK_SHARE
+        return self._store.backend.begin_rewrite(
+            urgent=self._urgent, dead_share=dead_share, fits=lambda segments: not self._space.missing_for_copy(segments)
+        )
 
     async def _compress(self, backend: Backend) -> bool:
         """Compress one segment if memory is short. Return whether there was one."""
@@ -144,28 +146,25 @@ class Reclaimer:
             Stopped: this member has stopped, or a snapshot has replaced the store.
             NoSpace, OSError, StoreDamaged: the disk is full, fails or is damaged.
         """
+        space = self._space
         try:
             if backend is self._store.backend:
+                space.lend(backend.files, rewrite.path, rewrite.size_bytes)
                 await self._jobs.in_thread(self._thread, rewrite.write)
+                await self._jobs.in_thread(self._thread, space.measure)
         finally:
+            if not rewrite.done:
+                space.lend(backend.files, rewrite.path, 0)
             if backend is self._store.backend:
                 backend.end_rewrite(rewrite)
-        # A rewrite takes extra space until flushes have freed its old files. Add that space up here, because many
-        # rewrites can run between two measurements of the disk. Flush before the disk is full, because a flush needs
-        # space too.
-        flusher = self._flusher
-        self._copies = [(flush, size) for flush, size in self._copies if flush > flusher.completed]
-        if rewrite.written is not None:
-            # A flush in progress may have begun before this rewrite ended.
-            freed_by = flusher.completed + int(flusher.busy) + _FREEING_FLUSHES
-            self._copies.append((freed_by, rewrite.written.stored_bytes))
-        if not self._space.fits(sum(size for _, size in self._copies)):
+        if space.is_low:
             await self._free_space()
         if backend is not self._store.backend:
             raise errors.Stopped
 
     async def _free_space(self) -> None:
-        for _ in range(_FREEING_FLUSHES):
+        # The first flush removes the old files, and the second closes them.
+        for _ in range(2):
             await self._flusher.flushed()
 
     def remove(self, backend: Backend) -> None:
@@ -188,7 +187,7 @@ class Reclaimer:
         Raises:
             Stopped: this member has failed or is closed, or a snapshot has replaced the store.
             NoSpace: the disk is full.
-            OSError: a segment cannot be written, for example for lack of space. Nothing is lost.
+            OSError: a segment cannot be written, or its copy does not fit. The others have been rewritten.
             StoreDamaged: a value cannot be read, or fails its checksum.
         """
         if self._defragmentation is None:
@@ -208,12 +207,27 @@ class Reclaimer:
             await self._task
         await self._flusher.flushed()
         backend = self._store.backend
-        first, end = 0, backend.history.end
-        while first < end and (rewrite := backend.begin_defragment(first)) is not None:
-            first = rewrite.end
+        # Ignore later files, or the compactions of a busy cluster could keep this from ending.
+        newest = max([one.file.serial for one in backend.history.segments if one.file], default=0)
+
+        def wasteful() -> list[Segment]:
+            return [
+                one for one in backend.history.segments if one.dead_bytes and one.file and one.file.serial <= newest
+            ]
+
+        def begin_next() -> Rewrite | None:
+            fitting = next((one for one in wasteful() if not self._space.missing_for_copy([one])), None)
+            return None if fitting is None else backend.begin_defragment(fitting.first)
+
+        while (rewrite := begin_next()) is not None:
             await self._rewrite(backend, rewrite)
+        missing = min([self._space.missing_for_copy([one]) for one in wasteful()], default=0)
         backend.defragment_manifest()
         await self._free_space()
+        if missing:
+            held = [f"wait for the end of the {name}, or " for name, size in self._space.held_bytes().items() if size]
+            remedy = f"{''.join(held)}free {math.ceil(missing / (1 << 20))} MiB, and try again"
+            raise OSError(errno.ENOSPC, f"the disk has no room for a copy of the remaining files: {remedy}")
         self._timings.defragment.observe(self._loop.time() - started)
         after = self._store.backend.size_bytes
         logger.info("defragmented the store: %d bytes before, %d now", before, after)

@@ -7,53 +7,30 @@ the snapshot is removed. So there is a complete store at any time.
 """
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftkv.raft import InstallSnapshot, SnapshotMetadata
 from raftkv.replica.state.membership import stored_conf_state
 from raftkv.replica.state.state_machine import applied_position
-from raftkv.store.engine import MANIFEST, RECEIVED, Backend, DamagedValue, Packer, Tables, Unpacker, read_meta
+from raftkv.store.engine import MANIFEST, RECEIVED, Backend, Packer, Tables, Unpacker, read_meta
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 
 
-class StoreCopy:
+class StoreCopy(Packer):
     """The last flush of a store, to be sent. Its files keep their space until it is closed."""
 
-    def __init__(self, backend: Backend, index_bytes: int = 0) -> None:
-        """`index_bytes` is the memory of the store's index, which is announced to the receiver."""
-        self.index_bytes = index_bytes
-        self._packer = Packer(backend)
-        self.size_bytes = self._packer.size_bytes
+    def __init__(self, backend: Backend, index_bytes: int = 0, on_progress: Callable[[], None] = lambda: None) -> None:
+        """`index_bytes` is the memory of the store's index. `on_progress` is called when the receiver takes data."""
+        super().__init__(backend)
+        self.index_bytes, self.on_progress = index_bytes, on_progress
 
     def metadata(self) -> SnapshotMetadata:
         """Return the log position and the Raft configuration of this copy. Blocks."""
-        return metadata_of(self._packer.meta())
-
-    def read(self, offset: int, length: int) -> bytes:
-        """Read and verify up to `length` bytes. `offset` must be the end of the previous read. Blocks.
-
-        Raises:
-            StoreDamaged: a file cannot be read, or fails a checksum. If that has set `missing`, the same read can be
-                repeated after `supply`.
-        """
-        failpoint("snapshot-sent-in-part" if offset else "snapshot-sending")
-        return self._packer.read(length)
-
-    @property
-    def missing(self) -> DamagedValue | None:
-        """The damaged value at which `read` has stopped."""
-        return self._packer.missing
-
-    def supply(self, value: bytes) -> int:
-        """Continue with a copy of the `missing` value, as `Packer.supply` does."""
-        return self._packer.supply(value)
-
-    def close(self) -> None:
-        """Release the files of this copy."""
-        self._packer.close()
+        return metadata_of(self.meta())
 
 
 def metadata_of(tables: Tables) -> SnapshotMetadata:

@@ -20,7 +20,7 @@ from raftkv.protocol.compression import decompress
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence import quota
-from raftkv.replica.persistence.disk_space import HEADROOM, DiskSpace
+from raftkv.replica.persistence.disk_space import DiskSpace, Reader, ReaderStalled
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.timings import TransferTimings
@@ -28,7 +28,9 @@ from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.system.backoff import Backoff
 from raftkv.system.disk import FULL_ERRNOS
+from raftkv.system.failpoints import failpoint
 from raftkv.system.timeouts import SILENCE_SECONDS
+from raftkv.transport.grpc.cancellation import TaskCancelScope
 from raftkv.transport.peer.snapshot import Chunk, Read, SnapshotService, TransferInterrupted, chunks_of
 
 logger = logging.getLogger(__name__)
@@ -56,6 +58,7 @@ class OutgoingSnapshots:
         self,
         store: Store,
         *,
+        space: DiskSpace,
         match_indexes: Callable[[], Mapping[NodeId, int]],
         send: SendSnapshot,
         report: Callable[[NodeId, bool], None],
@@ -66,6 +69,7 @@ class OutgoingSnapshots:
 
         Args:
             store: the store to send, which is only read.
+            space: ends a stalled transfer that holds the space of a full disk.
             match_indexes: returns the match index of each follower.
             send: transfers one snapshot over the network.
             report: tells Raft whether a peer has installed its snapshot.
@@ -74,6 +78,7 @@ class OutgoingSnapshots:
         """
         self._fetch_value = fetch_value
         self._store = store
+        self._space = space
         self._match_indexes = match_indexes
         self._send = send
         self._report = report
@@ -122,6 +127,10 @@ class OutgoingSnapshots:
         """Return whether a transfer to a peer is in progress, or pauses after a failure."""
         return peer in self._sending
 
+    def pauses(self) -> bool:
+        """Return whether a transfer to any peer pauses after a failure."""
+        return bool(self._pausing)
+
     def just_installed(self, peer: NodeId) -> bool:
         """Return whether a peer has installed its snapshot, and `holding` still keeps the log for it."""
         return peer in self._sent
@@ -141,9 +150,13 @@ class OutgoingSnapshots:
         self.sent[peer].began()
         try:
             try:
-                await self._send_store(message)
+                with (
+                    TaskCancelScope() as end,
+                    self._space.reading("member's snapshot", self._store.backend.durable.segments, end) as reader,
+                ):
+                    await self._send_store(message, reader)
                 ok = True
-            except (OSError, StoreDamaged) as error:
+            except (OSError, StoreDamaged, ReaderStalled) as error:
                 # Progress resets the pause, unless it ended in a refusal: each attempt would send the store in vain.
                 if isinstance(error, TransferInterrupted):
                     self._backoffs.pop(peer, None)
@@ -162,24 +175,25 @@ class OutgoingSnapshots:
             del self._sending[peer]
         self._report(peer, ok)
 
-    async def _send_store(self, message: InstallSnapshot) -> None:
+    async def _send_store(self, message: InstallSnapshot, reader: Reader) -> None:
         peer = message.to
-        copy = StoreCopy(self._store.backend, quota.index_bytes(self._store))
+        copy = StoreCopy(self._store.backend, quota.index_bytes(self._store), reader.progressed)
         try:
-            metadata = await in_thread(self._thread, copy.metadata)
+            metadata = await reader.during(in_thread(self._thread, copy.metadata))
             if metadata.index < message.metadata.index:
                 raise OSError(f"the store holds {metadata.index}, less than {message.metadata.index}")
             message = InstallSnapshot(message.sender, peer, message.term, metadata)
             logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, metadata)
-            await self._send(message, copy, partial(self._read, copy))
+            await self._send(message, copy, lambda offset, length: reader.during(self._read(copy, offset, length)))
         finally:
             # Close the copy in the thread that reads it, because a read may be in progress.
             self._thread(copy.close, lambda error: None)
 
     async def _read(self, copy: StoreCopy, offset: int, length: int) -> list[Chunk]:
         def read() -> list[Chunk]:
+            failpoint("snapshot-sent-in-part" if offset else "snapshot-sending")
             # One job does both, because each job waits for two event loop iterations.
-            return chunks_of(offset, copy.read(offset, length))
+            return chunks_of(offset, copy.read(length))
 
         while True:
             try:
@@ -293,7 +307,7 @@ class IncomingSnapshot:
         """
         self._size_bytes = size_bytes
         space, purpose = self._owner.space, self._owner.purpose
-        if not await space.make_room(purpose, size_bytes, HEADROOM, index_bytes):
+        if not await space.make_room(purpose, size_bytes, index_bytes):
             raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {space.problem(purpose)}")
         # Count the index now, so that clients have given way by the time it is loaded.
         self._index.resize(min(index_bytes, self._owner.memory.limits.max_index_bytes))
@@ -350,6 +364,7 @@ class IncomingSnapshot:
             if self._filled_disk:
                 await self._owner.space.make_room(self._owner.purpose, self._size_bytes)
         finally:
+            self._owner.space.transfer_ended()
             self._index.resize(0)
             self._on_end()
 

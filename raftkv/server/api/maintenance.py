@@ -87,7 +87,9 @@ class MaintenanceService:
         try:
             await self._replica.maintenance.defragment()
         except OSError as error:
-            raise StatusError(Code.UNKNOWN, f"raftkv: cannot defragment the store: {error}") from error
+            raise StatusError(
+                Code.UNKNOWN, f"raftkv: cannot defragment the store: {error.strerror or error}"
+            ) from error
         return b""
 
     async def downgrade(self, request: bytes, context: Context) -> bytes:
@@ -143,6 +145,7 @@ class MaintenanceService:
         Raises:
             Overloaded: other snapshots are being sent, and memory stays short.
             PermissionDenied: the caller has lost the role root since the call began.
+            ReaderStalled: the caller does not read, and a full disk needs the space of the files.
         """
         memory, auth = self._replica.memory, self._replica.state.auth
         # One backup always works.
@@ -155,7 +158,7 @@ class MaintenanceService:
         buffers = Holding(memory)
         buffers.resize(SNAPSHOT_BYTES)
         try:
-            async with contextlib.aclosing(self._snapshot_responses()) as responses:
+            async with contextlib.aclosing(self._snapshot_responses(context)) as responses:
                 async for response in responses:
                     if auth.enabled and not auth.has_role(caller(context).user, ROOT):
                         raise errors.PermissionDenied
@@ -164,7 +167,7 @@ class MaintenanceService:
             self._snapshots -= 1
             buffers.resize(0)
 
-    async def _snapshot_responses(self) -> AsyncGenerator[bytes, None]:
+    async def _snapshot_responses(self, context: Context) -> AsyncGenerator[bytes, None]:
         replica = self._replica
         maintenance = replica.maintenance
         started = time.perf_counter()
@@ -172,8 +175,6 @@ class MaintenanceService:
         confirmed = await self._catch_up() and not replica.standing.successor
         header = b"" if confirmed else replica.status.header()
         view = await maintenance.settled_view()
-        left, pages = await maintenance.in_thread(partial(etcd_database, view))
-        chunks = in_chunks(pages, READ_BYTES)
         digest = hashlib.sha256()
 
         def read() -> bytes:
@@ -181,19 +182,25 @@ class MaintenanceService:
             digest.update(data)
             return data
 
-        following = maintenance.in_thread(read)
-        try:
-            while data := await following:
-                # The disk works while this chunk is sent.
-                following = maintenance.in_thread(read)
-                for start in range(0, len(data), BLOB_BYTES):
-                    blob = data[start : start + BLOB_BYTES]
-                    left -= len(blob)
-                    yield header + _snapshot_response(left, blob)
-        finally:
-            if not following.cancel() and not following.cancelled():
-                # Retrieve any exception of the last read, so that asyncio does not log it as never retrieved.
-                following.exception()
+        with maintenance.reading("client's snapshot", view.segments, context.cancel_scope) as reader:
+            left, pages = await reader.during(maintenance.in_thread(partial(etcd_database, view)))
+            chunks = in_chunks(pages, READ_BYTES)
+            following = maintenance.in_thread(read)
+            try:
+                while data := await reader.during(following):
+                    # The disk works while this chunk is sent.
+                    following = maintenance.in_thread(read)
+                    for start in range(0, len(data), BLOB_BYTES):
+                        blob = data[start : start + BLOB_BYTES]
+                        left -= len(blob)
+                        yield header + _snapshot_response(left, blob)
+                        reader.progressed()
+            finally:
+                if not following.cancel() and not following.cancelled():
+                    # Retrieve any exception of the last read, so that asyncio does not log it as never retrieved.
+                    following.exception()
+        # The client may stall before the last response too.
+        view.close()
         yield header + _snapshot_response(0, digest.digest())
         maintenance.backed_up(time.perf_counter() - started)
 

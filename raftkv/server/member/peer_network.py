@@ -80,4 +80,5 @@ class PeerNetwork(PeerTransport):
             transfer_id=self.rng.getrandbits(64),
             bytes_per_second=self._snapshot_bytes_per_second,
             index_bytes=copy.index_bytes,
+            on_progress=copy.on_progress,
         )

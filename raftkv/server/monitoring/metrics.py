@@ -171,7 +171,7 @@ class Metrics:
 
     def _storage(self) -> Iterator[str]:
         components, disk, timings = self._components, self._disk, self._components.timings
-        backend = components.state.store.backend
+        backend, space = components.state.store.backend, components.space
         yield histogram("etcd_disk_wal_fsync_duration_seconds", "Fsyncs of the write-ahead log.", disk.syncs)
         yield histogram("etcd_disk_wal_write_duration_seconds", "Writes to the write-ahead log.", disk.writes)
         yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log, including zeros.", disk.written_bytes)
@@ -182,12 +182,15 @@ class Metrics:
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
         yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", components.reclaimer.defragmenting)
         yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
-        yield missing_space(components.space.missing_bytes)
+        yield missing_space(space.missing_bytes)
         yield gauge(
             "raftkv_disk_shortfall_bytes",
             "Disk space to free before this member would clear NOSPACE. An inode counts as 2 MiB.",
-            [({"resource": components.space.scarcest}, components.space.shortfall_bytes)],
+            [({"resource": space.scarcest}, space.shortfall_bytes)],
         )
+        yield gauge("raftkv_disk_refuses_puts", "1 while the disk has no room for puts.", space.refuses_some_puts)
+        held = (({"reader": name}, size) for name, size in space.held_bytes().items())
+        yield gauge("raftkv_disk_held_bytes", "Dead records that open readers keep on the disk.", held)
         yield counter("raftkv_store_scrubs_total", "Completed background scrubs.", components.scrubber.scrubs)
         yield counter("raftkv_store_scrubbed_bytes_total", "Bytes read by scrubs.", components.scrubber.scrubbed_bytes)
         installing = components.node.installing

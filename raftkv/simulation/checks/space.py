@@ -8,6 +8,7 @@ import errno
 import os
 import random
 from collections.abc import Callable
+from functools import partial
 
 from google.protobuf.message import Message
 
@@ -27,6 +28,7 @@ from raftkv.simulation.checks.stalls import (
 )
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.limits import limited
+from raftkv.simulation.world.calls import ClientCall, ClientConnection
 from raftkv.simulation.world.machine import Machine
 from raftkv.store.engine.files import generations
 from raftkv.testing.checkers.violation import Violation
@@ -36,8 +38,29 @@ STORE_RESERVES = 8
 SMALL_PUT = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
 FILLED_RESERVES = 15
 """Space that puts may take before a disk is full, in multiples of `Options.reserve_bytes`."""
+CLEAN_UPS = ("plain", "plain", "stalled backup", "absent member")
+"""What may accompany the deletions that free a full disk."""
 FIRST_LEASE_ID = 1000
 DELETE = "/etcdserverpb.KV/DeleteRange"
+DEFRAGMENT = "/etcdserverpb.Maintenance/Defragment"
+
+
+class StalledBackup:
+    """A call of Snapshot whose client does not read."""
+
+    def __init__(self, cluster: SimulatedCluster, number: int) -> None:
+        self.codes: list[int | None] = []
+        cluster.client_loop.run_in(self._open, cluster, number)
+
+    def _open(self, cluster: SimulatedCluster, number: int) -> None:
+        caller, path = cluster.caller(-1), "/etcdserverpb.Maintenance/Snapshot"
+        connection = ClientConnection(caller, number, window_bytes=1024)
+        self.call = ClientCall(caller, number, path, lambda _: None, self._ended, connection=connection)
+        self.call.hold()
+        self.call.send(b"", last=True)
+
+    def _ended(self, code: int | None, details: str) -> None:
+        self.codes.append(code)
 
 
 class SpaceTrial(StallTrial):
@@ -49,7 +72,7 @@ class SpaceTrial(StallTrial):
 
     def run(self, rng: random.Random) -> None:
         """Let a follower lack the room for a snapshot, die with its alarm raised, or rejoin beside its old store. Then
-        fill one disk or all of them with puts, and free the space again.
+        defragment a nearly full disk. Finally fill one disk or all of them with puts, and free the space again.
 
         Raises:
             Violation: the cluster breaks an invariant, refuses puts, or does not heal once there is room.
@@ -62,7 +85,9 @@ class SpaceTrial(StallTrial):
             self._shrink_follower(rng)
         # In proportion to the reserve, members flush as often as real ones.
         with limited({"FLUSH_BYTES": self._reserve_bytes // 8}):
-            self._fill_and_free(rng)
+            if rng.random() < 0.4:
+                self.defragment(rng)
+            self.fill_and_free(rng, rng.choice(CLEAN_UPS))
 
     def _shrink_follower(self, rng: random.Random) -> None:
         cluster = self._cluster
@@ -82,8 +107,43 @@ class SpaceTrial(StallTrial):
             f"member {machine.number} does not catch up although it has room again",
         )
 
-    def _fill_and_free(self, rng: random.Random) -> None:
-        """Put until NOSPACE. Deleting those keys and compacting must find room, and end the alarm."""
+    def defragment(self, rng: random.Random) -> None:
+        """Defragment a member with little more than its reserve. That may fail, but must not stop any put."""
+        cluster, reserve = self._cluster, self._reserve_bytes
+        size = min(reserve // 16, cluster.options.pending_bytes // 4)
+        for number in range(24):
+            self._put(rpc_pb2.PutRequest(key=b"sparse%d" % number, value=rng.randbytes(size)))
+        self._wait_flushed()
+        for number in range(0, 24, 3):
+            self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"sparse%d" % number))
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+        self._compact()
+        cluster.run_for(QUIET_SECONDS)
+        machine = cluster.machines[rng.choice(self.voters())]
+        assert machine.process is not None
+        store, failures = machine.process.replica.state.store, len(machine.disk.failures)
+        # A put may take a short segment of the log, and a flush writes the manifest and the tables anew.
+        backend = store.backend
+        needed = reserve_for(store.deletion_bytes, reserve) + 2 * (
+            len(backend.durable.manifest) + backend.deltas.size_bytes
+        )
+        machine.disk.leave_free(needed + rng.choice((reserve // 4, reserve // 2)))
+        dead_bytes = sum(one.dead_bytes for one in backend.history.segments)
+        done = self._call(DEFRAGMENT, rpc_pb2.DefragmentRequest(), machine.number) is not None
+        if done and dead_bytes and any(one.dead_bytes for one in store.backend.history.segments):
+            raise Violation(f"I43 small disks: member {machine.number} reports a defragmentation that it has not done")
+        if self._alarmed() or machine.disk.failures[failures:]:
+            raise Violation(f"I43 small disks: a defragmentation has filled the disk of member {machine.number}")
+        machine.disk.size_bytes = None
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+
+    def fill_and_free(self, rng: random.Random, clean_up: str) -> None:
+        """Put until a disk is full. Deleting keys and compacting must find room, and bring back all members and puts.
+
+        Args:
+            rng: draws the sizes and the disks.
+            clean_up: one of `CLEAN_UPS`.
+        """
         cluster, reserve = self._cluster, self._reserve_bytes
         largest = min(reserve // 4, cluster.options.pending_bytes // 4)
         key_bytes, value_bytes = rng.choice(((largest, 0), (largest // 2, largest // 2), (0, largest)))
@@ -99,7 +159,10 @@ class SpaceTrial(StallTrial):
             machine.disk.leave_free(needed + FILLED_RESERVES * reserve)
         failures = [len(machine.disk.failures) for machine in machines]
         count = 0
-        while not self._alarmed():
+        # A member that has fallen behind raises no alarm, but refuses its snapshot.
+        while not (self._alarmed() or any(map(self._refuses_snapshot, machines))):
+            if count > 100 * FILLED_RESERVES * reserve // largest:
+                raise Violation("I43 small disks: a disk neither becomes full nor refuses its snapshot")
             count += 1
             key = b"filler%d" % (rng.randrange(count) if rng.random() < updates else count)
             put = rpc_pb2.PutRequest(
@@ -109,35 +172,84 @@ class SpaceTrial(StallTrial):
                 self._expect(self._alarmed, "a put fails although there is no alarm")
             # A quarter of a real reserve in each tick would be 80 to 320 MiB/s.
             cluster.run_for(self._tick)
+        small = rng.choice(machines)
+        backup = StalledBackup(cluster, small.number) if clean_up == "stalled backup" else None
+        if backup is not None:
+            cluster.run_for(1.0)
+        absent = clean_up == "absent member" and len(voters) >= 3 and small.number != self.leader().number
+        if absent:
+            self._check_reserve(small, failures.pop(machines.index(small)))
+            machines.remove(small)
+            cluster.kill(small.number, power=False)
         for lease in leases:
             self._must("/etcdserverpb.Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease))
         self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"filler", range_end=b"filles"))
+        if absent or not all(map(self._follows, machines)):
+            # The earlier keys may not fit twice.
+            self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"probe"))
+            self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"probe\0", range_end=b"\0"))
         # A compaction keeps the values that its own revision has deleted, unless they are large by real standards.
         self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"probe"))
-        self._wait_flushed()
-        revision = self.leader().replica.state.store.revision
-        self._must("/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+        self._compact()
         self._expect(lambda: not self._alarmed(), "NOSPACE stays after the keys were deleted and compacted")
         if self._call(PUT, rpc_pb2.PutRequest(key=b"probe")) is None:
             # Another disk can reach its reserve before the compaction has freed its files.
             self._expect(self._alarmed, "a put fails although there is no alarm")
             self._expect(lambda: not self._alarmed(), "a later NOSPACE stays after the compaction")
             self._put(rpc_pb2.PutRequest(key=b"probe"))
+        if absent:
+            self._write_until_compacted()
+            cluster.start(small.number)
+            machines.append(small)
+            failures.append(0)
+        for machine in machines:
+            self._expect(partial(self._follows, machine), f"member {machine.number} stays away after the clean-up")
+            self._expect(
+                partial(self._accepts_puts, machine), f"member {machine.number} refuses puts after the clean-up"
+            )
+        if backup is not None:
+            self._read_on(backup)
         for machine, before in zip(machines, failures, strict=True):
-            if machine.disk.failures[before:]:
-                raise Violation(f"I43 small disks: the reserve of member {machine.number} is too small")
+            self._check_reserve(machine, before)
             machine.disk.size_bytes = None
 
-    def _fill(self, rng: random.Random, total_bytes: int) -> None:
+    def _check_reserve(self, machine: Machine, earlier_failures: int) -> None:
+        if machine.disk.failures[earlier_failures:]:
+            raise Violation(f"I43 small disks: the reserve of member {machine.number} is too small")
+
+    def _read_on(self, backup: StalledBackup) -> None:
+        self._cluster.client_loop.run_in(backup.call.read_on)
+        self._expect(lambda: bool(backup.codes), "a backup neither continues nor fails")
+
+    def _follows(self, machine: Machine) -> bool:
+        commit = self.leader().replica.node.log.commit
+        return machine.process is not None and machine.process.replica.state.index >= commit
+
+    def _accepts_puts(self, machine: Machine) -> bool:
+        return self._call(PUT, rpc_pb2.PutRequest(key=b"probe"), machine.number) is not None
+
+    def _refuses_snapshot(self, machine: Machine) -> bool:
+        return machine.process is not None and bool(machine.process.replica.components.space.problem("snapshot"))
+
+    def _compact(self) -> None:
+        self._wait_flushed()
+        revision = self.leader().replica.state.store.revision
+        self._must("/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+
+    def _fill(self, rng: random.Random, total_bytes: int, prefix: bytes = b"large") -> None:
         size = min(self._reserve_bytes, self._cluster.options.pending_bytes // 2)
         for number in range(total_bytes // size):
-            self._put(rpc_pb2.PutRequest(key=b"large%d" % number, value=rng.randbytes(size)))
+            self._put(rpc_pb2.PutRequest(key=prefix + b"%d" % number, value=rng.randbytes(size)))
 
     def _wait_flushed(self) -> None:
         self._expect(
             lambda: not any(one.replica.state.store.backend.pending_bytes for one in self._cluster.serving()),
             "the members do not flush",
         )
+
+    def _live_bytes(self) -> int:
+        """Return the size of the leader's live values, which any snapshot exceeds."""
+        return sum(size for *_, size in self.leader().replica.state.store.view().sizes())
 
     def _store_sizes(self) -> list[int]:
         """Return the bytes on disk of each serving member's store."""
@@ -157,15 +269,16 @@ class SpaceTrial(StallTrial):
         if (surplus := room - min(self._store_sizes())) > 0:
             self._fill(rng, surplus + self._reserve_bytes)
             self._wait_flushed()
+        # A smaller store would be welcome. The leader's may lose its dead records yet.
+        while (surplus := disk.used_bytes(machine.data_dir.store) - self._live_bytes()) >= 0:
+            self._fill(rng, surplus + self._reserve_bytes, b"larger%d-" % surplus)
+            self._wait_flushed()
         disk.leave_free(free)
         cluster.start(machine.number)
         # Shrink the disk again: the start removes files that the kill left behind, which may make room for a snapshot.
         disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
-
-        def reports() -> bool:
-            return machine.process is not None and bool(machine.process.replica.components.space.problem("snapshot"))
-
-        self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")
+        problem = f"member {machine.number} does not report that its snapshot does not fit"
+        self._without_alarm(partial(self._refuses_snapshot, machine), problem)
         # ENOSPC is allowed for the member's own flushes, but not for a snapshot, whose files have another generation.
         refused = [os.path.basename(failure.filename) for failure in disk.failures if failure.errno == errno.ENOSPC]
         if generations(refused) - {own}:
@@ -207,17 +320,20 @@ class SpaceTrial(StallTrial):
 
     def _stop_until_compacted(self, machine: Machine) -> int:
         """Kill a member, and write until it needs a snapshot. Return its ID."""
-        cluster = self._cluster
         assert machine.process is not None
-        member, last = machine.process.replica.node.id, self.leader().replica.node.log.last_index
-        cluster.kill(machine.number, power=False)
+        member = machine.process.replica.node.id
+        self._cluster.kill(machine.number, power=False)
+        self._write_until_compacted()
+        return member
+
+    def _write_until_compacted(self) -> None:
+        cluster, last = self._cluster, self.leader().replica.node.log.last_index
         writing = Probe(cluster, self.leader().number, PUT, SMALL_PUT, self._tick / 2)
         self._expect(
             lambda: all(one.replica.node.log.snapshot_index > last for one in cluster.serving()),
             "the log is not compacted",
         )
         writing.stop()
-        return member
 
     def _alarmed(self) -> bool:
         return bool(self.leader().replica.state.alarms.get(NOSPACE))
@@ -237,11 +353,11 @@ class SpaceTrial(StallTrial):
         if self._call(path, request) is None:
             raise Violation(f"I43 small disks: {path} fails")
 
-    def _call(self, path: str, request: Message) -> bytes | None:
-        """Return the leader's response; None if the call fails."""
+    def _call(self, path: str, request: Message, number: int | None = None) -> bytes | None:
+        """Return the response of a member, by default the leader; None if the call fails."""
         loop, calls = self._cluster.client_loop, []
         call = self._cluster.caller(-1).try_call(
-            self.leader().number, path, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS
+            self.leader().number if number is None else number, path, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS
         )
         loop.run_in(lambda: calls.append(loop.create_task(call)))
         return calls[0].result() if self._cluster.run_until(calls[0].done, TRIAL_TIMEOUT_SECONDS, step=0.01) else None

@@ -84,6 +84,7 @@ class FaultyFile:
         self._path = path
         self._life = disk.life
         self._closed = False
+        disk.open_files[self] = inode
 
     def read(self, offset: int, length: int) -> bytes:
         self._check()
@@ -137,6 +138,7 @@ class FaultyFile:
 
     def close(self) -> None:
         self._closed = True
+        self._disk.open_files.pop(self, None)
 
     def _check(self) -> None:
         if self._closed or self._life != self._disk.life:
@@ -174,6 +176,7 @@ class FaultyDisk:
         """Paths of all files that have ever been damaged or unreadable."""
         self.briefly_unreadable: set[str] = set()
         """Paths of all files of which a `passing` outage has failed a read."""
+        self.open_files: dict[FaultyFile, Inode] = {}
         self._cached: dict[str, Inode] = {}
         self._durable: dict[str, Inode] = {}
         self._changes: list[dict[str, Inode | None]] = []
@@ -266,8 +269,9 @@ class FaultyDisk:
     # Faults
 
     def used_bytes(self, directory: str = "") -> int:
-        """Return the size of all files below a directory. A removed file takes no space, even while it is open."""
-        return sum(len(inode.cached) for path, inode in self._cached.items() if path.startswith(directory))
+        """Return the size of all files below a directory. Without one, add the removed files that are still open."""
+        inodes = {inode for path, inode in self._cached.items() if path.startswith(directory)}
+        return sum(len(inode.cached) for inode in inodes.union(() if directory else self.open_files.values()))
 
     def leave_free(self, free_bytes: int) -> None:
         """Set the capacity so that this much is free now."""
@@ -293,6 +297,7 @@ class FaultyDisk:
         """Close all files as when the process dies, and cancel planned faults. The page cache survives."""
         self.life += 1
         self.failures = []
+        self.open_files.clear()
         self.calm()
 
     def crash(self) -> None:

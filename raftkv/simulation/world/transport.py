@@ -322,6 +322,7 @@ class SimulatedTransport:
             transfer_id=self._loop.scheduler.events,
             bytes_per_second=SNAPSHOT_BYTES_PER_SECOND,
             index_bytes=copy.index_bytes,
+            on_progress=copy.on_progress,
         )
 
     async def _open_snapshot_call(self, peer: NodeId, on_response: Callable[[bytes], None]) -> snapshot.Call:

@@ -34,7 +34,6 @@ from raftkv.store.engine.segment_file import (
 from raftkv.store.engine.view import META, Tables, View
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint, inject
-from raftkv.system.resources import UNLIMITED
 
 TableChange = tuple[bytes, bytes, bytes | None, int]
 """Table, key, new value or None for a deletion, and the number of a journal's records that came before it."""
@@ -62,6 +61,9 @@ class Rewrite:
         self.sources: list[Source] = [(segment, segment.alive()) for segment in segments]
         self.end: int = segments[-1].number[-1] + 1
         """The last source record's number plus one."""
+        self.size_bytes: int = sum([segment.live_bytes for segment in segments])
+        self.path: str = "" if segments[0].file is None else segments[0].file.path
+        """The file of the first source, if it has one."""
         self.written: Segment | None = None
         """The new segment; None until it is durable, or if no record is alive."""
         self.done = False
@@ -531,18 +533,14 @@ class Backend(Tables):
         return any(map(reclaim.frees_memory, self.history.segments)) or self.history.next_compression() is not None
 
     def begin_rewrite(
-        self, *, urgent: bool = False, dead_share: float = reclaim.DEAD_SHARE, max_bytes: int = UNLIMITED
+        self, *, urgent: bool = False, dead_share: float = reclaim.DEAD_SHARE, fits: reclaim.Fits = bool
     ) -> Rewrite | None:
-        """Prepare the next rewrite that `reclaim` asks for, if there is one that copies at most `max_bytes`.
-
-        The arguments are those of `reclaim.choose`.
-        """
+        """Prepare the next rewrite that `reclaim.choose` asks for with these arguments, if there is one."""
         stored, history = self._stored(), self.history
         segments = reclaim.choose(
-            stored, history.live_bytes, swept=history.swept, urgent=urgent, dead_share=dead_share, max_bytes=max_bytes
+            stored, history.live_bytes, swept=history.swept, urgent=urgent, dead_share=dead_share, fits=fits
         )
-        fits = sum([segment.live_bytes for segment in segments]) <= max_bytes
-        self._rewrite = self._copy(segments) if segments and fits else None
+        self._rewrite = self._copy(segments) if segments else None
         return self._rewrite
 
     def defragment_manifest(self) -> None:

@@ -147,7 +147,7 @@ class Files:
         self.disk = disk
         self.directory = directory
         self.generation = generation
-        self._open: set[File] = set()
+        self._open: dict[File, str] = {}
         self._unused: deque[File] = deque()
         self._ended = False
         self._renaming = threading.Lock()
@@ -183,7 +183,7 @@ class Files:
             raise StoreDamaged(path, "is missing") from None
 
     def _opened(self, path: str, file: File, serial: int) -> SegmentFile:
-        self._open.add(file)
+        self._open[file] = path
         return SegmentFile(path, file, serial, self._release)
 
     def _release(self, file: File) -> None:
@@ -200,8 +200,12 @@ class Files:
             except IndexError:
                 return
             if file in self._open:
-                self._open.remove(file)
                 file.close()
+                self._open.pop(file, None)
+
+    def is_open(self, path: str) -> bool:
+        """Return whether a segment file is open, and so takes space even if it has been removed. Never blocks."""
+        return path in list(self._open.values())
 
     def commit(self, manifest: bytes, name: str = MANIFEST) -> None:
         """Replace a manifest durably, unless a later generation has been installed. Its files must be synced."""
@@ -247,4 +251,4 @@ class Files:
     def close(self) -> None:
         """Close all files. No thread may be using one."""
         while self._open:
-            self._open.pop().close()
+            self._open.popitem()[0].close()

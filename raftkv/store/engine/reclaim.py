@@ -3,10 +3,9 @@
 Only adjacent segments are merged, so the history stays in order, and watches, hashes and backups read sequentially.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from raftkv.store.engine.segment import Segment
-from raftkv.system.resources import UNLIMITED
 
 SMALL_BYTES = 2 << 20
 SMALL_SHARE = 512
@@ -21,6 +20,8 @@ DEAD_SHARE = 1 / 2
 LOW_DISK_SHARE = 1 / 10
 """Dead share of a segment from which it is rewritten: normally, and when disk space is low."""
 
+Fits = Callable[[Sequence[Segment]], bool]
+
 
 def choose(
     segments: Sequence[Segment],
@@ -29,7 +30,7 @@ def choose(
     swept: int = 0,
     urgent: bool = False,
     dead_share: float = DEAD_SHARE,
-    max_bytes: int = UNLIMITED,
+    fits: Fits = bool,
 ) -> Sequence[Segment]:
     """Return the adjacent segments to rewrite next, if any.
 
@@ -44,16 +45,16 @@ def choose(
         swept: number of the first record that compaction has not visited.
         urgent: whether memory is short, so that a much smaller dead share suffices.
         dead_share: the dead share from which a segment is rewritten. The largest share goes first.
-        max_bytes: the most live bytes of a segment that is chosen for its dead share.
+        fits: returns whether the disk has room for a copy of some segments.
     """
     wasteful = [one for one in segments if one.dead_bytes and one.dead_bytes >= dead_share * one.stored_bytes]
-    if fitting := [one for one in wasteful if _rewritable(one) and one.live_bytes <= max_bytes]:
-        return [max(fitting, key=lambda one: one.dead_bytes / one.stored_bytes)]
+    for segment in sorted(filter(_rewritable, wasteful), key=lambda one: -one.dead_bytes / one.stored_bytes):
+        if fits([segment]):
+            return [segment]
     for segment in filter(_rewritable, segments):
         is_cheap = segment.live_bytes <= COPY_RATIO * segment.dead_index_bytes
-        if (is_cheap and _dead_index_share(segment) >= 1 / 2) or (urgent and frees_memory(segment)):
-            return [segment]
-        if segment.key_table is not None and segment.number[-1] < swept:
+        is_due = (is_cheap and _dead_index_share(segment) >= 1 / 2) or (urgent and frees_memory(segment))
+        if (is_due or (segment.key_table is not None and segment.number[-1] < swept)) and fits([segment]):
             return [segment]
     small_bytes = max(SMALL_BYTES, live_bytes // SMALL_SHARE)
     sizes = [segment.live_bytes if _rewritable(segment) else small_bytes for segment in segments]
@@ -65,7 +66,7 @@ def choose(
                 break
             # Merge only if the result is at least twice the largest input, so that a record is copied only a
             # logarithmic number of times.
-            if last + 1 - first >= MERGED and 2 * largest <= total:
+            if last + 1 - first >= MERGED and 2 * largest <= total and fits(segments[first : last + 1]):
                 return segments[first : last + 1]
     return []
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import compress
 from typing import Any, Final
 
+from raftkv.store.engine.segment import Segment
 from raftkv.store.engine.segment_file import Source, little_endian, read_values, rows_of
 
 META: Final = b"meta"
@@ -47,6 +48,11 @@ class View(Tables):
         """Create a view of `tables` and of the rows that are flagged in `sources`."""
         super().__init__(tables)
         self._sources = sources
+
+    @property
+    def segments(self) -> list[Segment]:
+        """The segments whose files it holds."""
+        return [segment for segment, _ in self._sources]
 
     def close(self) -> None:
         """Release the files."""

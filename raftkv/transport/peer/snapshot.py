@@ -132,6 +132,7 @@ async def send_snapshot(
     transfer_id: int,
     bytes_per_second: float,
     index_bytes: int = 0,
+    on_progress: Callable[[], None] = lambda: None,
 ) -> None:
     """Send an InstallSnapshot message and its store. The receiver has installed the store when this returns.
 
@@ -143,6 +144,7 @@ async def send_snapshot(
         transfer_id: a number of 64 bits that no other transfer from this member has, also after a restart.
         bytes_per_second: the limit on the average rate, after compression.
         index_bytes: the memory that the receiver needs to load the store.
+        on_progress: called whenever the receiver acknowledges more bytes.
 
     Raises:
         TransferInterrupted: a part of the store has arrived, but the transfer cannot continue.
@@ -151,7 +153,7 @@ async def send_snapshot(
     head = peer_pb2.SnapshotPart(
         message=codec.encode(message), size=size_bytes, index_bytes=index_bytes, transfer_id=transfer_id
     )
-    await _Sender(connect, head, read, bytes_per_second).run()
+    await _Sender(connect, head, read, bytes_per_second, on_progress).run()
 
 
 class _Transfer(NamedTuple):
@@ -167,7 +169,15 @@ class _Sender:
     1. `_kept` holds the bytes from `_acknowledged` up to `_read_bytes`, and perhaps some before them.
     """
 
-    def __init__(self, connect: Connect, head: peer_pb2.SnapshotPart, read: Read, bytes_per_second: float) -> None:
+    def __init__(
+        self,
+        connect: Connect,
+        head: peer_pb2.SnapshotPart,
+        read: Read,
+        bytes_per_second: float,
+        on_progress: Callable[[], None],
+    ) -> None:
+        self._on_progress = on_progress
         self._connect = connect
         self._head = head
         self._read = read
@@ -240,7 +250,9 @@ class _Sender:
         except DecodeError:
             return
         self._accepts_frames = progress.accepts_frames
-        self._acknowledged = max(self._acknowledged, min(progress.offset, self._read_bytes))
+        if (offset := min(progress.offset, self._read_bytes)) > self._acknowledged:
+            self._acknowledged = offset
+            self._on_progress()
         if self._began_at < 0:
             self._began_at = self._acknowledged
         while self._kept and self._kept[0].end <= self._acknowledged:

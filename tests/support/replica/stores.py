@@ -58,8 +58,8 @@ def receive(current: Backend, leader: Path) -> SnapshotReceiver:
             files.generation + 1,
             InstallSnapshot(sender=1, to=2, term=5, metadata=copy.metadata()),
         )
-        for offset in range(0, copy.size_bytes, 500):
-            receiver.write(copy.read(offset, 500))
+        while data := copy.read(500):
+            receiver.write(data)
     return receiver
 
 

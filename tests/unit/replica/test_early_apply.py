@@ -41,7 +41,12 @@ async def test_flushes_defragmentations_and_base_backups_wait_for_the_log(tmp_pa
     async with follower(tmp_path) as member:
         await run_ahead(member)
         await member.compact()
-        calls = member.flush(), member.api.maintenance.defragment(), member.components.archive_source.pack_store()
+
+        async def pack() -> None:
+            async with member.components.archive_source.pack_store():
+                pass
+
+        calls = member.flush(), member.api.maintenance.defragment(), pack()
         done, waiting = await asyncio.wait([asyncio.ensure_future(call) for call in calls], timeout=5)
         assert (done, contents(tmp_path)) == (set(), FLUSHED)
         member.log.resume()

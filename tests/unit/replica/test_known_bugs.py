@@ -220,7 +220,7 @@ async def test_a_snapshot_is_refused_while_another_one_arrives(directories: tupl
     with closing(open_backend(place / "store")) as backend:
         with copy_of(leader) as copy:
             message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata())
-            part = copy.read(0, copy.size_bytes - 1)
+            part = copy.read(copy.size_bytes - 1)
         transfers = IncomingSnapshots(
             accept=partial(receiver_beside, Store(backend)),
             install=Mock(),

@@ -37,10 +37,12 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
         persist_commit=lambda _: None,
         on_attempt=lambda *_: None,
     )
+    space = DiskSpace(None, one.state.store, confirm=pytest.fail, thread=pytest.fail)
     reclaimer = Reclaimer(
         one.state.store,
         flusher,
-        space=DiskSpace(None, one.state.store, confirm=pytest.fail, thread=pytest.fail),
+        space=space,
+        snapshot_refused=bool,
         jobs=one.jobs,
         thread=pytest.fail,
         flush_thread=pytest.fail,
@@ -50,6 +52,7 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     maintenance = Maintenance(
         one.state,
         reclaimer,
+        space=space,
         until=poll_until,
         wait_for_compaction=settle,
         fail_stop=one.fail_stop,

@@ -10,6 +10,7 @@ import pytest
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.raft import InstallSnapshot
+from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import (
     HOLD_SECONDS,
@@ -43,6 +44,7 @@ class Sender:
         self.ended = asyncio.Event()
         self.transfers = OutgoingSnapshots(
             Store(self.backend),
+            space=DiskSpace(None, None, confirm=pytest.fail, thread=pytest.fail),
             match_indexes=lambda: {} if self.matched is None else {PEER: self.matched},
             send=self._send,
             report=self.report_snapshot,
@@ -145,7 +147,7 @@ async def test_the_values_of_an_incoming_store_take_no_memory() -> None:
     transfers = IncomingSnapshots(
         accept=Mock(),
         install=Mock(),
-        space=AsyncMock(),
+        space=Mock(make_room=AsyncMock()),
         purpose="",
         thread=Thread().run,
         fail=Mock(),

@@ -116,7 +116,7 @@ def test_an_incomplete_store_is_refused(directories: tuple[Path, Path], current:
             files.generation + 1,
             InstallSnapshot(sender=1, to=2, term=5, metadata=copy.metadata()),
         )
-        receiver.write(copy.read(0, copy.size_bytes // 2))
+        receiver.write(copy.read(copy.size_bytes // 2))
     with pytest.raises(ValueError, match="is incomplete"):
         receiver.keep()
     receiver.discard()

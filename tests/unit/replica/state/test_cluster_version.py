@@ -193,7 +193,7 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
         with closing(StoreCopy(newer.store.backend)) as copy:
             message, data = (
                 InstallSnapshot(sender=2, to=1, term=9, metadata=copy.metadata()),
-                copy.read(0, copy.size_bytes),
+                copy.read(copy.size_bytes),
             )
     roll_back()
     with pytest.raises(UnsupportedFormat, match=TOO_NEW):

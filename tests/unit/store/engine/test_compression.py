@@ -78,7 +78,7 @@ def test_a_start_and_a_snapshot_compress_only_what_might_not_fit(limit: int, exp
     started = Store(Backend(DIRECTORY, disk, max_index_bytes=limit))
     copy = StoreCopy(store.backend)
     receiver = receiver_beside(started, InstallSnapshot(sender=1, to=2, term=1, metadata=copy.metadata()))
-    receiver.write(copy.read(0, copy.size_bytes))
+    receiver.write(copy.read(copy.size_bytes))
     for loaded in (started, receiver.keep().store):
         assert any(segment.key_table for segment in loaded.history.segments) == expected
 
