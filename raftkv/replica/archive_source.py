@@ -132,12 +132,12 @@ class ArchiveSource:
         await self._propose("timeline_marker", marker.SerializeToString(), MEMBER)
 
     @asynccontextmanager
-    async def pack_store(self) -> AsyncIterator[tuple[Packer, Reader]]:
-        """Hold a copy of the store with every entry applied so far. The block may be ended with `ReaderStalled`."""
+    async def pack_store(self, sends: Callable[[], bool] = bool) -> AsyncIterator[tuple[Packer, Reader]]:
+        """Hold a copy of the store with every entry applied so far, as a reader of `DiskSpace.reading`."""
         await self._flushed()
         with (
             TaskCancelScope() as end,
-            self._space.reading("base backup", self._state.store.backend.durable.segments, end) as reader,
+            self._space.reading("base backup", self._state.store.backend.durable.segments, end, sends) as reader,
             closing(Packer(self._state.store.backend)) as packer,
         ):
             yield packer, reader

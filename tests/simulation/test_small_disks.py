@@ -1,7 +1,9 @@
 """Rules for a lack of disk space that random faults do not reach, in a simulated cluster of three."""
 
 import os
+import random
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -14,12 +16,15 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.assembly import known_members
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
+from raftkv.simulation.checks.space import CLEAN_UPS, SpaceTrial
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.limits import limited
 from raftkv.simulation.options import REPAIRS, Options
 from raftkv.simulation.world.machine import Machine
 from raftkv.simulation.world.scheduler import SECOND
 from raftkv.system.disk import write_file
 from tests.simulation.calls import PUT, call, get, put
+from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
 
 RESERVE = 32 << 10
@@ -108,6 +113,14 @@ def test_the_trial_allows_for_retired_segments() -> None:
     """With this seed, the follower can free nearly the size of its store by deleting them."""
     done = sim("--seed", "7002511")
     assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("clean_up", sorted(set(CLEAN_UPS)))
+def test_deleting_everything_brings_back_every_member(cluster: SimulatedCluster, clean_up: str) -> None:
+    """A lagging member has no room for its snapshot, and so raises no alarm."""
+    with limited({"FLUSH_BYTES": RESERVE // 8}):
+        SpaceTrial(cluster).fill_and_free(random.Random(1), clean_up)
 
 
 def test_a_full_learner_gets_no_entries_raises_no_alarm_and_is_not_promoted(cluster: SimulatedCluster) -> None:
@@ -255,7 +268,12 @@ def test_an_alarm_waits_briefly_for_the_deletion_of_quarantined_files(cluster: S
     assert ("old" in follower.disk.list(directory)) != healthy
 
 
-def test_a_put_waits_for_the_deletion_of_quarantined_files(cluster: SimulatedCluster) -> None:
+@pytest.mark.parametrize(
+    "mutated", [False, pytest.param(True, marks=pytest.mark.plain_python("mutants replace methods"))]
+)
+def test_a_put_waits_for_the_deletion_of_quarantined_files(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, mutated: bool
+) -> None:
     leader, follower, _ = roles(cluster)
     cluster.kill(follower.number, power=False)
     keep(follower, LOST)
@@ -267,8 +285,11 @@ def test_a_put_waits_for_the_deletion_of_quarantined_files(cluster: SimulatedClu
     replica(follower).components.space.measure()
     request = rpc_pb2.PutRequest(key=b"large", value=b"v" * RESERVE).SerializeToString()
     last = replica(leader).node.log.last_index
-    call(cluster, follower.number, PUT, request)
-    assert (replica(leader).node.log.last_index, alarmed(leader)) == (last + 1, False)
+    if mutated:
+        MUTANTS["refuses-puts-while-it-makes-room"](monkeypatch.setattr)
+    with pytest.raises(StatusError, match=errors.NoSpace.TEXT) if mutated else nullcontext():
+        call(cluster, follower.number, PUT, request)
+    assert (replica(leader).node.log.last_index, alarmed(leader)) == (last + (not mutated), False)
 
 
 @pytest.mark.slow

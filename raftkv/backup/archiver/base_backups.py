@@ -13,7 +13,7 @@ from raftkv.backup.archive.names import BaseBackup, RestorePoint
 from raftkv.backup.archiver.access import ArchiveAccess
 from raftkv.backup.archiver.context import ArchiveContext
 from raftkv.backup.archiver.retention import Now
-from raftkv.replica.persistence.disk_space import Reader
+from raftkv.backup.archiver.status import Problem
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.store.engine import Packer
 from raftkv.store.mvcc.records import stored_revision
@@ -45,30 +45,30 @@ class BaseBackups:
             ArchiveError: a part cannot be uploaded.
             StatusError: the member has stopped, its store is damaged, or the upload has stalled on a full disk.
         """
-        async with self._context.source.pack_store() as (packer, reader):
-            await self._upload(timeline, packer, reader)
-
-    async def _upload(self, timeline: str, packer: Packer, reader: Reader) -> None:
         context, part_bytes = self._context, self._context.options.object_bytes
-        tables = await reader.during(context.source.read(context.environment.store_thread, packer.meta))
-        now, parts = self._now(), -(-packer.size_bytes // part_bytes)
-        point = RestorePoint(applied_position(tables).index, stored_revision(tables), now.time_us)
-        base = BaseBackup(timeline, point, parts, context.source.keys, now.elapsed_ms, context.encoder.fingerprint)
-        self._attempted = base
-        for number, name in enumerate(base.names):
-            await give_way(point.index)
-            await self._access.require()
-            await self._upload_part(packer, reader, base, name, number * part_bytes)
+        # The bytes of a part cannot be counted as they leave, but a silent archive is reported.
+        async with context.source.pack_store(lambda: Problem.UNREACHABLE not in context.status.problems) as (
+            packer,
+            reader,
+        ):
+            tables = await context.source.read(context.environment.store_thread, packer.meta)
+            now, parts = self._now(), -(-packer.size_bytes // part_bytes)
+            point = RestorePoint(applied_position(tables).index, stored_revision(tables), now.time_us)
+            base = BaseBackup(timeline, point, parts, context.source.keys, now.elapsed_ms, context.encoder.fingerprint)
+            self._attempted = base
+            for number, name in enumerate(base.names):
+                await self._access.require()
+                await self._upload_part(packer, base, name, number * part_bytes)
+                reader.progressed()
         self._attempted = None
         context.status.base_backups += 1
         logger.info("archived a base backup of %s: %d bytes before compression", point, packer.size_bytes)
 
-    async def _upload_part(self, packer: Packer, reader: Reader, base: BaseBackup, name: str, offset: int) -> None:
+    async def _upload_part(self, packer: Packer, base: BaseBackup, name: str, offset: int) -> None:
         context, options = self._context, self._context.options
-        read = partial(packer.read, options.object_bytes)
-        data = await reader.during(context.source.read(context.environment.store_thread, read))
+        data = await context.source.read(context.environment.store_thread, partial(packer.read, options.object_bytes))
         blocks = encode_chunks(base, offset, data, options.block_bytes)
-        encoded = await reader.during(context.for_maintenance(partial(context.encoder.encode_object, name, blocks)))
+        encoded = await context.for_maintenance(partial(context.encoder.encode_object, name, blocks))
         upload = partial(context.bucket.put, name, encoded)
         for _ in range(PART_ATTEMPTS - 1):
             with contextlib.suppress(ArchiveError):

@@ -8,7 +8,7 @@ import errno
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import TypeVar
 
@@ -24,6 +24,7 @@ from raftkv.system.resources import UNLIMITED
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
+End = Callable[[Exception], None]
 
 RESERVE_BYTES = 64 << 20
 """Least free disk space that writes may not use. It is needed for a flush, for the log of requests that free space, and
@@ -61,13 +62,13 @@ class ReaderStalled(StatusError):
 class Reader:
     """A long read of the store. Its files keep their space, even after they are removed."""
 
-    def __init__(self, name: str, segments: Iterable[Segment], end: Callable[[Exception], None] | None) -> None:
-        self.name, self.files, self.end = name, _file_bytes(segments), end
+    def __init__(self, name: str, segments: Iterable[Segment], end: End | None, sends: Callable[[], bool]) -> None:
+        self.name, self.files, self.end, self.sends = name, _file_bytes(segments), end, sends
         self._clock = asyncio.get_running_loop().time
         self.progressed_at = self._clock()
 
     def progressed(self) -> None:
-        """Record that the other side has taken data. Any thread may call this."""
+        """Record that the other side has taken data."""
         self.progressed_at = self._clock()
 
     async def during(self, work: Awaitable[T]) -> T:
@@ -256,13 +257,14 @@ class DiskSpace:
 
     # Readers
 
-    @contextmanager
     def reading(
-        self, name: str, segments: Iterable[Segment], end: Callable[[Exception], None] | None = None
-    ) -> Iterator[Reader]:
-        """Count the files of a reader as held. `end` ends it with an error, and `name` is for metrics and messages."""
-        reader = Reader(name, segments, end)
-        del segments
+        self, name: str, segments: Iterable[Segment], end: End | None = None, sends: Callable[[], bool] = bool
+    ) -> AbstractContextManager[Reader]:
+        """Count the files of a reader as held. If it stalls, `end` is called with an error, unless it still `sends`."""
+        return self._counted(Reader(name, segments, end, sends))
+
+    @contextmanager
+    def _counted(self, reader: Reader) -> Iterator[Reader]:
         self._readers.append(reader)
         try:
             yield reader
@@ -287,7 +289,7 @@ class DiskSpace:
 
     def _end_stalled_readers(self, now: float) -> None:
         for reader in self._readers:
-            if reader.end is None or now - reader.progressed_at < STALL_SECONDS:
+            if reader.end is None or now - reader.progressed_at < STALL_SECONDS or reader.sends():
                 continue
             # A snapshot makes all files of the old store dead.
             lacks = self.refuses_some_puts or self.missing_bytes[REPAIR]
@@ -310,8 +312,8 @@ class DiskSpace:
             # It would not end with more free space, or would take that of the store being received.
             return max(0, size - self.room_bytes)
         if self._store is None or self._measured_bytes is None or not self.refuses_puts:
-            # The other half is for the puts that arrive meanwhile.
-            return max(0, 2 * (size - self._reserve_bytes // 8) - self._spare_bytes(0))
+            # The other half is for the puts that arrive meanwhile. If some are refused, a small copy must still run.
+            return max(0, 2 * size - self._spare_bytes(0) - self.refuses_some_puts * self._reserve_bytes // 4)
         # Leave room for a deletion and for the log. If the reserve is already gone, small copies must still run.
         free = max(0, self._measured_bytes - self._unwritten_bytes())
         return max(0, size * 4 // 3 - max(free - self._store.deletion_bytes, min(free, self._reserve_bytes // 2)))

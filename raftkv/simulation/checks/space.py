@@ -4,6 +4,7 @@ Like the check of stalled disks, it begins with a cluster that has recovered, an
 small until the puts have been checked.
 """
 
+import asyncio
 import errno
 import os
 import random
@@ -38,7 +39,7 @@ STORE_RESERVES = 8
 SMALL_PUT = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
 FILLED_RESERVES = 15
 """Space that puts may take before a disk is full, in multiples of `Options.reserve_bytes`."""
-CLEAN_UPS = ("plain", "plain", "stalled backup", "absent member")
+CLEAN_UPS = ("plain", "plain", "stalled backup", "absent member", "lagging member")
 """What may accompany the deletions that free a full disk."""
 FIRST_LEASE_ID = 1000
 DELETE = "/etcdserverpb.KV/DeleteRange"
@@ -127,9 +128,17 @@ class SpaceTrial(StallTrial):
         needed = reserve_for(store.deletion_bytes, reserve) + 2 * (
             len(backend.durable.manifest) + backend.deltas.size_bytes
         )
-        machine.disk.leave_free(needed + rng.choice((reserve // 4, reserve // 2)))
+        machine.disk.leave_free(needed + rng.choice((3, 6)) * reserve // 8)
         dead_bytes = sum(one.dead_bytes for one in backend.history.segments)
-        done = self._call(DEFRAGMENT, rpc_pb2.DefragmentRequest(), machine.number) is not None
+        call = self._begin(DEFRAGMENT, rpc_pb2.DefragmentRequest(), machine.number)
+        cluster.run_until(
+            lambda: call.done() or machine.disk.free_bytes("") <= reserve, TRIAL_TIMEOUT_SECONDS, step=0.0005
+        )
+        if not call.done():
+            raise Violation(
+                f"I43 small disks: a defragmentation takes the reserve of member {machine.number}, or hangs"
+            )
+        done = call.result() is not None
         if done and dead_bytes and any(one.dead_bytes for one in store.backend.history.segments):
             raise Violation(f"I43 small disks: member {machine.number} reports a defragmentation that it has not done")
         if self._alarmed() or machine.disk.failures[failures:]:
@@ -153,11 +162,23 @@ class SpaceTrial(StallTrial):
         self._put(rpc_pb2.PutRequest(key=b"probe"))
         self._wait_flushed()
         voters = self.voters()
-        machines = [cluster.machines[one] for one in rng.choice((voters, [rng.choice(voters)]))]
+        followers = [one for one in voters if one != self.leader().number and len(voters) >= 3]
+        if clean_up.endswith("member") and not followers:
+            clean_up = "plain"
+        small = cluster.machines[rng.choice(followers if clean_up.endswith("member") else voters)]
+        machines = (
+            [small] if clean_up == "lagging member" or rng.random() < 0.5 else [cluster.machines[one] for one in voters]
+        )
         needed = reserve_for(self.leader().replica.state.store.deletion_bytes, reserve)
         for machine in machines:
             machine.disk.leave_free(needed + FILLED_RESERVES * reserve)
         failures = [len(machine.disk.failures) for machine in machines]
+        if clean_up == "lagging member":
+            self._stop_until_compacted(small)
+            self._fill(rng, (FILLED_RESERVES + 1) * reserve + needed, b"filler-")
+            cluster.start(small.number)
+            self._expect(partial(self._refuses_snapshot, small), f"member {small.number} takes a store without room")
+            failures = [0]
         count = 0
         # A member that has fallen behind raises no alarm, but refuses its snapshot.
         while not (self._alarmed() or any(map(self._refuses_snapshot, machines))):
@@ -172,11 +193,8 @@ class SpaceTrial(StallTrial):
                 self._expect(self._alarmed, "a put fails although there is no alarm")
             # A quarter of a real reserve in each tick would be 80 to 320 MiB/s.
             cluster.run_for(self._tick)
-        small = rng.choice(machines)
-        backup = StalledBackup(cluster, small.number) if clean_up == "stalled backup" else None
-        if backup is not None:
-            cluster.run_for(1.0)
-        absent = clean_up == "absent member" and len(voters) >= 3 and small.number != self.leader().number
+        backup = self._stall_backup(small) if clean_up == "stalled backup" else None
+        absent = clean_up == "absent member" and small.number != self.leader().number
         if absent:
             self._check_reserve(small, failures.pop(machines.index(small)))
             machines.remove(small)
@@ -199,6 +217,8 @@ class SpaceTrial(StallTrial):
             self._put(rpc_pb2.PutRequest(key=b"probe"))
         if absent:
             self._write_until_compacted()
+            # The log that it has dropped meanwhile must not make room for the snapshot.
+            small.disk.leave_free(min(small.disk.free_bytes(""), needed))
             cluster.start(small.number)
             machines.append(small)
             failures.append(0)
@@ -212,6 +232,29 @@ class SpaceTrial(StallTrial):
         for machine, before in zip(machines, failures, strict=True):
             self._check_reserve(machine, before)
             machine.disk.size_bytes = None
+
+    def _stall_backup(self, machine: Machine) -> StalledBackup:
+        """Open a backup, and let a part of its records die. Copying the others would only take more space."""
+        cluster = self._cluster
+        assert machine.process is not None
+        store, space = machine.process.replica.state.store, machine.process.replica.components.space
+        held = list(store.backend.history.segments)
+        backup = StalledBackup(cluster, machine.number)
+        cluster.run_for(1.0)
+        self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"filler1", range_end=b"filler2"))
+        self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"filler3", range_end=b"filler5"))
+        self._wait_flushed()
+        held = [one for one in held if one.file and one in store.backend.history.segments]
+        self._compact()
+
+        def has_room() -> bool:
+            return not space.is_low or "client's snapshot" not in space.held_bytes()
+
+        if not cluster.run_until(has_room, QUIET_SECONDS, step=0.01) and any(
+            one.live_bytes and one not in store.backend.history.segments for one in held
+        ):
+            raise Violation(f"I43 small disks: member {machine.number} copies files that a backup keeps open")
+        return backup
 
     def _check_reserve(self, machine: Machine, earlier_failures: int) -> None:
         if machine.disk.failures[earlier_failures:]:
@@ -355,12 +398,14 @@ class SpaceTrial(StallTrial):
 
     def _call(self, path: str, request: Message, number: int | None = None) -> bytes | None:
         """Return the response of a member, by default the leader; None if the call fails."""
+        call = self._begin(path, request, self.leader().number if number is None else number)
+        return call.result() if self._cluster.run_until(call.done, TRIAL_TIMEOUT_SECONDS, step=0.01) else None
+
+    def _begin(self, path: str, request: Message, number: int) -> "asyncio.Task[bytes | None]":
         loop, calls = self._cluster.client_loop, []
-        call = self._cluster.caller(-1).try_call(
-            self.leader().number if number is None else number, path, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS
-        )
+        call = self._cluster.caller(-1).try_call(number, path, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS)
         loop.run_in(lambda: calls.append(loop.create_task(call)))
-        return calls[0].result() if self._cluster.run_until(calls[0].done, TRIAL_TIMEOUT_SECONDS, step=0.01) else None
+        return calls[0]
 
     def _expect(self, done: Callable[[], bool], problem: str) -> None:
         if not self._cluster.run_until(done, TRIAL_TIMEOUT_SECONDS):

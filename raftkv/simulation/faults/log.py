@@ -231,9 +231,10 @@ class LogFaults(StoreFaults):
 
 def _without_tail(rng: random.Random, disk: FaultyDisk, path: str, keep: int) -> bytes:
     """Return a last segment with a flipped bit in its last marker, a lost sector, or without its last groups."""
-    data, reader = bytearray(disk.read(path)), Reader(disk.open(path))
-    header, start = fmt.decode_header(path, reader)
+    data, file = bytearray(disk.read(path)), disk.open(path)
+    header, start = fmt.decode_header(path, reader := Reader(file))
     records = list(fmt.read_records(reader, start, header.chain))
+    file.close()
     edges = [start, *(record.end for record in records if record.type is fmt.RecordType.MARKER)]
     if len(edges) < 2:
         return bytes(data)

@@ -82,6 +82,7 @@ class RejoinFaults(LogFaults):
                 file = machine.disk.create(path, 0)
                 file.write(0, _with_damaged_header(image) if path.endswith(".wal") else image)
                 file.sync()
+                file.close()
             machine.disk.sync_directory(directory)
         chance = rng.random()
         if chance < 0.3:

@@ -60,10 +60,11 @@ def test_a_member_that_missed_the_clean_up_returns(tmp_path: Path, prefixes: int
             clean_up(client, prefixes)
 
             def needs_snapshot() -> bool:
-                client.put("filler", "")
+                client.delete("nothing")
                 return all(first_index(member) > last for member in three.serving_members())
 
             until(needs_snapshot, "the log is compacted", pause=0.02)
+            until(lambda: not client.admin.alarms(), "the leader clears the alarm")
             fill(disk, free_mib * MIB)
             small.start()
             wait_log(small, "continues from a snapshot")

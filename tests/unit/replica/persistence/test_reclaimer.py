@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.replica.persistence.disk_space import RESERVE_BYTES
+from raftkv.replica.persistence.disk_space import RESERVE_BYTES, STALL_SECONDS
 from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, COMPACTION_WAIT_SECONDS
 from raftkv.store.engine import StoreDamaged
 from tests.support.replica.controlled import Follower, damage, follower, iterations, put, until
@@ -126,11 +126,9 @@ async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path, error: int) 
             assert stored_values(member) == left
 
 
-@pytest.mark.parametrize(("spare", "stored"), [(0, 3), (8, 13)])
-async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
-    tmp_path: Path, spare: int, stored: int
-) -> None:
-    async with follower(tmp_path, free_bytes=RESERVE_BYTES + spare * VALUE_BYTES) as member:
+@pytest.mark.parametrize(("spare", "stored"), [(8 * VALUE_BYTES, 3), (2 * RESERVE_BYTES, 13)])
+async def test_old_files_are_removed_at_once_if_space_is_low(tmp_path: Path, spare: int, stored: int) -> None:
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES + spare) as member:
         await waste(member, 7)
         member.components.api.quota.tick()
         await tick(member)
@@ -138,24 +136,79 @@ async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
         assert stored_values(member) == stored
 
 
-@pytest.mark.parametrize(("flushes", "waits"), [(0, True), (1, True), (2, False)])
-async def test_a_copy_counts_until_any_two_flushes_have_freed_its_old_files(
-    tmp_path: Path, flushes: int, waits: bool
+@pytest.mark.parametrize(("free_bytes", "while_read"), [(RESERVE_BYTES, 10), (3 * RESERVE_BYTES, 3)])
+async def test_files_that_a_reader_holds_are_copied_only_with_ample_space(
+    tmp_path: Path, free_bytes: int, while_read: int
 ) -> None:
-    # Half of the room holds the first copy of three values or the second of one, but not for both.
-    async with follower(tmp_path, free_bytes=RESERVE_BYTES + 7 * VALUE_BYTES) as member:
+    async with follower(tmp_path, free_bytes=free_bytes) as member:
         await waste(member, 7)
-        await member.apply(put(b"7"), put(b"8"), put(b"last"))
-        await member.flush()
-        member.components.api.quota.tick()
-        await tick(member)
-        for _ in range(flushes):
+        space = member.components.space
+        with space.reading("backup", member.state.store.backend.history.segments):
+            assert space.held_bytes()["backup"] // VALUE_BYTES == 7
+            await tick(member)
             await member.flush()
-        await member.compact()
-        before = stored_values(member)
+            assert stored_values(member) == while_read
+            assert space.held_bytes()["backup"] // VALUE_BYTES == (7 if while_read == 10 else 10)
+            if while_read == 10:
+                with pytest.raises(OSError, match="wait for the end of the backup, or free"):
+                    await member.api.maintenance.defragment()
         await tick(member)
-        await iterations()
-        assert stored_values(member) == (before if waits else before + 1)
+        await member.flush()
+        assert stored_values(member) == 3
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "dead", "behaviour", "is_ended"),
+    [
+        (RESERVE_BYTES, 7, "stalls", True),
+        (RESERVE_BYTES, 7, "reads", False),
+        (RESERVE_BYTES, 7, "sends", False),
+        (RESERVE_BYTES, 7, "waits for the member", False),
+        (RESERVE_BYTES, 0, "stalls", False),
+        (2 * RESERVE_BYTES, 7, "stalls", False),
+        (RESERVE_BYTES + VALUE_BYTES, 7, "stalls while large puts are refused", True),
+    ],
+)
+async def test_a_reader_is_ended_only_if_it_stalls_with_dead_records_on_a_full_disk(
+    tmp_path: Path, free_bytes: int, dead: int, behaviour: str, is_ended: bool
+) -> None:
+    async with follower(tmp_path, free_bytes=free_bytes) as member:
+        await waste(member, dead)
+        space, segments = member.components.space, member.state.store.backend.history.segments
+        ended: list[Exception] = []
+        space.admits(2 * VALUE_BYTES if "large" in behaviour else 1)
+        with space.reading("backup", segments, ended.append, lambda: behaviour == "sends") as reader:
+            for pause in (STALL_SECONDS - 1, 2):
+                assert not ended
+                if behaviour == "reads":
+                    reader.progressed()
+                asyncio.get_running_loop().call_later(pause - 0.1, space.tick)
+                await (reader.during(asyncio.sleep(pause)) if "waits" in behaviour else asyncio.sleep(pause))
+        assert ["the backup has read nothing for 30 s" in str(error) for error in ended] == [True] * is_ended
+
+
+async def test_a_defragmentation_does_what_fits(tmp_path: Path) -> None:
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES + 5 * VALUE_BYTES) as member:
+        await waste(member, 1)
+        await member.apply(put(b"a", bytes(VALUE_BYTES)), put(b"b", bytes(VALUE_BYTES)))
+        await member.flush()
+        await member.apply(put(b"a"), put(b"last"))
+        await member.compact()
+        with pytest.raises(OSError, match="no room for a copy of the remaining files: free 1 MiB"):
+            await member.api.maintenance.defragment()
+        assert stored_values(member) == 11
+
+
+async def test_puts_count_a_copy_as_free_until_its_old_file_is_closed(tmp_path: Path) -> None:
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES + 8 * VALUE_BYTES) as member:
+        await waste(member, 7)
+        space, member.rewrites.held = member.components.space, True
+        await tick(member)
+        # The free space of this volume does not fall, so the loan shows as a gain.
+        space.measure()
+        assert space.fits(10 * VALUE_BYTES)
+        member.rewrites.resume()
+        await until(lambda: not space.fits(10 * VALUE_BYTES))
 
 
 async def test_damage_is_neither_copied_nor_tried_again(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ import errno
 import random
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -306,7 +307,8 @@ async def test_a_copy_takes_the_reserve_only_while_puts_are_refused_and_leaves_r
     for free_mib, copy_mib in ((216, 10), (196, 72), (216, 87), (40, 24), (296, 50)):
         member.volume.free = free_mib * MIB
         await member.alarmed()
-        assert member.space.copy_bytes / MIB == pytest.approx(copy_mib, abs=0.01)
+        copies = [Mock(live_bytes=copy_mib * MIB + more, dead_bytes=1, file=None) for more in (-1000, 1000)]
+        assert [member.space.missing_for_copy([one]) > 0 for one in copies] == [False, True]
         assert not member.quota.flush_problem
 
 
@@ -314,6 +316,28 @@ async def test_a_snapshot_needs_room_for_the_deletion_of_its_keys() -> None:
     space = Member(free_bytes=500 * MIB).space
     assert await space.make_room("snapshot", 300 * MIB, index_bytes=50 * MIB)
     assert not await space.make_room("snapshot", 300 * MIB, index_bytes=100 * MIB)
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "new_mib", "is_read", "missing_mib"),
+    [
+        (67, 1, False, 0),
+        (60, 40, False, 0),
+        (50, 40, False, 6),
+        (67, 1, True, 6),
+        (67, 60, False, 65),
+        (132, 60, False, 0),
+    ],
+)
+async def test_only_a_smaller_store_may_use_the_reserve(
+    free_mib: int, new_mib: int, is_read: bool, missing_mib: int
+) -> None:
+    member = Member(free_bytes=free_mib * MIB)
+    old = [Mock(file=Mock(path="old", values_bytes=52 * MIB, index_bytes=0))]
+    member.store.backend.history.segments[:0] = old
+    with member.space.reading("backup", old if is_read else []):
+        assert await member.space.make_room("snapshot", new_mib * MIB) == (not missing_mib)
+    assert member.space.missing_bytes["snapshot"] == missing_mib * MIB
 
 
 async def test_fast_writes_do_not_use_up_the_reserve_between_two_measurements() -> None:
