@@ -209,6 +209,8 @@ class SpaceTrial(StallTrial):
         # A compaction keeps the values that its own revision has deleted, unless they are large by real standards.
         self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"probe"))
         self._compact()
+        if backup is not None:
+            self._leave_only_held_space(small)
         self._expect(lambda: not self._alarmed(), "NOSPACE stays after the keys were deleted and compacted")
         if self._call(PUT, rpc_pb2.PutRequest(key=b"probe")) is None:
             # Another disk can reach its reserve before the compaction has freed its files.
@@ -245,9 +247,11 @@ class SpaceTrial(StallTrial):
         self._must(DELETE, rpc_pb2.DeleteRangeRequest(key=b"filler3", range_end=b"filler5"))
         self._wait_flushed()
         held = [one for one in held if one.file and one in store.backend.history.segments]
+        self._fill_up(machine)
         self._compact()
 
         def has_room() -> bool:
+            self._fill_up(machine)
             return not space.is_low or "client's snapshot" not in space.held_bytes()
 
         if not cluster.run_until(has_room, QUIET_SECONDS, step=0.01) and any(
@@ -255,6 +259,20 @@ class SpaceTrial(StallTrial):
         ):
             raise Violation(f"I43 small disks: member {machine.number} copies files that a backup keeps open")
         return backup
+
+    def _fill_up(self, machine: Machine) -> None:
+        """Let another program take all but the reserve."""
+        assert machine.process is not None
+        reserve = reserve_for(machine.process.replica.state.store.deletion_bytes, self._reserve_bytes)
+        machine.disk.leave_free(min(machine.disk.free_bytes(""), reserve))
+
+    def _leave_only_held_space(self, machine: Machine) -> None:
+        """If removed files that are still open would end the alarm, make sure that nothing else does."""
+        self._cluster.run_for(QUIET_SECONDS)
+        disk = machine.disk
+        if disk.used_bytes() - disk.used_bytes(machine.data_dir.path) > 3 * self._reserve_bytes:
+            self._fill_up(machine)
+            self._cluster.run_for(QUIET_SECONDS)
 
     def _check_reserve(self, machine: Machine, earlier_failures: int) -> None:
         if machine.disk.failures[earlier_failures:]:
