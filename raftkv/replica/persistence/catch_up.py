@@ -100,25 +100,22 @@ class EntryFetcher:
     def _begin(self, fetch: Fetch) -> None:
         cursor = self._cursors.pop(fetch.peer, None)
         backend, max_bytes = self._store.backend, self._node.config.max_message_bytes
-        store_bytes, dead_bytes, segments = backend.size_bytes, backend.dead_bytes, backend.durable.segments
+        # Dead values are sent as zeros, which compress to almost nothing.
+        live_bytes = (store_bytes := backend.size_bytes) - backend.dead_bytes
+        files = [segment.file for segment in backend.durable.segments if segment.file is not None]
+        if self._just_installed(fetch.peer):
+            # Installation time depends on the plain size, so the writes meanwhile may exceed the compressed one.
+            live_bytes, files = store_bytes, []
         if (progress := self._node.followers().get(fetch.peer)) is not None:
             max_bytes = progress.append_bytes(max_bytes)
         entries: list[Entry] = []
-        just_installed = self._just_installed(fetch.peer)
 
-        def snapshot_bytes() -> int:
-            if just_installed:
-                # Installation time depends on the plain size, so the writes meanwhile may exceed the compressed one.
-                return store_bytes
-            ratio = compression_ratio([segment.file for segment in segments if segment.file is not None])
-            # Dead values are sent as zeros, which compress to almost nothing.
-            return round(ratio * (store_bytes - dead_bytes))
-
+        # Once compiled, a function that calls its sibling is a reference cycle, which would keep the files open.
         def read() -> None:
             nonlocal cursor
             try:
                 if cursor is None or fetch.first < cursor.first:
-                    cursor = self._open(fetch, store_bytes, snapshot_bytes)
+                    cursor = self._open(fetch, store_bytes, live_bytes, files)
                 found = cursor.read(fetch.first, fetch.last, max_bytes)
                 entries.extend([Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found])
             except (EntriesUnavailable, OSError) as error:
@@ -141,11 +138,11 @@ class EntryFetcher:
     def _count_reads(self) -> None:
         self._memory.resize(len(self._reading) * READ_MESSAGES * self._node.config.max_message_bytes)
 
-    def _open(self, fetch: Fetch, store_bytes: int, snapshot_bytes: Callable[[], int]) -> Cursor:
+    def _open(self, fetch: Fetch, store_bytes: int, live_bytes: int, files: Sequence[SegmentFile]) -> Cursor:
         """Return a cursor, unless a snapshot serves the follower better. Blocks."""
         cursor, size = self._wal.open_cursor(fetch.first)
         # The follower writes a snapshot uncompressed, so it may have room only for the entries.
-        if store_bytes <= fetch.room_bytes and size > (estimate := snapshot_bytes()):
+        if store_bytes <= fetch.room_bytes and size > (estimate := round(compression_ratio(files) * live_bytes)):
             raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot costs about {estimate}")
         # Entries take space twice, in the log and in the store. A snapshot that does not fit is refused without harm.
         if 2 * size > fetch.room_bytes:

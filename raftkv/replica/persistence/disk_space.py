@@ -55,10 +55,6 @@ def _file_bytes(segments: Iterable[Segment]) -> dict[str, int]:
     return {one.file.path: one.file.values_bytes + one.file.index_bytes for one in segments if one.file}
 
 
-class ReaderStalled(StatusError):
-    """A reader was ended, because it held the space of a full disk."""
-
-
 class Reader:
     """A long read of the store. Its files keep their space, even after they are removed."""
 
@@ -296,7 +292,7 @@ class DiskSpace:
             if self.missing_bytes[SNAPSHOT] or (lacks and self._held_bytes(reader.files)):
                 text = f"the {reader.name} has read nothing for {STALL_SECONDS:g} s, and holds the space of a full disk"
                 logger.warning("%s, so it is ended", text)
-                reader.end(ReaderStalled(Code.ABORTED, f"raftkv: {text}: start it again, and read without pauses"))
+                reader.end(StatusError(Code.ABORTED, f"raftkv: {text}: start it again, and read without pauses"))
                 reader.end = None
 
     # Space for copies

@@ -20,7 +20,7 @@ from raftkv.protocol.compression import decompress
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.persistence import quota
-from raftkv.replica.persistence.disk_space import DiskSpace, Reader, ReaderStalled
+from raftkv.replica.persistence.disk_space import DiskSpace, Reader
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.timings import TransferTimings
@@ -156,7 +156,7 @@ class OutgoingSnapshots:
                 ):
                     await self._send_store(message, reader)
                 ok = True
-            except (OSError, StoreDamaged, ReaderStalled) as error:
+            except (OSError, StatusError) as error:
                 # Progress resets the pause, unless it ended in a refusal: each attempt would send the store in vain.
                 if isinstance(error, TransferInterrupted):
                     self._backoffs.pop(peer, None)

@@ -145,7 +145,7 @@ class MaintenanceService:
         Raises:
             Overloaded: other snapshots are being sent, and memory stays short.
             PermissionDenied: the caller has lost the role root since the call began.
-            ReaderStalled: the caller does not read, and a full disk needs the space of the files.
+            StatusError: ABORTED if the caller does not read, and a full disk needs the space of the files.
         """
         memory, auth = self._replica.memory, self._replica.state.auth
         # One backup always works.

@@ -174,8 +174,9 @@ class SpaceTrial(StallTrial):
             machine.disk.leave_free(needed + FILLED_RESERVES * reserve)
         failures = [len(machine.disk.failures) for machine in machines]
         if clean_up == "lagging member":
-            self._stop_until_compacted(small)
+            cluster.kill(small.number, power=False)
             self._fill(rng, (FILLED_RESERVES + 1) * reserve + needed, b"filler-")
+            self._write_until_compacted()
             cluster.start(small.number)
             self._expect(partial(self._refuses_snapshot, small), f"member {small.number} takes a store without room")
             failures = [0]
