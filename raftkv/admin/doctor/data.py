@@ -89,6 +89,8 @@ def space(facts: Facts) -> Iterator[Finding]:
         elif one.member.id in alarmed:
             alarmed.remove(one.member.id)
             yield _full(one, usage, near=near, commands=["raftctl du", compact, defragment])
+        elif seen.after.total("raftkv_disk_refuses_puts") and not seen.waits_for_space:
+            yield _full_disk(one, "it refuses puts", [usage], ["raftctl du", compact])
         elif near:
             nearly_full.append((name, usage))
             commands = [
@@ -125,8 +127,7 @@ def missing_space(facts: Facts) -> Iterator[Finding]:
         evidence = ["It accepts no data that does not fit, and raises no alarm."]
         if one.member.is_learner:
             evidence.append("It is a learner, and is not promoted meanwhile.")
-        if one.seen.after.total("raftkv_quarantined_directories"):
-            evidence.append("It has files in member/quarantine, which take a part of the space.")
+        evidence += _holders(one.seen)
         # Rounded up with a margin, because the store may grow until the next attempt.
         mib = math.ceil(missing[purpose] / 2**20) + 1
         quota = max(filter(None, (quota_bytes(other.seen) for other in facts.members)), default=0)
@@ -147,16 +148,34 @@ def _amount(resource: str, size_bytes: float) -> str:
     return f"{math.ceil(size_bytes / 2**20)} MiB"
 
 
-def _unwritable(one: MemberFacts) -> Finding:
-    resource, shortfall = _shortfall(one.seen)
+def _holders(seen: Observation) -> list[str]:
+    """Return evidence of what a member keeps on its disk besides its keys and its log."""
+    held = seen.after.samples("raftkv_disk_held_bytes")
+    lines = [f"A {labels['reader']} holds {size(int(dead))} of compacted data." for labels, dead in held if dead]
+    if seen.after.total("raftkv_quarantined_directories"):
+        lines.append("It has files in member/quarantine, which take a part of the space.")
+    return lines
+
+
+def _full_disk(one: MemberFacts, effect: str, evidence: list[str], shrink: list[str], *more: Remedy) -> Finding:
+    """Report a disk that refuses puts. `shrink` has the commands that make its store smaller, if that can help."""
+    seen = one.seen
+    resource, shortfall = _shortfall(seen)
     problem, remedy, command = _RESOURCES[resource]
-    effect = "this learner receives no data" if one.member.is_learner else "the whole cluster refuses puts"
+    evidence += [f"Puts need {_amount(resource, shortfall)} more on its disk."] * bool(shortfall) + _holders(seen)
+    shrink = shrink if 2 * (size_bytes(seen) or 0) > shortfall > 0 else []
+    remedies = [Remedy.END_READER] if seen.after.total("raftkv_disk_held_bytes") else []
+    remedies += [remedy, *([Remedy.COMPACT, Remedy.DELETE_KEYS] if shrink else []), *more]
+    commands = [command, *shrink, *["raftctl alarm disarm"] * (Remedy.DISARM_BY_HAND in more)]
     summary = f"The disk of {one.name} {problem}, so {effect}."
-    evidence = [
-        f"Its store cannot be written until {_amount(resource, one.seen.missing_bytes['flush'])} are freed.",
-        f"To accept puts again, free up to {_amount(resource, shortfall)}. Deletions and compactions count too.",
-    ]
-    return Finding("critical", "full", [one.name], summary, evidence, advise(remedy, Remedy.WAIT_FOR_DISARM), [command])
+    return Finding("critical", "full", [one.name], summary, evidence, advise(*remedies), commands)
+
+
+def _unwritable(one: MemberFacts) -> Finding:
+    effect = "this learner receives no data" if one.member.is_learner else "the whole cluster refuses puts"
+    amount = _amount(_shortfall(one.seen)[0], one.seen.missing_bytes["flush"])
+    evidence = [f"Its store cannot be written until {amount} are freed."]
+    return _full_disk(one, effect, evidence, [], Remedy.WAIT_FOR_DISARM)
 
 
 def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> Finding:
@@ -168,18 +187,14 @@ def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> F
         usage = f"Its keys, versions and leases take {size(int(index))} of {size(int(index_limit))}."
         remedies, near = [Remedy.COMPACT, Remedy.SHRINK_INDEX, Remedy.RAISE_MEMORY], True
         commands = [command for command in commands if "defrag" not in command]
-    elif not near and one.seen.is_raftkv:
-        resource, shortfall = _shortfall(one.seen)
-        problem, remedy, command = _RESOURCES[resource]
-        summary = f"The disk of {one.name} {problem}, so the whole cluster refuses puts."
-        usage += f" Puts need {_amount(resource, shortfall)} more on its disk." if shortfall else ""
-        remedies = [remedy]
-        commands = [command, *(commands if one.seen.status and one.seen.status.db_size > FREE_BYTES else [])]
+    elif one.seen.is_raftkv and (not near or one.seen.after.total("raftkv_disk_refuses_puts")):
+        evidence, more = ["Its NOSPACE alarm is active.", usage], (Remedy.WAIT_FOR_DISARM, Remedy.DISARM_BY_HAND)
+        return _full_disk(one, "the whole cluster refuses puts", evidence, commands[:2], *more)
     elif not near:
         summary = f"{one.name} ran out of space earlier, so the whole cluster still refuses puts."
         remedies, commands = [Remedy.DISARM], []
     if one.seen.is_raftkv:
-        remedies += [Remedy.WAIT_FOR_DISARM, *([] if near else [Remedy.DISARM_BY_HAND])]
+        remedies.append(Remedy.WAIT_FOR_DISARM)
     advice, commands = advise(*remedies), [*commands, "raftctl alarm disarm"]
     return Finding("critical", "full", [one.name], summary, ["Its NOSPACE alarm is active.", usage], advice, commands)
 

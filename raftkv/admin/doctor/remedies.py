@@ -116,6 +116,7 @@ class Remedy(Enum):
     ROLLING_RESTART = (
         "Restart the members one at a time. If it happens again, set PYTHONMALLOC=malloc (docs/guides/sizing.md)."
     )
+    END_READER = "Stop that backup, or wait until it ends. The member ends one that has read nothing for 30 s."
     FREE_DISK = "Free space on the file system of its data directory."
     FREE_INODES = "Remove other files from the file system of its data directory, or give it more inodes."
     RAISE_DISK_QUOTA = "Raise the file system's quota for its data directory, or remove other files that count for it."

@@ -37,6 +37,7 @@ from raftkv.testing.checkers.violation import Violation
 STORE_RESERVES = 8
 """Size of the values that the trial adds to the store, in multiples of `Options.reserve_bytes`."""
 SMALL_PUT = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
+EMPTY_DELETION = rpc_pb2.DeleteRangeRequest(key=b"missing").SerializeToString()
 FILLED_RESERVES = 15
 """Space that puts may take before a disk is full, in multiples of `Options.reserve_bytes`."""
 CLEAN_UPS = ("plain", "plain", "stalled backup", "absent member", "lagging member")
@@ -219,7 +220,7 @@ class SpaceTrial(StallTrial):
             self._expect(lambda: not self._alarmed(), "a later NOSPACE stays after the compaction")
             self._put(rpc_pb2.PutRequest(key=b"probe"))
         if absent:
-            self._write_until_compacted()
+            self._write_until_compacted(DELETE, EMPTY_DELETION)
             # The log that it has dropped meanwhile must not make room for the snapshot.
             small.disk.leave_free(min(small.disk.free_bytes(""), needed))
             cluster.start(small.number)
@@ -388,9 +389,9 @@ class SpaceTrial(StallTrial):
         self._write_until_compacted()
         return member
 
-    def _write_until_compacted(self) -> None:
+    def _write_until_compacted(self, path: str = PUT, request: bytes = SMALL_PUT) -> None:
         cluster, last = self._cluster, self.leader().replica.node.log.last_index
-        writing = Probe(cluster, self.leader().number, PUT, SMALL_PUT, self._tick / 2)
+        writing = Probe(cluster, self.leader().number, path, request, self._tick / 2)
         self._expect(
             lambda: all(one.replica.node.log.snapshot_index > last for one in cluster.serving()),
             "the log is not compacted",

@@ -88,10 +88,9 @@ def test_a_stalled_backup_is_named_and_ended_and_nothing_is_copied_for_it(tmp_pa
             until(client.admin.alarms, "the disk is full")
             before = free(disk)
             clean_up(client, prefixes)
-            found = advised(one.endpoints, "full")
+            found = advised(one.endpoints, "full", Remedy.END_READER)
             assert free(disk) > before - MIB
             assert "A client's snapshot holds" in " ".join(found["evidence"])
-            assert Remedy.END_READER in found["advice"]
             wait_log(member, "has read nothing for 30 s")
             until(lambda: free(disk) > before + 35 * MIB, "the dead records are reclaimed")
             with pytest.raises(grpc.RpcError, match="has read nothing for 30 s"):

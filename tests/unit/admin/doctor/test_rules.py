@@ -495,6 +495,14 @@ def test_a_learner_that_cannot_write_its_store_stops_no_puts(world: HealthyClust
     assert world.findings()[0].summary == "The disk of m3 is full, so this learner receives no data."
 
 
+def test_a_disk_that_refuses_puts_without_an_alarm(world: HealthyCluster) -> None:
+    world.metric(3, "raftkv_disk_refuses_puts", 1)
+    world.metric(3, 'raftkv_disk_held_bytes{reader="base backup"}', GIB)
+    (finding,) = world.findings()
+    assert finding.summary == "The disk of m3 is full, so it refuses puts."
+    assert "A base backup holds 1.0 GiB of compacted data." in finding.evidence
+
+
 def test_fragmented_memory(world: HealthyCluster) -> None:
     world.metric(2, "raftkv_memory_fragmented", 1)
     assert world.found() == ["warning fragmented-memory m2"]
