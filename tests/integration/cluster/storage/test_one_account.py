@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -98,6 +99,23 @@ def test_a_stalled_backup_is_named_and_ended_and_nothing_is_copied_for_it(tmp_pa
             wait_gone(one.endpoints, "full")
             client.put("after", "the backup")
         assert "cannot write" not in member.log()
+
+
+@pytest.mark.soak
+def test_a_slow_backup_is_not_ended(tmp_path: Path) -> None:
+    with mounted(tmp_path / "m0") as disk, cluster(tmp_path, 1) as one, one.client() as client:
+        write(client, 50)
+        flush(one.members[0])
+        with stalled(one.members[0], "Maintenance/Snapshot") as backup:
+            clean_up(client, 10)
+            fill(disk, 60 * MIB)
+            # About 1 Mbit/s, for longer than a stall may last.
+            for _ in range(160):
+                next(backup)
+                time.sleep(0.25)
+            assert client.admin.alarms()
+            assert list(backup)
+        until(partial(client.put, "after", "the backup"), "the member accepts a put")
 
 
 @pytest.mark.parametrize("free_mib", [66, 72, pytest.param(100, marks=pytest.mark.soak)])

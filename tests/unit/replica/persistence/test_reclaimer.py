@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.protocol.status import StatusError
 from raftkv.replica.persistence.disk_space import RESERVE_BYTES, STALL_SECONDS
 from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, COMPACTION_WAIT_SECONDS
 from raftkv.store.engine import StoreDamaged
@@ -185,6 +186,18 @@ async def test_a_reader_is_ended_only_if_it_stalls_with_dead_records_on_a_full_d
                 asyncio.get_running_loop().call_later(pause - 0.1, space.tick)
                 await (reader.during(asyncio.sleep(pause)) if "waits" in behaviour else asyncio.sleep(pause))
         assert ["the backup has read nothing for 30 s" in str(error) for error in ended] == [True] * is_ended
+
+
+async def test_a_base_backup_that_sends_nothing_gives_its_files_back(tmp_path: Path) -> None:
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES) as member:
+        await waste(member, 7)
+        asyncio.get_running_loop().call_later(STALL_SECONDS + 1, member.components.space.tick)
+        with pytest.raises(StatusError, match="the base backup has read nothing for 30 s"):
+            async with member.components.archive_source.pack_store():
+                await asyncio.sleep(2 * STALL_SECONDS)
+        await tick(member)
+        await member.flush()
+        assert stored_values(member) == 3
 
 
 async def test_a_defragmentation_does_what_fits(tmp_path: Path) -> None:

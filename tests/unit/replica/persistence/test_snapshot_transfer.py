@@ -10,7 +10,7 @@ import pytest
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import Limits
 from raftkv.raft import InstallSnapshot
-from raftkv.replica.persistence.disk_space import DiskSpace
+from raftkv.replica.persistence.disk_space import SNAPSHOT, STALL_SECONDS, DiskSpace
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import (
     HOLD_SECONDS,
@@ -42,9 +42,12 @@ class Sender:
         self.matched: int | None = 0
         self.reported: list[tuple[float, bool]] = []
         self.ended = asyncio.Event()
+        self.space = DiskSpace(None, None, confirm=pytest.fail, thread=pytest.fail)
+        self.pauses: list[float] = []
+        """Seconds before each acknowledgement of the peer."""
         self.transfers = OutgoingSnapshots(
             Store(self.backend),
-            space=DiskSpace(None, None, confirm=pytest.fail, thread=pytest.fail),
+            space=self.space,
             match_indexes=lambda: {} if self.matched is None else {PEER: self.matched},
             send=self._send,
             report=self.report_snapshot,
@@ -61,6 +64,11 @@ class Sender:
         assert message.metadata.index == NEW
         assert copy.index_bytes > 0
         await read(0, 100)
+        for pause in self.pauses:
+            await asyncio.sleep(pause)
+            self.space.tick()
+            await asyncio.sleep(0)
+            copy.on_progress()
         if self.failures:
             self.failures -= 1
             raise self.error("the peer went away")
@@ -139,6 +147,17 @@ async def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_tra
         sender.matched = NEW + 200 * fetched
         assert sender.transfers.holding(sender.matched + 600) == held
         await asyncio.sleep(HOLD_SECONDS * 0.6)
+    await sender.close()
+
+
+@pytest.mark.parametrize(("pause", "ok"), [(STALL_SECONDS - 1, True), (STALL_SECONDS + 1, False)])
+async def test_a_transfer_that_holds_needed_space_ends_only_if_its_peer_stalls(
+    tmp_path: Path, pause: float, ok: bool
+) -> None:
+    sender = Sender(tmp_path, 0)
+    sender.pauses, sender.space.missing_bytes[SNAPSHOT] = [pause] * 3, 1
+    await sender.transfer()
+    assert ([outcome for _, outcome in sender.reported], sender.space.held_bytes()) == ([ok], {})
     await sender.close()
 
 
