@@ -253,7 +253,6 @@ class SpaceTrial(StallTrial):
         self._compact()
 
         def has_room() -> bool:
-            self._fill_up(machine)
             return not space.is_low or "client's snapshot" not in space.held_bytes()
 
         if not cluster.run_until(has_room, QUIET_SECONDS, step=0.01) and any(
@@ -263,10 +262,14 @@ class SpaceTrial(StallTrial):
         return backup
 
     def _fill_up(self, machine: Machine) -> None:
-        """Let another program take all but the reserve."""
-        assert machine.process is not None
-        reserve = reserve_for(machine.process.replica.state.store.deletion_bytes, self._reserve_bytes)
+        """Let another program take all but the reserve, at a moment when no write counts on that space."""
+        process = machine.process
+        assert process is not None
+        if not self._cluster.run_until(lambda: process.idle, TRIAL_TIMEOUT_SECONDS, step=0.001):
+            raise Violation(f"I43 small disks: the disk of member {machine.number} never rests")
+        reserve = reserve_for(process.replica.state.store.deletion_bytes, self._reserve_bytes)
         machine.disk.leave_free(min(machine.disk.free_bytes(""), reserve))
+        process.replica.components.space.measure()
 
     def _leave_only_held_space(self, machine: Machine) -> None:
         """If removed files that are still open would end the alarm, make sure that nothing else does."""
