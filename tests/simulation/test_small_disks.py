@@ -23,6 +23,7 @@ from raftkv.simulation.options import REPAIRS, Options
 from raftkv.simulation.world.machine import Machine
 from raftkv.simulation.world.scheduler import SECOND
 from raftkv.system.disk import write_file
+from raftkv.testing.checkers.violation import Violation
 from tests.simulation.calls import PUT, call, get, put
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
@@ -120,7 +121,24 @@ def test_the_trial_allows_for_retired_segments() -> None:
 def test_deleting_everything_brings_back_every_member(cluster: SimulatedCluster, clean_up: str) -> None:
     """A lagging member has no room for its snapshot, and so raises no alarm."""
     with limited({"FLUSH_BYTES": RESERVE // 8}):
-        SpaceTrial(cluster).fill_and_free(random.Random(1), clean_up)
+        SpaceTrial(cluster).fill_and_free(random.Random(5), clean_up)
+
+
+@pytest.mark.slow
+@pytest.mark.plain_python("mutants replace methods")
+@pytest.mark.parametrize(
+    ("mutant", "clean_up", "violation"),
+    [
+        ("stalled-backups-hold-the-disk", "stalled backup", "NOSPACE stays|refuses puts"),
+        ("copies-files-that-stay-open", "stalled backup", "copies files"),
+    ],
+)
+def test_the_trial_notices_a_disk_that_stays_jammed(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, mutant: str, clean_up: str, violation: str
+) -> None:
+    MUTANTS[mutant](monkeypatch.setattr)
+    with limited({"FLUSH_BYTES": RESERVE // 8}), pytest.raises(Violation, match=violation):
+        SpaceTrial(cluster).fill_and_free(random.Random(5), clean_up)
 
 
 def test_a_full_learner_gets_no_entries_raises_no_alarm_and_is_not_promoted(cluster: SimulatedCluster) -> None:

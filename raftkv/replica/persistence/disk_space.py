@@ -58,8 +58,8 @@ def _file_bytes(segments: Iterable[Segment]) -> dict[str, int]:
 class Reader:
     """A long read of the store. Its files keep their space, even after they are removed."""
 
-    def __init__(self, name: str, segments: Iterable[Segment], end: End | None, sends: Callable[[], bool]) -> None:
-        self.name, self.files, self.end, self.sends = name, _file_bytes(segments), end, sends
+    def __init__(self, files: dict[str, int], end: End | None, sends: Callable[[], bool]) -> None:
+        self.files, self.end, self.sends = files, end, sends
         self._clock = asyncio.get_running_loop().time
         self.progressed_at = self._clock()
 
@@ -104,7 +104,7 @@ class DiskSpace:
         """That result, with the loans that were outstanding then."""
         self._loans: dict[tuple[Files, str], int] = {}
         """Space that counts as free for puts until a file is closed, because closing it gives the space back."""
-        self._readers: list[Reader] = []
+        self._readers: dict[Reader, str] = {}
         self._floor_bytes = 0
         """Space that the store being received must leave free; 0: none is being received."""
         self._admitted_bytes = self._refused_bytes = 0
@@ -256,16 +256,23 @@ class DiskSpace:
     def reading(
         self, name: str, segments: Iterable[Segment], end: End | None = None, sends: Callable[[], bool] = bool
     ) -> AbstractContextManager[Reader]:
-        """Count the files of a reader as held. If it stalls, `end` is called with an error, unless it still `sends`."""
-        return self._counted(Reader(name, segments, end, sends))
+        """Count the files of a reader as held, within a `with` block.
+
+        Args:
+            name: the kind of reader, for metrics and messages.
+            segments: the segments that it holds.
+            end: ends it with an error if it stalls; None: it waits for nobody.
+            sends: returns whether it makes progress that it cannot report.
+        """
+        return self._counted(name, Reader(_file_bytes(segments), end, sends))
 
     @contextmanager
-    def _counted(self, reader: Reader) -> Iterator[Reader]:
-        self._readers.append(reader)
+    def _counted(self, name: str, reader: Reader) -> Iterator[Reader]:
+        self._readers[reader] = name
         try:
             yield reader
         finally:
-            self._readers.remove(reader)
+            del self._readers[reader]
 
     def _held_bytes(self, paths: dict[str, int]) -> int:
         """Return the dead bytes of some files. A file that the store no longer has is dead as a whole."""
@@ -276,21 +283,21 @@ class DiskSpace:
     def held_bytes(self) -> dict[str, int]:
         """Return the space that cannot be freed until readers end, by their name."""
         files: dict[str, dict[str, int]] = {}
-        for reader in self._readers:
-            files.setdefault(reader.name, {}).update(reader.files)
+        for reader, name in self._readers.items():
+            files.setdefault(name, {}).update(reader.files)
         return {name: self._held_bytes(paths) for name, paths in files.items()}
 
     def _is_read(self, path: str) -> bool:
-        return any(path in reader.files for reader in self._readers)
+        return any(path in reader.files for reader in self._readers.copy())
 
     def _end_stalled_readers(self, now: float) -> None:
-        for reader in self._readers:
+        for reader, name in self._readers.items():
             if reader.end is None or now - reader.progressed_at < STALL_SECONDS or reader.sends():
                 continue
             # A snapshot makes all files of the old store dead.
             lacks = self.refuses_some_puts or self.missing_bytes[REPAIR]
             if self.missing_bytes[SNAPSHOT] or (lacks and self._held_bytes(reader.files)):
-                text = f"the {reader.name} has read nothing for {STALL_SECONDS:g} s, and holds the space of a full disk"
+                text = f"the {name} has read nothing for {STALL_SECONDS:g} s, and holds the space of a full disk"
                 logger.warning("%s, so it is ended", text)
                 reader.end(StatusError(Code.ABORTED, f"raftkv: {text}: start it again, and read without pauses"))
                 reader.end = None
@@ -298,7 +305,9 @@ class DiskSpace:
     # Space for copies
 
     def _lent_bytes(self) -> int:
-        return sum([size for (files, path), size in self._loans.copy().items() if files.is_open(path)])
+        # A file that a reader has opened meanwhile may stay open for any time.
+        loans = self._loans.copy().items()
+        return sum([size for (files, path), size in loans if files.is_open(path) and not self._is_read(path)])
 
     def missing_for_copy(self, segments: Sequence[Segment]) -> int:
         """Return the space that is missing for a rewrite of some segments; 0 if it may run."""

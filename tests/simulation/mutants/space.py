@@ -48,7 +48,7 @@ def the_reserve_is_fixed(original: Any) -> Any:
     return lambda deletion_bytes, least_bytes: least_bytes
 
 
-@searched("I43", seeds=40, faults="small-disk", seconds=1)
+@searched("I43", seeds=40, faults="small-disk", seconds=1, first=12)
 @replaces(DiskSpace, "make_room")
 def forgets_that_the_old_store_goes(original: Any) -> Any:
     """A snapshot must leave the reserve and more, so a member that missed the clean-up never returns."""
@@ -60,21 +60,21 @@ def forgets_that_the_old_store_goes(original: Any) -> Any:
     return make_room
 
 
-@searched("I43", seeds=40, faults="small-disk", seconds=1)
+@staged("tests/simulation/test_small_disks.py")
 @replaces(DiskSpace, "_end_stalled_readers")
 def stalled_backups_hold_the_disk(original: Any) -> Any:
     """A backup whose client does not read keeps its files open for ever."""
     return lambda self, now: None
 
 
-@searched("I43", seeds=40, faults="small-disk", seconds=1)
+@staged("tests/simulation/test_small_disks.py")
 @replaces(DiskSpace, "_is_read")
 def copies_files_that_stay_open(original: Any) -> Any:
     """A rewrite expects to free files that a backup keeps open."""
     return lambda self, path: False
 
 
-@searched("I43", seeds=40, faults="small-disk", seconds=1)
+@searched("I43", seeds=40, faults="small-disk", seconds=1, first=2)
 @replaces(Reclaimer, "_defragment")
 def defragments_into_the_reserve(original: Any) -> Any:
     """A defragmentation copies segments whether or not they fit."""
