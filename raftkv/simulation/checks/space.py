@@ -129,7 +129,7 @@ class SpaceTrial(StallTrial):
         needed = reserve_for(store.deletion_bytes, reserve) + 2 * (
             len(backend.durable.manifest) + backend.deltas.size_bytes
         )
-        machine.disk.leave_free(needed + rng.choice((3, 6)) * reserve // 8)
+        self._shrink(machine, needed + rng.choice((3, 6)) * reserve // 8)
         dead_bytes = sum(one.dead_bytes for one in backend.history.segments)
         call = self._begin(DEFRAGMENT, rpc_pb2.DefragmentRequest(), machine.number)
         cluster.run_until(
@@ -172,7 +172,7 @@ class SpaceTrial(StallTrial):
         )
         needed = reserve_for(self.leader().replica.state.store.deletion_bytes, reserve)
         for machine in machines:
-            machine.disk.leave_free(needed + FILLED_RESERVES * reserve)
+            self._shrink(machine, needed + FILLED_RESERVES * reserve)
         failures = [len(machine.disk.failures) for machine in machines]
         if clean_up == "lagging member":
             cluster.kill(small.number, power=False)
@@ -261,15 +261,19 @@ class SpaceTrial(StallTrial):
             raise Violation(f"I43 small disks: member {machine.number} copies files that a backup keeps open")
         return backup
 
-    def _fill_up(self, machine: Machine) -> None:
-        """Let another program take all but the reserve, at a moment when no write counts on that space."""
+    def _shrink(self, machine: Machine, free_bytes: int) -> None:
+        """Leave at most this much free, at a moment when no write counts on more, and let the member notice."""
         process = machine.process
         assert process is not None
         if not self._cluster.run_until(lambda: process.idle, TRIAL_TIMEOUT_SECONDS, step=0.001):
             raise Violation(f"I43 small disks: the disk of member {machine.number} never rests")
-        reserve = reserve_for(process.replica.state.store.deletion_bytes, self._reserve_bytes)
-        machine.disk.leave_free(min(machine.disk.free_bytes(""), reserve))
+        machine.disk.leave_free(min(machine.disk.free_bytes(""), free_bytes))
         process.replica.components.space.measure()
+
+    def _fill_up(self, machine: Machine) -> None:
+        """Let another program take all but the reserve."""
+        assert machine.process is not None
+        self._shrink(machine, reserve_for(machine.process.replica.state.store.deletion_bytes, self._reserve_bytes))
 
     def _leave_only_held_space(self, machine: Machine) -> None:
         """If removed files that are still open would end the alarm, make sure that nothing else does."""
