@@ -131,6 +131,7 @@ def test_deleting_everything_brings_back_every_member(cluster: SimulatedCluster,
     [
         ("stalled-backups-hold-the-disk", "stalled backup", "NOSPACE stays|refuses puts"),
         ("copies-files-that-stay-open", "stalled backup", "copies files"),
+        ("forgets-that-the-old-store-goes", "absent member", "stays away"),
     ],
 )
 def test_the_trial_notices_a_disk_that_stays_jammed(

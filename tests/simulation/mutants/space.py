@@ -48,14 +48,14 @@ def the_reserve_is_fixed(original: Any) -> Any:
     return lambda deletion_bytes, least_bytes: least_bytes
 
 
-@searched("I43", seeds=40, faults="small-disk", seconds=1, first=12)
+@staged("tests/simulation/test_small_disks.py")
 @replaces(DiskSpace, "make_room")
 def forgets_that_the_old_store_goes(original: Any) -> Any:
     """A snapshot must leave the reserve and more, so a member that missed the clean-up never returns."""
 
-    async def make_room(self: DiskSpace, *arguments: Any, **options: Any) -> Any:
-        with patch.object(self, "_is_read", lambda path: True):
-            return await original(self, *arguments, **options)
+    async def make_room(self: DiskSpace, purpose: str, *sizes: int, **options: Any) -> Any:
+        # A repair counts on no old store.
+        return await original(self, purpose, *sizes, **options) and await original(self, disk_space.REPAIR, *sizes)
 
     return make_room
 
