@@ -304,10 +304,15 @@ class DiskSpace:
 
     # Space for copies
 
+    def _open_loans(self) -> dict[tuple[Files, str], int]:
+        loans = self._loans.copy()
+        paths = {path for files in {files for files, _ in loans} for path in files.open_paths()}
+        return {key: size for key, size in loans.items() if key[1] in paths}
+
     def _lent_bytes(self) -> int:
         # A file that a reader has opened meanwhile may stay open for any time.
-        loans = self._loans.copy().items()
-        return sum([size for (files, path), size in loans if files.is_open(path) and not self._is_read(path)])
+        read = {path for reader in self._readers.copy() for path in reader.files}
+        return sum([size for (_, path), size in self._open_loans().items() if path not in read])
 
     def missing_for_copy(self, segments: Sequence[Segment]) -> int:
         """Return the space that is missing for a rewrite of some segments; 0 if it may run."""
@@ -325,7 +330,7 @@ class DiskSpace:
 
     def lend(self, files: Files, path: str, size_bytes: int) -> None:
         """Lend a copy of a file up to a quarter of the reserve, so that it raises no alarm. 0 cancels the loan."""
-        self._loans = {key: size for key, size in self._loans.items() if key[0].is_open(key[1])}
+        self._loans = self._open_loans()
         most = 0 if self.refuses_puts else max(0, self._reserve_bytes // 4 - self._lent_bytes())
         self._loans[files, path] = min(size_bytes, most)
 

@@ -203,9 +203,9 @@ class Files:
                 file.close()
                 self._open.pop(file, None)
 
-    def is_open(self, path: str) -> bool:
-        """Return whether a segment file is open, and so takes space even if it has been removed. Never blocks."""
-        return path in list(self._open.values())
+    def open_paths(self) -> list[str]:
+        """Return the segment files that are open, and so take space even if they have been removed. Never blocks."""
+        return list(self._open.values())
 
     def commit(self, manifest: bytes, name: str = MANIFEST) -> None:
         """Replace a manifest durably, unless a later generation has been installed. Its files must be synced."""

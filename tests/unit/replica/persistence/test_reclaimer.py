@@ -3,11 +3,12 @@
 import asyncio
 import errno
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from raftkv.protocol.status import StatusError
-from raftkv.replica.persistence.disk_space import RESERVE_BYTES, STALL_SECONDS
+from raftkv.replica.persistence.disk_space import RESERVE_BYTES, SNAPSHOT, STALL_SECONDS
 from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, COMPACTION_WAIT_SECONDS
 from raftkv.store.engine import StoreDamaged
 from tests.support.replica.controlled import Follower, damage, follower, iterations, put, until
@@ -222,6 +223,18 @@ async def test_puts_count_a_copy_as_free_until_its_old_file_is_closed(tmp_path: 
         assert space.fits(10 * VALUE_BYTES)
         member.rewrites.resume()
         await until(lambda: not space.fits(10 * VALUE_BYTES))
+
+
+async def test_the_loans_for_a_snapshot_list_the_open_files_once(tmp_path: Path) -> None:
+    """They are added up for each chunk that arrives."""
+    async with follower(tmp_path, free_bytes=2 * RESERVE_BYTES) as member:
+        await waste(member, 2)
+        space, files = member.components.space, member.state.store.backend.files
+        assert await space.make_room(SNAPSHOT, 1)
+        with patch.object(files, "open_paths", wraps=files.open_paths) as open_paths:
+            space.check_reserve()
+        # Once before the measurement, and once after it.
+        assert (len(files.open_paths()), open_paths.call_count) == (2, 2)
 
 
 async def test_damage_is_neither_copied_nor_tried_again(tmp_path: Path) -> None:
