@@ -221,13 +221,13 @@ class Reclaimer:
 
         while (rewrite := begin_next()) is not None:
             await self._rewrite(backend, rewrite)
-        missing = min([self._space.missing_for_copy([one]) for one in wasteful()], default=0)
+        missing = max([self._space.missing_for_copy([one]) for one in wasteful()], default=0)
         backend.defragment_manifest()
         await self._free_space()
         if missing:
-            held = [f"wait for the end of the {name}, or " for name, size in self._space.held_bytes().items() if size]
-            remedy = f"{''.join(held)}free {math.ceil(missing / (1 << 20))} MiB, and try again"
-            raise OSError(errno.ENOSPC, f"the disk has no room for a copy of the remaining files: {remedy}")
+            held = " and the ".join([name for name, size in self._space.held_bytes().items() if size])
+            step = f"wait for the end of the {held}" if held else f"free {math.ceil(missing / (1 << 20))} MiB"
+            raise OSError(errno.ENOSPC, f"the disk has no room for a copy of some files: {step}, and try again")
         self._timings.defragment.observe(self._loop.time() - started)
         after = self._store.backend.size_bytes
         logger.info("defragmented the store: %d bytes before, %d now", before, after)

@@ -152,7 +152,7 @@ async def test_files_that_a_reader_holds_are_copied_only_with_ample_space(
             assert stored_values(member) == while_read
             assert space.held_bytes()["backup"] // VALUE_BYTES == (7 if while_read == 10 else 10)
             if while_read == 10:
-                with pytest.raises(OSError, match="wait for the end of the backup, or free"):
+                with pytest.raises(OSError, match="wait for the end of the backup, and try again"):
                     await member.api.maintenance.defragment()
         await tick(member)
         await member.flush()
@@ -208,9 +208,20 @@ async def test_a_defragmentation_does_what_fits(tmp_path: Path) -> None:
         await member.flush()
         await member.apply(put(b"a"), put(b"last"))
         await member.compact()
-        with pytest.raises(OSError, match="no room for a copy of the remaining files: free 1 MiB"):
+        with pytest.raises(OSError, match="no room for a copy of some files: free 1 MiB"):
             await member.api.maintenance.defragment()
         assert stored_values(member) == 11
+
+
+async def test_a_failed_defragmentation_asks_for_enough_space_to_finish(tmp_path: Path) -> None:
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES + (1 << 20)) as member:
+        for key, mib in ((b"a", 1), (b"b", 3)):
+            await member.apply(put(key, bytes(mib << 20)), put(b"dead", b"value"), put(b"dead"), put(b"last"))
+            await member.flush()
+        await member.compact()
+        # The larger copy needs twice its 3 MiB, and a few bytes.
+        with pytest.raises(OSError, match="free 6 MiB, and try again"):
+            await member.api.maintenance.defragment()
 
 
 async def test_puts_count_a_copy_as_free_until_its_old_file_is_closed(tmp_path: Path) -> None:
