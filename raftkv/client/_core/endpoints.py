@@ -97,8 +97,9 @@ def target(endpoint: str, *, tls: bool = False) -> str:
         # gRPC does not accept unix://path for a relative path, but etcd does.
         return "unix:" + endpoint.removeprefix("unix:").removeprefix("//")
     scheme, separator, address = endpoint.partition("://")
-    # Otherwise the rest of a list could pass as the path of its first URL, which is ignored.
-    if re.search(r"""[\s,;"']""", endpoint) or "://" in address:
+    # Otherwise the rest of a list could pass as the path of its first URL, which is ignored. gRPC reads its own lists.
+    is_list = "," in endpoint and not endpoint.startswith(("ipv4:", "ipv6:"))
+    if is_list or re.search(r"""[\s;"']""", endpoint) or "://" in address:
         raise ValueError(
             f"endpoint {endpoint!r} is not valid: separate endpoints with commas, and put no quotes around the list"
         )
