@@ -17,6 +17,7 @@ from raftkv.server.repair.rejoin import check_not_interrupted, quarantine_old_fi
 from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import format as wal_format
+from raftkv.system.disk import write_file
 
 DATA = DataDir("/data")
 KNOWN = peer_pb2.KnownMembers(initial_members=[rpc_pb2.Member(ID=1)])
@@ -87,7 +88,7 @@ def full_disk(seed: int = 0) -> FaultyDisk:
     """Return a disk without a free byte, which holds a member with a large store."""
     disk = FaultyDisk(seed)
     rejoin_as(disk, 1)
-    disk.create(SEGMENT, 1 << 16).sync()
+    write_file(disk, SEGMENT, bytes(1 << 16))
     disk.sync_directory(DATA.store)
     disk.leave_free(0)
     return disk
