@@ -74,7 +74,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python scripts/docstrings.py
 	@$(BIN)/python scripts/references.py
 	@$(BIN)/lint-imports --no-cache
-	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|process_tree|processes|resources|short_paths|signals|sockets)\.py:' || \
+	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|memory_files|process_tree|processes|resources|short_paths|signals|sockets)\.py:' || \
 		{ echo "differences between systems belong in raftkv/system" >&2; exit 1; }
 	@! grep -rnF '/raftkvpb.Peer/' raftkv cli --include='*.py' --exclude-dir=pb | grep -v '^raftkv/transport/peer/paths\.py:' || \
 		{ echo "the paths of the peer port belong in raftkv/transport/peer/paths.py" >&2; exit 1; }
