@@ -13,7 +13,7 @@ class NoModuleCycles(Contract):
     cycles between top-level packages.
     """
 
-    def check(self, graph: ImportGraph, verbose: bool) -> ContractCheck:
+    def check(self, graph: ImportGraph, verbose: bool, **_: object) -> ContractCheck:
         importers = {
             module: sorted(graph.find_modules_that_directly_import(module)) for module in sorted(graph.modules)
         }
@@ -34,7 +34,7 @@ class NoImportsOfTestFiles(Contract):
     The wildcards of `forbidden` cannot match a part of a name.
     """
 
-    def check(self, graph: ImportGraph, verbose: bool) -> ContractCheck:
+    def check(self, graph: ImportGraph, verbose: bool, **_: object) -> ContractCheck:
         imports = sorted(
             f"{importer} -> {module}"
             for module in graph.modules

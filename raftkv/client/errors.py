@@ -205,7 +205,8 @@ def _combined(bases: tuple[type[ClientError], type[errors.EtcdError]]) -> type[C
 def typed(kind: type[ClientError], code: Code, message: str) -> ClientError:
     """Create an error of class `kind`. An error of etcd is also an instance of its own class."""
     etcd = _by_text().get(message.removesuffix(LOGIN_SUFFIX))
-    return (kind if etcd is None else _combined((kind, etcd)))(code, message)
+    # mypy takes an exception's `__hash__` for that of its class.
+    return (kind if etcd is None else _combined((kind, etcd)))(code, message)  # type: ignore[arg-type]
 
 
 def classify(code: Code, message: str, *, repeatable: bool) -> ClientError:

@@ -161,8 +161,8 @@ def histories_in_snapshots(member: Process, directory: Path) -> list[list[EtcdRe
     with member.client() as client:
         for number in range(6):
             client.put(f"secret/{number}", "leaked")
-        for change in changes:
-            change(client)
+        for apply in changes:
+            apply(client)
             client.admin.compact(client.admin.status().revision, physical=True)
             run("etcdctl", "--endpoints", member.endpoint, "snapshot", "save", str(directory / "saved"))
             with EtcdFile(str(directory / "saved")) as file:

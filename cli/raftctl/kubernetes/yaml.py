@@ -88,7 +88,7 @@ def _string(text: str) -> yaml.ScalarEvent:
 
 def _is_implied(tag: str, text: str) -> bool:
     """Return whether a parser infers the tag from the text without quotes."""
-    return bool(tag == _RESOLVER.resolve(yaml.ScalarNode, text, (True, False)))  # type: ignore[no-untyped-call]
+    return bool(tag == _RESOLVER.resolve(yaml.ScalarNode, text, (True, False)))
 
 
 def _other_scalar(value: Any) -> yaml.ScalarEvent:

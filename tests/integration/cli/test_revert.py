@@ -448,8 +448,8 @@ def test_a_restored_cluster_reads_its_parent_up_to_the_restore(
     with original.restarted(shutil.copytree(original.copy, tmp_path / "data"), *flags) as keys:
         if archiving:
             until(lambda: len({one.timeline for one in Catalog.read(open_bucket(url)).spans}) == 2, "a new timeline")
-        for shared in ((1,), (2, "--timeline", original.timeline)):
-            read = keys.revert(*shared, "--from", url, "--yes")
+        for words in ((1,), (2, "--timeline", original.timeline)):
+            read = keys.revert(*words, "--from", url, "--yes")
             assert (read.status, read.stderr.split()[-1]) == (0, original.timeline), read.stderr
         refused = keys.revert(3, "--from", url, "--yes")
         assert (refused.status, keys.values()) == (1, {"key": b"early"})

@@ -8,6 +8,7 @@ import json
 import pickle
 import urllib.request
 from collections.abc import Callable
+from typing import Any
 
 import grpc
 import pytest
@@ -59,4 +60,5 @@ def test_messages_are_pickled_and_copied() -> None:
 
 
 def test_the_types_of_kubernetes_load() -> None:
-    assert message_class("apps/v1", "Deployment")(metadata={"name": "web"}).SerializeToString() == b"\n\x05\n\x03web"
+    deployment: Any = message_class("apps/v1", "Deployment")
+    assert deployment(metadata={"name": "web"}).SerializeToString() == b"\n\x05\n\x03web"

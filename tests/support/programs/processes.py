@@ -222,7 +222,8 @@ class Cluster(MemberGroup):
         excludes members that are about to be stopped."""
         secrets.check_marked(more.get("password", ""))
         endpoints = [member.endpoint for member in self.serving_members(*without)]
-        return Client(endpoints, **_LONG_TIMEOUTS | {"tls": self._tls} | more)
+        more.setdefault("tls", self._tls)
+        return Client(endpoints, **_LONG_TIMEOUTS | more)
 
     def leader(self, *, other_than: MemberRef | None = None, timeout: float = START_SECONDS) -> Process:
         return cast(Process, super().leader(other_than=other_than, timeout=timeout))

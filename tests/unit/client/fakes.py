@@ -112,7 +112,8 @@ async def client_of(transport: FakeTransport, **options: Any) -> AsyncIterator[A
         mock.patch("time.monotonic", asyncio.get_running_loop().time),
         mock.patch("raftkv.client._async.connections.Transport", return_value=transport),
     ):
-        async with asyncio.timeout(3600), AsyncClient(**{"endpoints": ENDPOINTS} | options) as client:
+        options.setdefault("endpoints", ENDPOINTS)
+        async with asyncio.timeout(3600), AsyncClient(**options) as client:
             yield client
     assert all(stream.closed for stream in transport.streams)
     assert len(asyncio.all_tasks()) == 1
