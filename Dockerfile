@@ -3,7 +3,7 @@
 #   docker build -t raftkv --build-arg BASE_IMAGE=my-debian-with-python .
 # Other systems must include a C compiler and Python's header files, or use plain Python: --build-arg RAFTKV_PURE=1.
 # With musl, they must also include Rust, or do without encrypted backups: --build-arg RAFTKV_AGE=0.
-ARG BASE_IMAGE=python:3.12-slim
+ARG BASE_IMAGE=python:3.15-slim
 
 FROM ${BASE_IMAGE} AS build
 ARG RAFTKV_PURE=

@@ -26,7 +26,7 @@ x-member: &member
   build:
     context: .
     args:
-      BASE_IMAGE: ${BASE_IMAGE:-python:3.12-slim}
+      BASE_IMAGE: ${BASE_IMAGE:-python:3.15-slim}
   networks: [members]
   restart: unless-stopped
   user: "2379:2379"

@@ -4,7 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
-TOOLCHAIN = "go1.27.3"
+TOOLCHAIN = "go1.27.5"
 """Kubernetes 1.38 needs Go 1.27. Go 1.21 and later download this version if they differ from it."""
 BUILD_FLAGS = ("-gcflags=all=-l -dwarf=false", "-ldflags=-s -w")
 """No inlining and no debug information, because the programs are built for longer than they run."""

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     # .ci/install installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size 4g
       volumes: [/tmp, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
       # The checkout belongs to the runner's user, so git would refuse it in the container, which runs as root.
@@ -78,9 +78,9 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       # Each night has its own 30,000 consecutive seeds. `raftkv sim --seed N` reproduces a failure.
-      - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000"
+      - run: make sim COMPILED=1 PYTHON=python3.15 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000"
 
   # The unit and simulation tests on the compiled wheel, with new examples from Hypothesis.
   compiled:

@@ -21,9 +21,9 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       - run: scripts/release_wheels.sh
-        env: {PYTHON: python3.13}
+        env: {PYTHON: python3.15}
       - uses: actions/upload-artifact@v5
         with:
           name: wheels-${{ matrix.system }}
@@ -37,9 +37,9 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       - run: scripts/source_archive.sh
-        env: {PYTHON: python3.13}
+        env: {PYTHON: python3.15}
       - run: python -m pip install dist/release/*.tar.gz
       - run: raftkv --version | grep compiled && raftkv sim --seeds 3
       - uses: actions/upload-artifact@v5
@@ -59,10 +59,10 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       - run: docker build --tag raftkv .
-      - run: make test SUITE=real PYTHON=python3.13 ARGS=tests/interop/test_compose.py
-      - run: make test SUITE=soak PYTHON=python3.13 ARGS=tests/interop/test_compose.py
+      - run: make test SUITE=real PYTHON=python3.15 ARGS=tests/interop/test_compose.py
+      - run: make test SUITE=soak PYTHON=python3.15 ARGS=tests/interop/test_compose.py
       - run: make partition COMPOSE=1
       - run: docker save --output raftkv-image.tar raftkv
       - uses: actions/upload-artifact@v5

@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     # .ci/install installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size 4g
       volumes: [/tmp, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
       # The checkout belongs to the runner's user, so git would refuse it in the container, which runs as root.
@@ -38,11 +38,11 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       # The tests of the client build etcd, and GitHub's Macs have no Go in PATH.
       - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
-      - run: make test PYTHON=python3.13
+      - run: make test PYTHON=python3.15
       - run: make test COMPILED=1
       - run: make test SUITE=portable
       - run: make sim ARGS="--seeds 20"
@@ -54,6 +54,6 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.13"}
+        with: {python-version: "3.15"}
       - run: python -m pip install . pytest==9.2.0
       - run: python -P -m pytest tests/packaging/platforms/windows

@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.paths import ROOT
 
-DEFAULT_BASE = "python:3.12-slim"
+DEFAULT_BASE = "python:3.15-slim"
 DEBIAN = "http://deb.debian.org/debian"
 CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 ENGINE_SECONDS = 30.0
