@@ -11,7 +11,7 @@ import secrets
 import string
 from collections import OrderedDict
 from collections.abc import Callable
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from raftkv.load.tasks import BATCH_ITEMS
@@ -144,10 +144,18 @@ class JwtTokens:
             public: the verification key.
             ttl_seconds: lifetime of a new token.
             now: returns the Unix time in seconds.
+
+        Raises:
+            jwt.InvalidKeyError: a key does not fit the method.
         """
-        self._method = method
-        self._private = private
-        self._public = public
+        import jwt
+
+        # `load` refuses a secret that looks like a key, in case a token chooses another method. Here, none can.
+        bind = jwt.Key.from_secret if method.startswith("HS") else jwt.Key.load
+        self._private = None if private is None else bind(private, method)
+        self._public = bind(public, method)
+        # This layer of PyJWT leaves the claims to this class, which has its own clock.
+        self._signer = jwt.PyJWS()
         self._ttl = ttl_seconds
         self._now = now
         self._encode = lru_cache(JWT_CACHE_SIZE)(self._encode_uncached)
@@ -166,7 +174,7 @@ class JwtTokens:
         assert self._private is not None, "check can_sign first"
         claims = {"username": user, "revision": revision, "exp": expiry}
         payload = json.dumps(claims, separators=(",", ":")).encode()
-        return str(_signer(self._method).encode(payload, self._private, algorithm=self._method))
+        return self._signer.encode(payload, self._private)
 
     def caller(self, token: str) -> Caller | None:
         """Return the user and auth revision of a token, or None if it is invalid or expired."""
@@ -189,7 +197,7 @@ class JwtTokens:
 
     def _decode_uncached(self, token: str) -> dict[str, Any]:
         """Verify the signature, and return the claims. An invalid token raises an error, and so is never cached."""
-        claims = json.loads(_signer(self._method).decode(token, self._public, algorithms=[self._method]))
+        claims = json.loads(self._signer.decode(token, self._public))
         if not isinstance(claims, dict):
             raise TypeError("the claims are not an object")
         return claims
@@ -201,24 +209,6 @@ class JwtTokens:
         if isinstance(ends, bool) or isinstance(begins, bool):
             return False
         return isinstance(ends, (int, float)) and isinstance(begins, (int, float)) and begins <= now < ends
-
-
-@cache
-def _signer(method: str) -> Any:
-    """Return a `jwt.PyJWS` that knows only one method. It leaves the claims to `JwtTokens`, which has its own clock."""
-    import jwt
-    from jwt.algorithms import HMACAlgorithm
-
-    class AnySecret(HMACAlgorithm):
-        # PyJWT refuses secrets that look like keys, in case a token chooses another method. Here, none can.
-        def prepare_key(self, key: Any) -> bytes:
-            return bytes(key)
-
-    if not method.startswith("HS"):
-        return jwt.PyJWS(algorithms=[method])
-    signer = jwt.PyJWS(algorithms=[])
-    signer.register_algorithm(method, AnySecret(getattr(HMACAlgorithm, f"SHA{method[2:]}")))
-    return signer
 
 
 def parse_auth_token(setting: str, *, ttl_seconds: float, clock: Clock, now: Clock) -> SimpleTokens | JwtTokens:
@@ -269,9 +259,12 @@ def _jwt(options: dict[str, str], now: Clock) -> JwtTokens:
         signing, checking = _keys(method, options.get("priv-key", ""), options.get("pub-key", ""))
     except OSError as error:
         raise TokenError(f"cannot read {error.filename}: {error.strerror or error}") from error
-    except (jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError) as error:
+    except (UnsupportedAlgorithm, ValueError, TypeError) as error:
         raise TokenError(error) from error
-    return JwtTokens(method=method, private=signing, public=checking, ttl_seconds=ttl, now=now)
+    try:
+        return JwtTokens(method=method, private=signing, public=checking, ttl_seconds=ttl, now=now)
+    except jwt.InvalidKeyError as error:
+        raise TokenError(f"{method} needs a different type of key") from error
 
 
 def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
@@ -279,8 +272,7 @@ def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
 
     Raises:
         OSError: a file cannot be read.
-        ValueError, TypeError, UnsupportedAlgorithm, jwt.PyJWTError: the keys are missing, damaged, of the wrong type
-            for this method, or do not match.
+        ValueError, TypeError, UnsupportedAlgorithm: the keys are missing or damaged, or do not match.
     """
     from raftkv.system import pem
 
@@ -299,10 +291,6 @@ def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
         raise ValueError("auth: missing key data")
     if derived is not None and derived != verifying:
         raise ValueError("auth: public and private keys don't match")
-    try:
-        _signer(method).get_algorithm_by_name(method).prepare_key(verifying)
-    except TypeError as error:
-        raise ValueError(f"{method} needs a different type of key") from error
     return signing, verifying
 
 

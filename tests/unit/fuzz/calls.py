@@ -142,7 +142,7 @@ def token(data: bytes) -> None:
     if kind_of_token == 0:
         assert SIGNED.caller(text) is None or text == SIGNED.sign("ann", 7)
     elif kind_of_token == 1:
-        _caller_of(jwt.api_jws.encode(raw, SECRET, algorithm="HS256"))
+        _caller_of(jwt.api_jws.encode(raw, jwt.Key.load(SECRET, "HS256")))
     else:
         head, _, rest = raw.partition(b"\n")
         parts = [base64.urlsafe_b64encode(part).rstrip(b"=").decode() for part in (head, rest)]

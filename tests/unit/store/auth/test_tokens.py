@@ -172,7 +172,7 @@ def test_a_short_ttl_is_accepted_at_start(keys: Callable[[str], tuple[str, str]]
 def test_pr_15676_a_jwt_without_user_or_revision_is_invalid(keys: Callable[[str], tuple[str, str]]) -> None:
     private, _ = keys("HS256")
     tokens = jwt_tokens(f"jwt,sign-method=HS256,priv-key={private}")
-    secret = Path(private).read_bytes()
+    secret = jwt.Key.load(Path(private).read_bytes(), "HS256")
     good = {"username": "ann", "revision": 7.0}
     assert tokens.caller(jwt.encode(good, secret, "HS256")) == Caller("ann", 7)
     bad: list[dict[str, object]] = [
@@ -205,7 +205,7 @@ def test_a_token_signed_with_another_method_or_key_is_invalid(keys: Callable[[st
     head = jwt.utils.base64url_encode(b'{"alg":"HS256"}').decode()
     mac = hmac.new(Path(public).read_bytes(), f"{head}.{part}".encode(), hashlib.sha256).digest()
     forged = f"{head}.{part}.{jwt.utils.base64url_encode(mac).decode()}"
-    for token in (f"{none}.{part}.", forged, jwt.encode(claims, Path(private).read_bytes(), "RS512")):
+    for token in (f"{none}.{part}.", forged, jwt.encode(claims, jwt.Key.load(Path(private).read_bytes(), "RS512"))):
         assert tokens.caller(token) is None
 
 
