@@ -10,3 +10,14 @@ def prefix_end(prefix: bytes) -> bytes:
     """
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
+
+
+def common_prefix(one: bytes, other: bytes) -> bytes:
+    """Return the longest prefix of both keys.
+
+    Example:
+        >>> common_prefix(b"a/b", b"a/c"), common_prefix(b"a/b", b"a"), common_prefix(b"a", b"b")
+        (b'a/', b'a', b'')
+    """
+    length = min(len(one), len(other))
+    return one[: next((at for at in range(length) if one[at] != other[at]), length)]

@@ -8,14 +8,13 @@ request has a limit, so most requests are narrowed to the common prefix of the l
 import time
 from collections import Counter
 from collections.abc import AsyncGenerator
-from os.path import commonprefix
 from typing import NamedTuple, Protocol
 
 from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client._core.scope import key_range
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
-from raftkv.protocol.prefix import prefix_end
+from raftkv.protocol.prefix import common_prefix, prefix_end
 
 PAGE_KEYS = 100
 """Maximum number of keys in one response, and the number of children after which a page ends."""
@@ -130,6 +129,5 @@ async def list_children(
                 inner = await list_children(client, prefix + last, known=found, revision=revision) if descend else None
                 return TreePage(children, b"", revision, inner)
         if before:
-            shared = commonprefix([before[-1], last]) or b""  # noqa: RUF071 (keys are not paths)
-            window_end = prefix_end(prefix + shared)
+            window_end = prefix_end(prefix + common_prefix(before[-1], last))
     return TreePage(children, cursor, revision)

@@ -1,7 +1,6 @@
 """`raftctl ls` and the completion of keys, with real members of raftkv and etcd."""
 
 import json
-import os
 import shutil
 import socket
 from pathlib import Path
@@ -10,6 +9,7 @@ import pytest
 
 from raftkv.admin.browse import tree
 from raftkv.client import AsyncClient, Client, Put
+from raftkv.protocol.prefix import common_prefix
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
 from tests.integration.cli.shells import bash, install
 from tests.support.faults.interceptor import Interceptor
@@ -98,7 +98,8 @@ def test_only_arguments_that_are_keys_are_completed(keys: Keys) -> None:
 def test_an_incomplete_list_makes_the_shell_insert_nothing(keys: Keys) -> None:
     fill(keys, [*(f"a{number:04}" for number in range(1600)), "b"])
     names = offered(keys.endpoint, f"get {keys.prefix}")
-    assert (os.path.commonprefix(names), keys.prefix + "b" in names) == (keys.prefix, False)  # noqa: RUF071 (keys)
+    shared = common_prefix(min(names).encode(), max(names).encode()).decode()
+    assert (shared, keys.prefix + "b" in names) == (keys.prefix, False)
 
 
 def test_a_silent_server_offers_nothing() -> None:
