@@ -21,6 +21,7 @@ from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, HISTORY
 from raftkv.transport.peer.paths import DESCRIBE
 from tests.packaging.deploy.alert_rules import PROMETHEUS, PROMTOOL, RULES, needs_prometheus
 from tests.support.certificates import Authority
+from tests.support.pages import page_if_served
 from tests.support.paths import ROOT
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
 
@@ -73,9 +74,8 @@ def prometheus(directory: Path, targets: list[str]) -> Iterator[Query]:
 
     def started() -> bool:
         assert process.poll() is None, (directory / "prometheus.log").read_text()
-        with contextlib.suppress(OSError):
-            return len(query("up == 1")) == len(targets)
-        return False
+        is_ready = page_if_served(f"http://{address}/-/ready", CALL_SECONDS) is not None
+        return is_ready and len(query("up == 1")) == len(targets)
 
     flags = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/tsdb"]
     with (directory / "prometheus.log").open("wb") as log:

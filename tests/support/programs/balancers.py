@@ -6,7 +6,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import pytest
 
 from raftkv.testing import until
 from tests.support.guides import BLOCK
+from tests.support.pages import page_if_served
 from tests.support.paths import ROOT
 from tests.support.programs import nginx
 from tests.support.programs.etcd_build import CACHE
@@ -57,9 +57,7 @@ def _command(name: str, directory: Path, settings: Callable[[str], str]) -> list
 
 
 def _forwards(endpoint: str) -> bool:
-    with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{endpoint}/version", timeout=CALL_SECONDS):
-        return True
-    return False
+    return page_if_served(f"http://{endpoint}/version", CALL_SECONDS) is not None
 
 
 @contextlib.contextmanager

@@ -7,7 +7,6 @@ that depend on the current leader start their cluster with `STABLE_LEADER`.
 
 import collections
 import contextlib
-import http.client
 import itertools
 import os
 import re
@@ -26,6 +25,7 @@ from raftkv.testing import MemberGroup, MemberProcess, until
 from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.group import MemberRef
 from tests.support import secrets
+from tests.support.pages import page_if_served
 from tests.support.programs.zygote import Forked
 
 START_SECONDS = 90.0
@@ -181,9 +181,8 @@ class Process(MemberProcess):
         """Search for secrets in the metrics, if they can be read without TLS and without waiting."""
         url = f"http://{self.endpoint}"
         if self.serving() and url.startswith("http://127.0.0.1:") and url in self.flag("--listen-client-urls"):
-            problems = (OSError, http.client.HTTPException)
-            with contextlib.suppress(*problems), urllib.request.urlopen(f"{url}/metrics", timeout=2.0) as answer:
-                secrets.search(f"the metrics of {self.name}", answer.read().decode(errors="replace"))
+            page = page_if_served(f"{url}/metrics", 2.0) or b""
+            secrets.search(f"the metrics of {self.name}", page.decode(errors="replace"))
 
     def connected(self, peer: int) -> bool:
         """Return whether the member has a stream to the member with the ID `peer`."""

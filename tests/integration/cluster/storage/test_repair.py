@@ -45,7 +45,8 @@ def page(member: Process, path: str) -> tuple[int, str]:
         with urllib.request.urlopen(f"http://{member.endpoint}{path}", timeout=30) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
+        with error:
+            return error.code, error.read().decode()
 
 
 def quarantined(member: Process) -> dict[str, list[str]]:
