@@ -171,9 +171,11 @@ def _interrupt_everywhere(
     for place in itertools.count():
         events, caught = itertools.count(), None
 
-        def interrupt(frame: FrameType, event: str, _: object, place: int = place, events: Any = events) -> None:
-            # Python runs signal handlers when a function is entered, and after a function in C has returned.
-            possible = event in ("call", "c_return") and frame is not own_frame
+        def interrupt(frame: FrameType, event: str, called: Any, place: int = place, events: Any = events) -> None:
+            # Python runs signal handlers when a function is entered, and after a function in C has returned, unless
+            # that begins a `with` block.
+            returned = event == "c_return" and called.__name__ != "__enter__"
+            possible = (event == "call" or returned) and frame is not own_frame
             if possible and matters(frame, event) and next(events) == place:
                 raised.append(TimeoutError())
                 raise raised[-1]
