@@ -1,4 +1,4 @@
-"""The descriptor pool of all messages in `raftkv.pb`.
+"""The descriptor pool of all messages in `raftkv.pb`, and the limit on their nesting.
 
 protobuf's default pool is shared by the whole process and accepts each full name once. Other etcd packages register
 etcd's names there, so raftkv leaves it alone (docs/decisions/0023-raftkv-installs-beside-other-packages.md).
@@ -13,6 +13,12 @@ from google.protobuf.message_factory import GetMessageClass
 
 POOL: Final = DescriptorPool()
 """The descriptors of the generated modules that have been imported."""
+
+MAX_DEPTH: Final = 100
+"""Depth of nested messages up to which protobuf decodes. It has no setting for one message."""
+MAX_TXN_NESTING: Final = (MAX_DEPTH - 4) // 2
+"""Levels of transactions within a transaction. Each takes two messages, as do the log entry and the last operation."""
+NESTING_REMEDY: Final = f"nest at most {MAX_TXN_NESTING} levels of transactions within a transaction"
 
 # protobuf 6.31 added `is_repeated`, and protobuf 7 removed `label`.
 _HAS_IS_REPEATED: Final = hasattr(FieldDescriptor, "is_repeated")

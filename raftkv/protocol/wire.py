@@ -13,12 +13,6 @@ FIXED_64: Final = 1
 LENGTH_DELIMITED: Final = 2
 """Wire types, which are the lowest three bits of a tag."""
 
-MAX_DEPTH: Final = 100
-"""Depth of nested messages up to which protobuf decodes. It has no setting for one message."""
-MAX_TXN_NESTING: Final = (MAX_DEPTH - 4) // 2
-"""Levels of transactions within a transaction. Each takes two messages, as do the log entry and the last operation."""
-NESTING_REMEDY: Final = f"nest at most {MAX_TXN_NESTING} levels of transactions within a transaction"
-
 _WIRE_TYPES: Final[dict[int, int]] = {
     FieldDescriptor.TYPE_BOOL: VARINT,
     FieldDescriptor.TYPE_ENUM: VARINT,

@@ -11,7 +11,7 @@ from raftkv.admin.browse import diff, json_text
 from raftkv.admin.console import site
 from raftkv.backup.archive import aws, block_codec
 from raftkv.client._core import credentials
-from raftkv.protocol import wire
+from raftkv.pb import descriptors
 from raftkv.server.api import messages
 from raftkv.server.config import Config, config_file, flag_types
 from raftkv.store.auth import passwords
@@ -22,7 +22,7 @@ from tests.support.paths import ROOT
 LIMITS = {
     "a request that writes": [Config().max_request_bytes],
     "the operations of a transaction": [Config().max_txn_ops],
-    "transactions within a transaction": [wire.MAX_TXN_NESTING],
+    "transactions within a transaction": [descriptors.MAX_TXN_NESTING],
     "the headers": [requests.MAX_HEADER_BYTES],
     "a message on a WebSocket": [websocket.MAX_MESSAGE_BYTES],
     "the name of a new user": [messages.MAX_NAME_BYTES],

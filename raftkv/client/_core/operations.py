@@ -10,7 +10,7 @@ from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client._results import Item, Range
 from raftkv.client.codecs import Value
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.protocol.wire import MAX_TXN_NESTING, NESTING_REMEDY
+from raftkv.pb.descriptors import MAX_TXN_NESTING, NESTING_REMEDY
 
 T = TypeVar("T")
 V = TypeVar("V")

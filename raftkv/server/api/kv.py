@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 from raftkv import errors
 from raftkv.load.tasks import finish
 from raftkv.pb import rpc_pb2
+from raftkv.pb.descriptors import NESTING_REMEDY
 from raftkv.protocol.status import Code, StatusError
-from raftkv.protocol.wire import NESTING_REMEDY
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.state.entries import Proposal
 from raftkv.server.api.messages import RequestLimits, decode

@@ -24,8 +24,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftkv.pb.descriptors import is_repeated
-from raftkv.protocol.wire import LENGTH_DELIMITED, MAX_DEPTH, decode_varint, split_tag
+from raftkv.pb.descriptors import MAX_DEPTH, is_repeated
+from raftkv.protocol.wire import LENGTH_DELIMITED, decode_varint, split_tag
 from raftkv.server.gateway.json_text import TOO_DEEP, InvalidJson, JsonNumber, dumps, parse_first_value
 from raftkv.server.gateway.rope import Rope
 

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, NoReturn
 
-from raftkv.protocol.wire import NESTING_REMEDY
+from raftkv.pb.descriptors import NESTING_REMEDY
 
 TOO_DEEP = f"exceeded max depth: {NESTING_REMEDY}"
 _DELIMITERS = re.compile(rb'["\\{}\[\]]')

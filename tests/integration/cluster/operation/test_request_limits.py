@@ -11,7 +11,8 @@ import pytest
 from raftkv.client import Client, Get, Put, Txn
 from raftkv.pb import members_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.protocol.wire import MAX_TXN_NESTING, NESTING_REMEDY, bytes_field, field_tag
+from raftkv.pb.descriptors import MAX_TXN_NESTING, NESTING_REMEDY
+from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.server.api.messages import MAX_LISTED_MEMBERS, MAX_MEMBER_BYTES, MAX_NAME_BYTES
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.servers import serve
