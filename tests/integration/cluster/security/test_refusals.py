@@ -94,7 +94,7 @@ def post(member: Process, source: str, path: str, body: dict[str, str], token: s
 
 
 def test_a_flood_of_wrong_passwords_hides_no_other_host(tmp_path: Path) -> None:
-    forger, wrong, stale = 'eve\u2028\n{"msg": "forged"}', "wrong horse", "StaleStaleStale.1"
+    forger, wrong, stale = 'eve\u202e"} {"msg": "forged"}', "wrong horse", "StaleStaleStale.1"
     with cluster(tmp_path, 1, *JSON, *CHEAP) as running:
         (member,), began = running.members, time.monotonic()
         with client_of(member) as client:
