@@ -5,6 +5,7 @@ Every method raises `Violation` (I61) for a response that grpc-go or Go's HTTP c
 
 import json
 import struct
+import warnings
 from collections.abc import Iterable
 from typing import Any, Protocol
 from urllib.parse import unquote
@@ -123,7 +124,9 @@ class JsonCodec:
         """Return the message in a JSON object, or note its error. The first object determines the HTTP status."""
         streams, http_status = self._route.response_streams, int(self._headers[b":status"])
         if http_status == 200 and "error" not in value:
-            response = json_format.ParseDict(value["result"] if streams else value, self._route.response())
+            # protobuf 7.37 decodes all base64 as the URL-safe kind, of which Python 3.15 warns.
+            with warnings.catch_warnings(action="ignore", category=FutureWarning):
+                response = json_format.ParseDict(value["result"] if streams else value, self._route.response())
             return [response.SerializeToString()]
         error = value["error"] if streams else value
         self._status = Code(error["code"]), error["message"]
