@@ -28,6 +28,7 @@ The other modules are the same on every system:
 - `disk`: the file system as an interface, which the simulation replaces.
 - `stdio`, `logs`, `log_limit`, `progress_bars`: the output of a process.
 - `text`: reading what people type and save.
+- `yaml_reader`: reading YAML and JSON as etcd and kubectl do.
 - `pem`, `certificate_flaws`: reading certificates and keys, and what TLS libraries refuse in them.
 - `quoting`: users' text in suggested commands.
 - `systemd`: notifications to the service manager, and priorities for its journal.

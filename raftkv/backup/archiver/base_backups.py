@@ -45,23 +45,21 @@ class BaseBackups:
             ArchiveError: a part cannot be uploaded.
             StatusError: the member has stopped, its store is damaged, or the upload has stalled on a full disk.
         """
-        context, part_bytes = self._context, self._context.options.object_bytes
+        context, part_bytes, status = self._context, self._context.options.object_bytes, self._context.status
         # The bytes of a part cannot be counted as they leave, but a silent archive is reported.
-        async with context.source.pack_store(lambda: Problem.UNREACHABLE not in context.status.problems) as (
-            packer,
-            reader,
-        ):
+        async with context.source.pack_store(lambda: Problem.UNREACHABLE not in status.problems) as (packer, reader):
             tables = await context.source.read(context.environment.store_thread, packer.meta)
             now, parts = self._now(), -(-packer.size_bytes // part_bytes)
             point = RestorePoint(applied_position(tables).index, stored_revision(tables), now.time_us)
             base = BaseBackup(timeline, point, parts, context.source.keys, now.elapsed_ms, context.encoder.fingerprint)
             self._attempted = base
             for number, name in enumerate(base.names):
+                await give_way(point.index)
                 await self._access.require()
                 await self._upload_part(packer, base, name, number * part_bytes)
                 reader.progressed()
         self._attempted = None
-        context.status.base_backups += 1
+        status.base_backups += 1
         logger.info("archived a base backup of %s: %d bytes before compression", point, packer.size_bytes)
 
     async def _upload_part(self, packer: Packer, base: BaseBackup, name: str, offset: int) -> None:
