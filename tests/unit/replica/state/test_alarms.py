@@ -301,6 +301,7 @@ async def test_the_keys_that_the_compacted_revision_has_deleted_do_not_keep_the_
     assert member.store.used_bytes == member.store.backend.size_in_use_bytes == used_bytes
 
 
+@pytest.mark.plain_python("passes mocks as segments")
 async def test_a_copy_takes_the_reserve_only_while_puts_are_refused_and_leaves_room_for_a_deletion() -> None:
     member = Member(-1, 500 * MIB)
     member.store.index.live_bytes = 100 * MIB
@@ -329,6 +330,7 @@ async def test_a_snapshot_needs_room_for_the_deletion_of_its_keys() -> None:
         (132, 60, False, 0),
     ],
 )
+@pytest.mark.plain_python("passes mocks as segments")
 async def test_only_a_smaller_store_may_use_the_reserve(
     free_mib: int, new_mib: int, is_read: bool, missing_mib: int
 ) -> None:
