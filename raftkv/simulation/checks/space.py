@@ -255,7 +255,8 @@ class SpaceTrial(StallTrial):
         def has_room() -> bool:
             return not space.is_low or "client's snapshot" not in space.held_bytes()
 
-        if not cluster.run_until(has_room, QUIET_SECONDS, step=0.01) and any(
+        # A copy may begin in a moment with room, and end that moment within a millisecond or two.
+        if not cluster.run_until(has_room, QUIET_SECONDS, step=0.0005) and any(
             one.live_bytes and one not in store.backend.history.segments for one in held
         ):
             raise Violation(f"I43 small disks: member {machine.number} copies files that a backup keeps open")
