@@ -142,6 +142,25 @@ def test_the_trial_notices_a_disk_that_stays_jammed(
         SpaceTrial(cluster).fill_and_free(random.Random(5), clean_up)
 
 
+def test_a_full_disk_gets_the_files_of_a_reader_back_before_the_next_flush(cluster: SimulatedCluster) -> None:
+    leader = roles(cluster)[0]
+    store, flusher, disk = replica(leader).state.store, replica(leader).components.flusher, leader.disk
+    held = [segment.file for segment in store.backend.history.segments]
+    for value in (b"small", b"last"):
+        put(cluster, leader.number, b"key", value)
+    compaction = rpc_pb2.CompactionRequest(revision=store.revision).SerializeToString()
+    call(cluster, leader.number, "/etcdserverpb.KV/Compact", compaction)
+    assert cluster.run_until(lambda: disk.used_bytes() - disk.used_bytes("/") >= len(VALUE), 20.0)
+    cluster.run_for(5.0)
+    disk.leave_free(RESERVE // 2)
+    assert cluster.run_until(lambda: alarmed(leader), 20.0)
+    flushes = flusher.completed
+    assert cluster.run_until(lambda: flusher.completed > flushes, 20.0, step=0.01)
+    held.clear()
+    cluster.run_for(0.5)
+    assert (flusher.completed, disk.used_bytes() - disk.used_bytes("/")) == (flushes + 1, 0)
+
+
 def test_a_full_learner_gets_no_entries_raises_no_alarm_and_is_not_promoted(cluster: SimulatedCluster) -> None:
     leader = roles(cluster)[0]
     member, learner = add_learner(cluster, leader)

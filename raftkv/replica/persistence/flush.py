@@ -110,6 +110,9 @@ class Flusher:
     def tick(self) -> None:
         """Start the next flush when it is due."""
         backend, index, now = self._state.store.backend, self._state.index, self._loop.time()
+        if self._disk.is_full and backend.files.has_unused and not self.busy:
+            # The next flush would close them, but the log could take the reserve before that.
+            self._jobs.run(self._flush_thread, backend.files.close_unused, lambda: None)
         if self._postponed or (backend.pending_bytes <= FLUSH_BYTES and now - self._began_at <= FLUSH_SECONDS):
             return
         is_small = backend.pending_bytes < min(DEFER_BYTES, FLUSH_BYTES) and index - self._flushed_index < DEFER_ENTRIES

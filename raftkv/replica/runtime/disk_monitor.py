@@ -73,7 +73,7 @@ class DiskMonitor:
         """Why the disk counts as stalled; empty if it does not."""
         self._remembered_ticks = 0
         """Ticks until the last stall is forgotten."""
-        self._full = self._damaged = self._has_capacity = False
+        self.is_full = self._damaged = self._has_capacity = False
         self.room_bytes = 0
         """Free space for entries that this member has missed. It is only passed on to the leader."""
         self.shortage = ""
@@ -87,7 +87,7 @@ class DiskMonitor:
             damaged: whether the store is damaged.
             shortage: why the disk has no room to catch up with the leader; empty if it has.
         """
-        self._full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, not full
+        self.is_full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, not full
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""
@@ -113,7 +113,7 @@ class DiskMonitor:
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
         recently, limit = self._remembered_ticks > 0, self.max_index_bytes
         return DiskStatus(
-            ticks, bool(problem), recently, self._full, self._damaged, self._has_capacity, limit, self.room_bytes
+            ticks, bool(problem), recently, self.is_full, self._damaged, self._has_capacity, limit, self.room_bytes
         )
 
     def _find_problem(self) -> str:

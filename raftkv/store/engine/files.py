@@ -192,6 +192,11 @@ class Files:
         if self._ended:
             self.close_unused()
 
+    @property
+    def has_unused(self) -> bool:
+        """Whether `close_unused` would close a file."""
+        return bool(self._unused)
+
     def close_unused(self) -> None:
         """Close the files that nothing refers to."""
         while True:
