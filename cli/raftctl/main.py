@@ -33,7 +33,7 @@ PLACES = {
     "compaction": CommandEntry("compaction", "compaction", "Compact the history up to REVISION."),
     "console": CommandEntry("console", "console", "Browse, watch and edit the cluster in a web browser."),
     "defrag": CommandEntry("maintenance", "defrag", "Defragment the storage of the members."),
-    "del": CommandEntry("kv", "delete", "Delete a key or a range of keys."),
+    "del": CommandEntry("deleting", "delete", "Delete a key or a range of keys."),
     "doctor": CommandEntry("doctor", "doctor", "Find out what is wrong with the cluster, and how to fix it."),
     "downgrade": CommandEntry("maintenance", "downgrade", "Prepare the cluster for an earlier minor version of etcd."),
     "du": CommandEntry("du", "du", "Print the number and size of the keys by prefix, the largest first."),

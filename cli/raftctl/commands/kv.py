@@ -1,9 +1,8 @@
-"""put, get, del."""
+"""put, get."""
 
 import contextlib
 import math
 import sys
-import time
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, BinaryIO
@@ -19,7 +18,7 @@ from raftctl.reading.ranges import Range, Spool, read
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftkv.client._sync.connections import Connections
 from raftkv.client.errors import ClientError, OutcomeUnknown
-from raftkv.client.rpcs import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT
+from raftkv.client.rpcs import LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.prefix import prefix_end
@@ -27,8 +26,6 @@ from raftkv.system.text import TooLong, read_bytes
 
 ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
 TARGETS = {"": "KEY", "KEY": "KEY", "VERSION": "VERSION", "CREATE": "CREATE", "MODIFY": "MOD", "VALUE": "VALUE"}
-DELETE_DELAY_SECONDS = 2
-"""Time that `del KEY RANGE_END` leaves for Ctrl-C, in case the user meant two keys and not a range."""
 
 
 def key_range(key: str, range_end: str | None, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
@@ -352,49 +349,3 @@ def print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -
         printer.key_pages(found.summary, found.pages)
     else:
         printer.pages(found.summary, found.pages, one_key=not request.range_end)
-
-
-@click.command("del", cls=Command, arguments="KEY [RANGE_END]")
-@switch("--prefix", help="Delete all keys with the prefix KEY.")
-@switch("--from-key", help="Delete all keys greater than or equal to KEY.")
-@switch("--range", help="Delete a range up to RANGE_END without a delay.")
-@switch("--prev-kv", help="Print the deleted key-value pairs.")
-def delete(key: str, range_end: str | None = None, *surplus: str, range: bool, **flags: bool) -> None:
-    """Delete a key or a range of keys.
-
-    A range includes KEY and excludes RANGE_END. The command waits for 2 s before it deletes a range given by RANGE_END,
-    so that you can interrupt it; --range skips this delay. The number of deleted keys is printed.
-
-    \b
-    Examples:
-      raftctl del /registry/hello
-      raftctl del /registry/events --prefix
-      raftctl del a c --range
-    """
-    request = delete_request(key, range_end, *surplus, **flags)
-    printer = session().printer()
-    if range_end is not None and not range:
-        first, end = golang.name(request.key), golang.name(request.range_end)
-        warning = f"all keys from {first} up to {end} will be deleted in {DELETE_DELAY_SECONDS} s"
-        print(f"Warning: {warning}: press Ctrl-C to cancel, or use --range to avoid this delay", file=sys.stderr)
-        time.sleep(DELETE_DELAY_SECONDS)
-    with session().connections() as connections:
-        printer.keys(connections.call(DELETE_RANGE, request))
-
-
-def delete_request(
-    key: str, range_end: str | None = None, *surplus: str, prefix: bool, from_key: bool, prev_kv: bool, **_delay: bool
-) -> rpc_pb2.DeleteRangeRequest:
-    """Return the request for a del.
-
-    Args:
-        key, range_end, prefix, from_key: the keys to delete, as in `key_range`.
-        surplus: further arguments, which are refused.
-        prev_kv: request the deleted key-value pairs.
-
-    Raises:
-        Failure: the arguments are too many, or contradict each other.
-    """
-    refuse_surplus(surplus)
-    first, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
-    return rpc_pb2.DeleteRangeRequest(key=first, range_end=end, prev_kv=prev_kv)

@@ -21,7 +21,7 @@ from typing import TypeVar, cast
 import click
 
 from raftctl import golang
-from raftctl.commands import kv
+from raftctl.commands import deleting, kv
 from raftctl.failure import BAD_ARGUMENTS, INVALID_INPUT, Failure, UsageFailure, warn
 from raftctl.flags import Command, Line, switch
 from raftctl.printers import write_line
@@ -228,8 +228,8 @@ _REQUESTS: dict[str, tuple[Line, Callable[..., rpc_pb2.RequestOp]]] = {
         lambda *words, **flags: rpc_pb2.RequestOp(request_range=kv.range_request(*words, **flags)),
     ),
     "del": (
-        Line(kv.delete),
-        lambda *words, **flags: rpc_pb2.RequestOp(request_delete_range=kv.delete_request(*words, **flags)),
+        Line(deleting.delete),
+        lambda *words, **flags: rpc_pb2.RequestOp(request_delete_range=deleting.delete_request(*words, **flags)),
     ),
 }
 
