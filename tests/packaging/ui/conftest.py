@@ -1,11 +1,16 @@
 """Fixtures for tests in a browser."""
 
+import contextlib
 from collections.abc import Iterator
+from functools import cache
+from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Page
 
-from tests.packaging.ui.browser import CHROMIUM, MISSING, chromium, relay_requests, tab
+from raftkv.client import Client
+from tests.packaging.ui.browser import CHROMIUM, MISSING, chromium, console, relay_requests, tab
+from tests.support.programs.servers import serve
 
 
 @pytest.fixture(scope="module")
@@ -23,3 +28,29 @@ def page(browser: Browser) -> Iterator[Page]:
     with tab(browser, reduced_motion="reduce") as opened:
         relay_requests(opened)
         yield opened
+
+
+@pytest.fixture(scope="module")
+def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """A function that returns a client and the console's URL for a kind of server, which it starts only once."""
+
+    @cache
+    def started(kind: str) -> tuple[Client, str]:
+        endpoint = stack.enter_context(serve(kind, tmp_path_factory.mktemp(kind)))
+        client = stack.enter_context(Client(endpoint, timeout=60, dial_timeout=30))
+        return client, stack.enter_context(console(endpoint))
+
+    with contextlib.ExitStack() as stack:
+        yield started
+
+
+@pytest.fixture
+def client(start: Any, kind: str) -> Client:
+    client, _ = start(kind)
+    client.delete(prefix="")
+    return client
+
+
+@pytest.fixture
+def url(start: Any, kind: str) -> str:
+    return start(kind)[1]

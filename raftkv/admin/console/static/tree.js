@@ -5,7 +5,7 @@ import { call } from "./api.js";
 import { html, update } from "./dom.js";
 import { number, plural, showKey } from "./format.js";
 
-const ROW_HEIGHT = 28; // as in console.css
+const ROW_HEIGHT = 28; // as in keys.css
 const SPARE_ROWS = 10;
 
 class TreeNode {
