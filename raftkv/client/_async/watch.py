@@ -19,6 +19,8 @@ from raftkv.protocol.status import Code
 T = TypeVar("T")
 V = TypeVar("V")
 
+_NO_EVENT = "the watch had no event"
+
 
 class AsyncWatch(Generic[V]):
     """The changes of some keys: in order and each exactly once, even if connections break or members fail.
@@ -136,6 +138,16 @@ class AsyncWatch(Generic[V]):
         """
         return await self._read(self._take_batch, Deadline(timeout), progress=True)
 
+    async def next_response(self, timeout: float | None = None) -> rpc_pb2.WatchResponse:
+        """Return what `next_batch` would, as etcd's message with the stored keys and values. raftctl prints those.
+
+        The watch must have only one reader, which uses neither `next` nor `next_batch`.
+        """
+        if not await self.wait(timeout):
+            raise Deadline(timeout).error(_NO_EVENT)
+        response, _ = self._watcher.buffer.popleft()
+        return response
+
     async def wait(self, timeout: float | None = None) -> bool:
         """Wait up to `timeout` seconds until `next_batch` would not have to wait. Return whether that is the case.
 
@@ -205,7 +217,7 @@ class AsyncWatch(Generic[V]):
             self._reader = reader
             while not self._events:
                 if not await self.wait(deadline.remaining):
-                    raise deadline.error("the watch had no event")
+                    raise deadline.error(_NO_EVENT)
                 response, _ = self._watcher.buffer[0]
                 events = response.events
                 self._revision = events[-1].kv.mod_revision if events else response.header.revision

@@ -59,9 +59,12 @@ class ResumePoint:
         if response.fragment:
             self._fragments += response.events
             return None
-        received = [*self._fragments, *response.events]
+        received = [*self._fragments, *response.events] if self._fragments else response.events
         self._fragments.clear()
-        events = [event for event in received if event.kv.mod_revision >= self.next_revision]
+        events = received
+        # Events are in the order of their revisions, so there are repeated ones only if the first is.
+        if received and received[0].kv.mod_revision < self.next_revision:
+            events = [event for event in received if event.kv.mod_revision >= self.next_revision]
         last = events[-1].kv.mod_revision if events else response.header.revision
         if (received and not events) or last + 1 < self.next_revision:
             return None

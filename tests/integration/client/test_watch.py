@@ -36,6 +36,16 @@ def test_a_watch_is_active_when_it_is_returned(keys: Keys) -> None:
             assert watch.next(CALL_SECONDS).revision == revision
 
 
+def test_responses_can_be_read_as_messages(keys: Keys, prefix: str) -> None:
+    with keys.watch(prefix="") as watch:
+        with pytest.raises(TimeoutError, match="no event within 0 s"):
+            watch.next_response(0)
+        revision = keys.txn(then=[Put("a", "1"), Put("b", "2")]).revision
+        events = watch.next_response(CALL_SECONDS).events
+    found = [(event.kv.key.decode(), event.kv.value, event.kv.mod_revision) for event in events]
+    assert found == [(f"{prefix}a", b"1", revision), (f"{prefix}b", b"2", revision)]
+
+
 def test_events_contain_the_previous_values(keys: Keys) -> None:
     with keys.watch(prefix="c/", previous=True) as watch:
         keys.put("c/1", "a")
