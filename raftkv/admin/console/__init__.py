@@ -60,6 +60,6 @@ def connect(
     else:
         site.add_calls(keys.save, keys.delete)
     header = Header(client, tls, user, read_only=read_only)
-    site.add_calls(header.session, header.cluster)
+    site.add_calls(header.session, header.pulse)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
     site.add_calls(diagnosis.doctor, diagnosis.top, diagnosis.usage)

@@ -1,11 +1,20 @@
-"""The calls behind the line on every page that names the cluster and the user."""
+"""The calls that every page makes: they name the cluster and the user, and tell whether the cluster works."""
 
-from raftkv.admin.console.overview import PROBE_SECONDS
+import asyncio
+import time
+from collections.abc import AsyncIterator
+
 from raftkv.admin.console.site import Json
 from raftkv.admin.doctor.folders import read_own_files
-from raftkv.admin.relays import list_members
-from raftkv.client import AsyncClient, ClientTls
+from raftkv.client import AsyncClient, ClientError, ClientTls, Closed, rpcs
 from raftkv.client._core.endpoints import HTTPS
+from raftkv.client.errors import is_transient
+from raftkv.pb.rpc_pb2 import MemberListRequest
+
+PULSE_SECONDS = 1.0
+"""Time between two probes of the cluster."""
+PULSE_TIMEOUT_SECONDS = 2.5
+"""Time limit of a probe. Together with `PULSE_SECONDS`, it must be less than `PATIENCE_MS` in api.js."""
 
 
 class Header:
@@ -22,18 +31,47 @@ class Header:
         self._client = client
         self._user = user or next((one.subject for one in read_own_files(tls).chain), "")
         self._read_only = read_only
+        self._probing: asyncio.Task[Json] | None = None
+        self._due = 0.0
 
     async def session(self) -> Json:
         """Return what the command was given. This needs no member."""
         endpoints = [endpoint.removeprefix(HTTPS) for endpoint in self._client.endpoints]
         return {"endpoints": endpoints, "user": self._user, "readOnly": self._read_only}
 
-    async def cluster(self) -> Json:
-        """Return the ID of the cluster in hexadecimal, and the names of its members.
+    async def pulse(self) -> AsyncIterator[Json]:
+        """Yield, about once a second, the cluster's ID and the names of its members, or why it serves no reads.
 
         Raises:
-            ClientError: no member responds.
+            Closed: the client was closed.
         """
-        status = await self._client.admin.status(timeout=PROBE_SECONDS)
-        names = sorted(member.name for member in await list_members(self._client) if member.name)
-        return {"id": f"{status.cluster_id:x}", "members": names}
+        while True:
+            # All tabs, and all parts of a page, share one probe.
+            if self._probing is None or (self._probing.done() and time.monotonic() >= self._due):
+                self._probing, self._due = asyncio.create_task(self._probe()), time.monotonic() + PULSE_SECONDS
+            yield await asyncio.shield(self._probing)
+            await asyncio.sleep(self._due - time.monotonic())
+
+    async def _probe(self) -> Json:
+        listed, read = await asyncio.gather(
+            self._client.call(rpcs.MEMBER_LIST, MemberListRequest(), timeout=PULSE_TIMEOUT_SECONDS),
+            self._client.admin.health(timeout=PULSE_TIMEOUT_SECONDS),
+            return_exceptions=True,
+        )
+        if isinstance(read, ClientError) and not isinstance(read, Closed):
+            return {"problem": _outage(read, responds=not isinstance(listed, BaseException))}
+        if isinstance(read, BaseException):
+            raise read
+        if isinstance(listed, BaseException):
+            return {}
+        names = sorted(member.name for member in listed.members if member.name)
+        return {"id": f"{listed.header.cluster_id:x}", "members": names}
+
+
+def _outage(error: ClientError, *, responds: bool) -> str:
+    """Say why a read has failed. The text stays the same during an outage, because a new one refreshes the pages."""
+    if not is_transient(error):
+        return f"The cluster refuses reads: {error}."
+    if responds:
+        return "The cluster serves no reads, probably because it has no quorum. Doctor tells more."
+    return "The cluster is unreachable, or has no quorum. Doctor tells more."

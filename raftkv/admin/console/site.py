@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
+from raftkv import errors
 from raftkv.client import ClientError, OutcomeUnknown
 from raftkv.load.connections import ConnectionBudget
 from raftkv.load.memory import unlimited_budget
@@ -116,8 +117,7 @@ class Site:
         try:
             await self._handle(exchange)
         except (SiteError, ClientError) as error:
-            status = error.status if isinstance(error, SiteError) else 502
-            respond(exchange, status, _explain(error).encode(errors="replace"), _headers(b"text/plain"))
+            respond(exchange, _status(error), _explain(error).encode(errors="replace"), _headers(b"text/plain"))
 
     async def _handle(self, exchange: Exchange) -> None:
         _check_origin(exchange.request)
@@ -177,6 +177,13 @@ def to_json(value: object) -> str:
 
 def _headers(content_type: bytes) -> Headers:
     return (*_HEADERS, (b"content-type", content_type + b"; charset=utf-8"))
+
+
+def _status(error: SiteError | ClientError) -> int:
+    """Return the HTTP status for an error. The page does not repeat a read that has failed with 400."""
+    if isinstance(error, SiteError):
+        return error.status
+    return 400 if isinstance(error, errors.Compacted | errors.FutureRev) else 502
 
 
 def _explain(error: Exception) -> str:

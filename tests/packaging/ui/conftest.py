@@ -1,9 +1,8 @@
 """Fixtures for tests in a browser."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Page
@@ -11,6 +10,8 @@ from playwright.sync_api import Browser, Page
 from raftkv.client import Client
 from tests.packaging.ui.browser import CHROMIUM, MISSING, chromium, console, relay_requests, tab
 from tests.support.programs.servers import serve
+
+Start = Callable[[str], tuple[Client, str]]
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +32,7 @@ def page(browser: Browser) -> Iterator[Page]:
 
 
 @pytest.fixture(scope="module")
-def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Start]:
     """A function that returns a client and the console's URL for a kind of server, which it starts only once."""
 
     @cache
@@ -45,12 +46,12 @@ def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 
 
 @pytest.fixture
-def client(start: Any, kind: str) -> Client:
+def client(start: Start, kind: str) -> Client:
     client, _ = start(kind)
     client.delete(prefix="")
     return client
 
 
 @pytest.fixture
-def url(start: Any, kind: str) -> str:
+def url(start: Start, kind: str) -> str:
     return start(kind)[1]

@@ -5,6 +5,7 @@ import { badge, card, html, stat, table, update } from "./dom.js";
 import { duration, number, plural, size } from "./format.js";
 
 const PAUSE_SECONDS = 10;
+const BUSY_SECONDS = 15;
 const TONES = { healthy: "good", warning: "warn", critical: "bad", note: "info" };
 const ROLE_TONES = { leader: "good", learner: "info" };
 
@@ -13,7 +14,7 @@ export function doctorPage(page) {
   poll(PAUSE_SECONDS, page, async () => {
     const report = await call("doctor");
     update(element, summary(report), findings(report), memberTable(report));
-  });
+  }, BUSY_SECONDS);
   return element;
 }
 

@@ -1,13 +1,13 @@
-// The frame around all pages: the navigation, and a banner for errors.
+// The frame around all pages: the navigation, and a banner that says what is wrong.
 
 import { html, update } from "./dom.js";
+import { trackFreshness } from "./freshness.js";
 
 /**
  * Show the page that the URL's fragment names, by default the first one.
  *
  * A page's `create` returns its element. It receives the fragment's `query`, a `signal` that is aborted when the user
- * leaves the page, and `report`, which shows an error or, without an argument, hides it. `line` is shown below the
- * navigation of every page.
+ * leaves the page, and the `report` of freshness.js. `line` is shown below the navigation of every page.
  */
 export function startShell(product, pages, line = "") {
   const links = Object.entries(pages).map(([name, { title }]) => html("a", { href: `#${name}` }, title));
@@ -25,9 +25,14 @@ export function startShell(product, pages, line = "") {
     for (const link of links) link.ariaCurrent = link.hash === `#${name}` ? "page" : null;
     document.title = `${title} · raftkv ${product}`;
     const banner = html("p.notice.bad.banner", { role: "alert" });
-    const report = (error) => update(banner, error?.message);
-    const page = create({ query: new URLSearchParams(query), signal: visit.signal, report });
-    main.replaceChildren(html("h1.unseen", title), banner, page);
+    const content = html("div");
+    const report = trackFreshness(content, visit.signal, ({ problems, age }) => {
+      // A screen reader should not announce each second of the age.
+      const since = age && html("b", { "aria-live": "off" }, `This page shows the state of ${age} ago.`);
+      update(banner, since, problems.map((text) => html("span", text)));
+    });
+    content.append(create({ query: new URLSearchParams(query), signal: visit.signal, report }));
+    main.replaceChildren(html("h1.unseen", title), banner, content);
   }
 
   addEventListener("hashchange", navigate);
