@@ -4,17 +4,16 @@ import contextlib
 import math
 import sys
 from collections.abc import Callable, Sequence
-from fnmatch import fnmatchcase
 from typing import Any, BinaryIO
 
 import click
 
 from raftctl import golang
-from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, Failure, warn
+from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, ERROR, Failure, warn
 from raftctl.flags import INT, Command, GoType, force, from_file, match, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer, write_line
-from raftctl.reading.ranges import Range, Spool, read
+from raftctl.reading.ranges import Range, read
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
 from raftkv.client._sync.connections import Connections
 from raftkv.client.errors import ClientError, OutcomeUnknown
@@ -184,7 +183,7 @@ def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: s
 
 
 def range_request(
-    key: str,
+    key: str | None = None,
     range_end: str | None = None,
     *surplus: str,
     consistency: str,
@@ -218,6 +217,8 @@ def range_request(
         Failure: an argument is invalid.
     """
     refuse_surplus(surplus)
+    if key is None:
+        raise Failure("missing argument KEY", BAD_ARGUMENTS, command="raftctl get")
     first, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     if keys_only and count_only:
         raise Failure("--keys-only and --count-only cannot be used together", BAD_ARGUMENTS)
@@ -259,7 +260,7 @@ def is_serializable(consistency: str) -> bool:
     return consistency == "s"
 
 
-@click.command("get", cls=Command, arguments="KEY [RANGE_END]")
+@click.command("get", cls=Command, arguments="[KEY] [RANGE_END]")
 @click.option("--consistency", default="l", show_default=True, metavar="l|s", help="Linearizable or serializable.")
 @click.option("--order", default="", metavar="ORDER", help="Sort order: ASCEND or DESCEND.")
 @click.option("--sort-by", default="", metavar="FIELD", help="Sort by CREATE, KEY, MODIFY, VALUE or VERSION.")
@@ -267,6 +268,7 @@ def is_serializable(consistency: str) -> bool:
 @switch("--prefix", help="Get all keys with the prefix KEY.")
 @switch("--from-key", help="Get all keys greater than or equal to KEY.")
 @match
+@click.option("--grep", metavar="TEXT", help="Only keys whose name or decoded value contains TEXT.")
 @click.option("--rev", type=INT, default=0, metavar="REVISION", help="Read at this revision; 0: the current one.")
 @click.option("--min-create-rev", type=INT, default=0, metavar="REVISION", help="Only keys created at or after it.")
 @click.option("--max-create-rev", type=INT, default=0, metavar="REVISION", help="Only keys created at or before it.")
@@ -278,7 +280,13 @@ def is_serializable(consistency: str) -> bool:
 @switch("--stream", help="Use the RangeStream RPC, which requires etcd 3.7 or later.")
 @from_file
 def get(
-    *words: str, print_value_only: bool, stream: bool, source: str | None, skip_hash_check: bool, **flags: Any
+    *words: str,
+    grep: str | None,
+    print_value_only: bool,
+    stream: bool,
+    source: str | None,
+    skip_hash_check: bool,
+    **flags: Any,
 ) -> None:
     """Print a key or a range of keys.
 
@@ -289,9 +297,13 @@ def get(
     get the stored bytes. -w yaml prints objects as kubectl does, and -w decoded as lines of JSON, for jq.
     -w manifest prints what `kubectl apply` accepts. With --encryption-config, these and a terminal decrypt values.
 
+    --grep also looks inside Kubernetes objects and the data of Secrets. TEXT is literal, and case matters. Without
+    KEY, it searches all keys. The exit status is 1 if nothing matches.
+
     \b
     Examples:
       raftctl get /registry/hello
+      raftctl get /registry --prefix --grep 'image: nginx' --keys-only
       raftctl get /registry --prefix --keys-only
       raftctl get a c --sort-by MODIFY --order DESCEND --limit 10 -w json
       raftctl get /registry --prefix --count-only
@@ -299,27 +311,48 @@ def get(
       raftctl get /registry/deployments/shop/web --from backup.db -w manifest | kubectl apply -n stage -f -
       raftctl get /registry/ --prefix --match '/registry/*/shop/*' -w manifest | kubectl apply -n stage -f -
     """
+    if not words and grep is not None:
+        words, flags["prefix"] = ("",), not flags["from_key"]
     request, globs = range_request(*words, **flags), [raw(glob) for glob in flags["globs"]]
-    if globs and (request.limit or request.count_only):
-        raise Failure("--match cannot be used with --limit or --count-only", BAD_ARGUMENTS)
     printer = _range_printer(request, value_only=print_value_only)
     with contextlib.ExitStack() as stack:
+        fetch: Callable[[rpc_pb2.RangeRequest], Range]
         if source is None:
-            format_page = None if globs else printer.format_page
-            found = stack.enter_context(read(request, stream=stream, format_page=format_page))
+            format_page = None if globs or grep is not None else printer.format_page
+
+            def fetch(asked: rpc_pb2.RangeRequest) -> Range:
+                return stack.enter_context(read(asked, stream=stream, format_page=format_page))
         else:
             # Imported here because it is slow, and a cluster does not need it.
             from raftctl.reading.files import opened
 
-            found = stack.enter_context(opened(source, skip_hash_check=skip_hash_check)).read(request)
-        if globs:
-            spool, found.summary.count = stack.enter_context(contextlib.closing(Spool())), 0
-            for page in found.pages:
-                kvs = [kv for kv in page.kvs if any(fnmatchcase(kv.key, glob) for glob in globs)]
-                spool.add(rpc_pb2.RangeResponse(kvs=kvs).SerializeToString())
-                found.summary.count += len(kvs)
-            found = Range(found.summary, spool)
+            fetch = stack.enter_context(opened(source, skip_hash_check=skip_hash_check)).read
+        if globs or grep is not None:
+            # Imported here because a search loads the types of Kubernetes.
+            from raftctl.selection import select
+
+            selection = stack.enter_context(select(request, fetch, globs, None if grep is None else raw(grep)))
+            found, has_keys = Range(selection.summary, selection), selection.has_candidates
+        else:
+            found = fetch(request)
+            has_keys = found.summary.count > 0
         print_range(printer, request, found)
+        if not has_keys and not request.range_end and sys.stdout.isatty():
+            _suggest_prefix(request, fetch)
+    if grep is not None and not found.summary.count:
+        click.get_current_context().exit(ERROR)
+
+
+def _suggest_prefix(request: rpc_pb2.RangeRequest, fetch: Callable[[rpc_pb2.RangeRequest], Range]) -> None:
+    """Say how many keys begin with a key that does not exist."""
+    below = rpc_pb2.RangeRequest(key=request.key, range_end=prefix_end(request.key), count_only=True)
+    below.revision, below.serializable = request.revision, request.serializable
+    # The user may have the right to read only this key.
+    with contextlib.suppress(ClientError):
+        count = fetch(below).summary.count
+        others = {0: "No key begins", 1: "1 key begins"}.get(count, f"{count:,} keys begin")
+        remedy = ": add --prefix to select them" if count else ", so --prefix would find none either"
+        print(f"Note: {golang.name(request.key)} does not exist. {others} with it{remedy}", file=sys.stderr)
 
 
 def _range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:

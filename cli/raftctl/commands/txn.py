@@ -224,7 +224,7 @@ _REQUESTS: dict[str, tuple[Line, Callable[..., rpc_pb2.RequestOp]]] = {
         lambda *words, **flags: rpc_pb2.RequestOp(request_put=kv.put_request(_no_value, *words, **flags)),
     ),
     "get": (
-        Line(kv.get, without=("source", "skip_hash_check", "globs")),
+        Line(kv.get, without=("source", "skip_hash_check", "globs", "grep")),
         lambda *words, **flags: rpc_pb2.RequestOp(request_range=kv.range_request(*words, **flags)),
     ),
     "del": (

@@ -35,16 +35,17 @@ class JsonPrinter(Printer):
 
     def formatted_pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[bytes]) -> None:
         header = summary.header if summary.HasField("header") else None
-        outline = render(rpc_pb2.RangeResponse(header=header, kvs=[{}], more=summary.more, count=summary.count))
-        before, after = _text(outline).split("[{}]")
+        before = _text(render(rpc_pb2.RangeResponse(header=header, kvs=[{}]))).partition("[{}]")[0]
         started = False
         for page in pages:
             if page:
                 write(b"," if started else f"{before}[".encode())
                 write(page)
                 started = True
+        # A search counts its keys while the pages are read.
+        outline = render(rpc_pb2.RangeResponse(header=header, kvs=[{}], more=summary.more, count=summary.count))
         if started:
-            write_line("]" + after)
+            write_line("]" + _text(outline).partition("[{}]")[2])
         else:
             del outline["kvs"]
             _print(outline)

@@ -721,7 +721,9 @@ def test_manifests_keep_tenants_apart(store: Store) -> None:
         printed = yaml.safe_load_all(store.output(f"{get} -w manifest {flags}"))
         assert [one["metadata"] for one in printed] == [{"name": "db"}, {"name": "p"}]
     printed = json.loads(store.output(f"{get} -w json"))
-    assert (len(printed["kvs"]), printed["count"], store.run(f"{get} --limit 1").status) == (2, 2, 128)
+    first = json.loads(store.output(f"{get} -w json --limit 1"))
+    assert (len(printed["kvs"]), printed["count"]) == (2, 2)
+    assert first == printed | {"kvs": printed["kvs"][:1], "more": True}
 
 
 @ONLY_RAFTKV
