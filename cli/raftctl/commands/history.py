@@ -43,6 +43,7 @@ def history(key: str, *, summary: bool, prefix: bool, limit: int, source: str | 
       raftctl history /registry/pods/default/nginx
       raftctl history /app/config --limit 3 --from backup.db
       raftctl history /registry/deployments/default/web -w decoded | jq .value.spec.replicas
+      raftctl history /registry/deployments/default/web --summary
       raftctl history /registry/ --prefix --summary --limit 20
     """
     if prefix and not summary:

@@ -67,7 +67,7 @@ class View:
             yield line if line.isprintable() else "".join(map(_escaped, line))
 
     def author(self, event: Event) -> tuple[str, str] | None:
-        """Return the manager that has made a change and its time, if the object's managedFields show them."""
+        """Return the manager that has made a change, and its time or an empty text, if managedFields show it."""
         if event.type != Event.PUT or not may_be_object(after := self.plain(event.kv).value):
             return None
         if event.kv.version > 1 and not event.HasField("prev_kv"):
@@ -85,7 +85,7 @@ class View:
             yield "--- /dev/null"
         else:
             yield f"--- {key}\t{'compacted' if before is None else f'revision {before.mod_revision}'}"
-        by = "" if (author := self.author(event)) is None else ", by {} at {}".format(*author)
+        by = "" if (author := self.author(event)) is None else ", by " + " at ".join(filter(None, author))
         yield f"+++ {'/dev/null' if after is None else key}\trevision {revision}{by}"
         yield from self.diff(before, after, render)
 

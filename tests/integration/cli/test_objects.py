@@ -390,6 +390,15 @@ def test_the_summary_and_the_headings_name_the_managers(store: Store) -> None:
     assert "manager: bob" in store.output(f"history {WIDGET} --show-managed-fields")
 
 
+def test_each_change_of_the_scale_names_its_manager(store: Store) -> None:
+    scaler = {"manager": "hpa", "subresource": "scale", "fieldsV1": {"f:spec": {"f:replicas": {}}}}
+    scaled = json.loads(widget(managedFields=[scaler]))
+    revisions = [store.put(WIDGET, json.dumps(scaled | {"spec": {"replicas": count}}).encode()) for count in (2, 3)]
+    diffs = store.output(f"history {WIDGET}")
+    assert all(f"revision {revision}, by hpa\n" in diffs for revision in revisions)
+    assert json.loads(store.output(f"history {WIDGET} --summary -w json"))["managers"] == {"hpa": 2}
+
+
 @ONLY_RAFTKV
 def test_put_keeps_the_books_of_the_api_server(store: Store) -> None:
     fields = [{"manager": "ann"}]
