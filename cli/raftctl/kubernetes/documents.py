@@ -13,13 +13,16 @@ LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 """The annotation in which `kubectl apply` keeps a copy of the whole object."""
 
 
-def document(kv: KeyValue, *, item: bool = False, revision: bool = True) -> str:
-    """Return any value as a document, or as an item of a list. `revision`: include metadata.resourceVersion.
+def document(kv: KeyValue, *, item: bool = False, compared: bool = False) -> str:
+    """Return any value as a document, or as an item of a list.
 
-    A value that cannot be decoded is shown as it is, after a comment with its key and the reason.
+    A value that is no Kubernetes object follows a comment with its key and the reason. A `compared` value omits what
+    the heading of a diff has: metadata.resourceVersion, and the key of a JSON value.
     """
     try:
-        return _decoded(kv, decode(kv.value, kv.mod_revision if revision else 0), item=item)
+        decoded = decode(kv.value, 0 if compared else kv.mod_revision)
+        text = _decoded(kv, decoded, item=item)
+        return text if compared or identity(decoded) else _comment(kv, "not a Kubernetes object") + text
     except (NotAnObject, RecursionError) as error:
         reason = str(error) if isinstance(error, NotAnObject) else "nested too deeply to show as YAML"
     shown = text_or_bytes(kv.value)

@@ -42,4 +42,4 @@ class YamlPrinter(ViewPrinter):
 
 
 def _lines(kv: kv_pb2.KeyValue) -> list[str]:
-    return document(kv, revision=False).split("\n")[:-1]
+    return document(kv, compared=True).split("\n")[:-1]

@@ -59,6 +59,7 @@ def test_other_values_are_shown_unchanged(live: str) -> None:
         client.put("x/1", b"k8s:enc:aesgcm:v1:key2:\x00\xff")
         client.put("x/2\n", "123")
         client.put("x/3", '{"b": 1, "a": "no"}')
+        client.put("x/4", '[{"kind": "list"}]')
     assert raftctl("--endpoints", live, "get", "x/", "--prefix", "-w", "yaml").stdout.decode() == (
         "apiVersion: v1\n"
         "items:\n"
@@ -67,13 +68,17 @@ def test_other_values_are_shown_unchanged(live: str) -> None:
         "  azhzOmVuYzphZXNnY206djE6a2V5MjoA/w==\n"
         "# x/2\\n: not a Kubernetes object\n"
         '- "123"\n'
+        "# x/3: not a Kubernetes object\n"
         '- a: "no"\n'
         "  b: 1\n"
+        "# x/4: not a Kubernetes object\n"
+        "- - kind: list\n"
         "kind: List\n"
         "metadata:\n"
         '  resourceVersion: ""\n'
     )
-    assert raftctl("--endpoints", live, "get", "x/3", "-w", "yaml").stdout == b'a: "no"\nb: 1\n'
+    alone = raftctl("--endpoints", live, "get", "x/3", "-w", "yaml")
+    assert alone.stdout == b'# x/3: not a Kubernetes object\na: "no"\nb: 1\n'
     assert raftctl("--endpoints", live, "get", "none", "-w", "yaml").stdout == b""
     assert b"\nitems: []\n" in raftctl("--endpoints", live, "get", "none", "--prefix", "-w", "yaml").stdout
 
