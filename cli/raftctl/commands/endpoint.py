@@ -3,7 +3,7 @@
 import asyncio
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
 import click
@@ -15,15 +15,19 @@ from raftctl.flags import INT, CommandGroup, switch
 from raftctl.printers import Row
 from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
+from raftkv import errors
 from raftkv.admin.relays import list_members, protected_urls, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
 from raftkv.client._core.causes import concerns_tls
 from raftkv.client._core.endpoints import split_relayed
+from raftkv.client._core.failover import PAUSE_SECONDS
+from raftkv.client.errors import awaits_leader
 from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.protocol.status import Code
 
+T = TypeVar("T")
 A = TypeVar("A", rpc_pb2.StatusResponse, rpc_pb2.HashKVResponse)
 
 STATUS_HEADINGS = (
@@ -31,6 +35,7 @@ STATUS_HEADINGS = (
     *("IS LEADER", "IS LEARNER", "RAFT TERM", "RAFT INDEX", "RAFT APPLIED INDEX", "ERRORS"),
     *("DOWNGRADE TARGET VERSION", "DOWNGRADE ENABLED"),
 )
+_INTERRUPTED_BY_ELECTION = (errors.LeaderChanged, errors.Timeout, errors.TimeoutDueToLeaderFail)
 
 endpoint = CommandGroup(
     "endpoint",
@@ -174,12 +179,12 @@ def hashkv(*_: str, cluster: bool, rev: int) -> None:
 def health(*_: str, cluster: bool) -> None:
     """Check each endpoint with a linearizable read, and for active alarms.
 
-    Exit with status 1 if an endpoint is unhealthy.
+    Exit with status 1 if an endpoint is unhealthy. During an election, wait up to --command-timeout for a leader.
 
     \b
     Examples:
       raftctl endpoint health --cluster
-      raftctl endpoint health -w json
+      raftctl endpoint health --command-timeout 30s -w json
     """
     printer = session().printer(*TABLE_FORMATS)
     targets = find_targets(cluster)
@@ -209,7 +214,7 @@ async def _check_all(client: AsyncClient, targets: Sequence[Target]) -> list[tup
 async def _check(client: AsyncClient, one: Target) -> tuple[str, str, str]:
     started, error = time.perf_counter_ns(), ""
     try:
-        await client.admin.health(one.endpoint)
+        await _once_elected(client, lambda seconds: client.admin.health(one.endpoint, timeout=seconds))
     except ClientError as caught:
         # Use etcdctl's wording for a timeout, because most formats print this text to stdout, which scripts parse.
         late = caught.code is Code.DEADLINE_EXCEEDED or isinstance(caught, NotConnected)
@@ -221,10 +226,32 @@ async def _check(client: AsyncClient, one: Target) -> tuple[str, str, str]:
     return one.endpoint, took, error or await _alarms(client, one)
 
 
+async def _once_elected(client: AsyncClient, call: Callable[[float], Awaitable[T]]) -> T:
+    """Repeat a call to one endpoint while it lacks a leader, for the client's timeout. It gets the seconds that remain.
+
+    Raises:
+        ClientError: the call fails otherwise, or there is no leader in time.
+    """
+    seconds = client.timeout
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            return await call(seconds)
+        except ClientError as error:
+            # A request that was forwarded to a lost leader times out at the member.
+            is_passing = awaits_leader(error) or isinstance(error, _INTERRUPTED_BY_ELECTION)
+            if not is_passing or (seconds := deadline - time.monotonic() - PAUSE_SECONDS) < PAUSE_SECONDS:
+                raise
+        await asyncio.sleep(PAUSE_SECONDS)
+
+
 async def _alarms(client: AsyncClient, one: Target) -> str:
     """Return the active alarms as etcdctl prints them, or that another member has answered, or an empty text."""
     try:
-        response = await client.call(ALARM_LIST, rpc_pb2.AlarmRequest(), endpoint=one.endpoint)
+        response = await _once_elected(
+            client,
+            lambda seconds: client.call(ALARM_LIST, rpc_pb2.AlarmRequest(), timeout=seconds, endpoint=one.endpoint),
+        )
     except ClientError:
         return "Unable to fetch the alarm list"
     try:

@@ -24,15 +24,16 @@ from raftkv.protocol.enum_names import enum_name
 def move_leader(member: str) -> None:
     """Transfer leadership to another member.
 
-    MEMBER is its ID in hexadecimal. The current leader must be among the endpoints.
+    MEMBER is its name, or its ID in hexadecimal. The current leader must be among the endpoints.
 
     \b
-    Example:
+    Examples:
+      raftctl move-leader n2
       raftctl move-leader 8211f1d0f64f3269 --endpoints localhost:2379,localhost:22379,localhost:32379
     """
-    target = member_id(member)
     printer = session().printer("json", "protobuf", "simple")
     with session().client(direct(session().endpoints)) as client:
+        target = member_id(client, member)
         for one in session().endpoints:
             status = client.admin.status(one)
             if status.is_leader:

@@ -1,6 +1,8 @@
 """member list, add, remove, update, promote. `reconcile` has its own module."""
 
 import sys
+from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 from urllib.parse import urlsplit
 
@@ -12,7 +14,7 @@ from raftctl.commands.reconcile import reconcile
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.session import MESSAGE_FORMATS, check_text, session
-from raftkv.client import rpcs
+from raftkv.client import Client, rpcs
 from raftkv.client.rpcs import Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.system import quoting
@@ -115,14 +117,14 @@ def _variable(name: str, value: str) -> str:
 def member_remove(member: str) -> None:
     """Remove a member from the cluster.
 
-    MEMBER is its ID in hexadecimal. The member shuts down and cannot rejoin with its old data.
+    MEMBER is its name, or its ID in hexadecimal. The member shuts down and cannot rejoin with its old data.
 
     \b
-    Example:
+    Examples:
+      raftctl member remove n4
       raftctl member remove 8211f1d0f64f3269
     """
-    wanted = member_id(member)
-    _change(rpcs.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=wanted), wanted, "removed from")
+    _change(rpcs.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest, member, "removed from")
 
 
 @member.command("update", arguments="MEMBER")
@@ -130,49 +132,66 @@ def member_remove(member: str) -> None:
 def member_update(member: str, *, peer_urls: str) -> None:
     """Change the peer URLs of a member.
 
-    MEMBER is its ID in hexadecimal. Restart the member so that it listens on the new URLs.
+    MEMBER is its name, or its ID in hexadecimal. Restart the member so that it listens on the new URLs.
 
     \b
-    Example:
+    Examples:
+      raftctl member update n4 --peer-urls http://10.0.0.9:2380
       raftctl member update 8211f1d0f64f3269 --peer-urls http://10.0.0.9:2380
     """
-    wanted = member_id(member)
-    request = rpc_pb2.MemberUpdateRequest(ID=wanted, peerURLs=_urls(peer_urls))
-    _change(rpcs.MEMBER_UPDATE, request, wanted, "updated in")
+    _change(rpcs.MEMBER_UPDATE, partial(rpc_pb2.MemberUpdateRequest, peerURLs=_urls(peer_urls)), member, "updated in")
 
 
 @member.command("promote", arguments="MEMBER")
 def member_promote(member: str) -> None:
     """Promote a learner to a voting member.
 
-    MEMBER is its ID in hexadecimal. The learner must have caught up with the leader.
+    MEMBER is its name, or its ID in hexadecimal. The learner must have caught up with the leader.
 
     \b
-    Example:
+    Examples:
+      raftctl member promote n4
       raftctl member promote 8211f1d0f64f3269
     """
-    wanted = member_id(member)
-    _change(rpcs.MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest(ID=wanted), wanted, "promoted in")
+    _change(rpcs.MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest, member, "promoted in")
 
 
-def _change(rpc: Rpc[Q, C], request: Q, member: int, what: str) -> None:
-    """Make a call that changes a member, and print its response."""
+def _change(rpc: Rpc[Q, C], request: Callable[..., Q], member: str, what: str) -> None:
+    """Send the `request` for a member's `ID`, and print the response."""
     printer = session().printer(*CHANGE_FORMATS)
     with session().client() as client:
-        response = client.call(rpc, request)
-    printer.answer(response, f"Member {member:16x} {what} cluster {response.header.cluster_id:16x}")
+        wanted = member_id(client, member)
+        response = client.call(rpc, request(ID=wanted))
+    printer.answer(response, f"Member {wanted:16x} {what} cluster {response.header.cluster_id:16x}")
 
 
-def member_id(text: str) -> int:
-    """Parse a member's ID.
+def member_id(client: Client, text: str) -> int:
+    """Return the ID of the member that has this name or hexadecimal ID. An unknown ID is left to the server to refuse.
 
     Raises:
-        Failure: it is not a hexadecimal number.
+        Failure: the text fits several members, or is neither a name nor a number.
+        ClientError: the members cannot be listed.
     """
     try:
-        return golang.parse_uint(text, 16)
-    except ValueError as error:
-        raise Failure(f"member ID: {error}; `raftctl member list` prints the IDs", BAD_ARGUMENTS) from error
+        number = golang.parse_uint(text, 16)
+    except ValueError:
+        number = None
+    # A local list will do, because IDs are not reused. A member that has not started has no name yet.
+    members = client.call(rpcs.MEMBER_LIST, rpc_pb2.MemberListRequest()).members
+    found = [one for one in members if number == one.ID or (text and one.name == text)]
+    shown = golang.quote(golang.raw(text))
+    if len(found) > 1:
+        # A leading zero makes an ID differ from the name that looks like it.
+        choices = (
+            f"{'0' * (number == one.ID)}{one.ID:x} for the member with that {'ID' if number == one.ID else 'name'}"
+            for one in found
+        )
+        raise Failure(f"{shown} fits {len(found)} members: write {', or '.join(choices)}", BAD_ARGUMENTS)
+    if found:
+        return found[0].ID
+    if number is None:
+        raise Failure(f"no member has the name or ID {shown}: `raftctl member list` prints them", BAD_ARGUMENTS)
+    return number
 
 
 def _urls(text: str) -> list[str]:
