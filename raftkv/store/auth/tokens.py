@@ -150,8 +150,8 @@ class JwtTokens:
         """
         import jwt
 
-        # `load` refuses a secret that looks like a key, in case a token chooses another method. Here, none can.
-        bind = jwt.Key.from_secret if method.startswith("HS") else jwt.Key.load
+        # `load` refuses a secret that looks like a key. That is right for a public one, but a private key is a secret.
+        bind = jwt.Key.from_secret if method.startswith("HS") and b"PRIVATE KEY-----" in public else jwt.Key.load
         self._private = None if private is None else bind(private, method)
         self._public = bind(public, method)
         # This layer of PyJWT leaves the claims to this class, which has its own clock.
@@ -264,6 +264,9 @@ def _jwt(options: dict[str, str], now: Clock) -> JwtTokens:
     try:
         return JwtTokens(method=method, private=signing, public=checking, ttl_seconds=ttl, now=now)
     except jwt.InvalidKeyError as error:
+        if method.startswith("HS"):
+            problem = f"{options['priv-key']} looks like a public key or a certificate, so others could sign tokens"
+            raise TokenError(f"{problem}: give {method} a secret, such as that of `openssl rand -hex 64`") from error
         raise TokenError(f"{method} needs a different type of key") from error
 
 
@@ -285,8 +288,6 @@ def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
             signing = _key(pem.parse(secret, private, "private key", anywhere=True))
             derived = signing.public_key()
         verifying = _key(pem.parse(shown, public, "public key", anywhere=True)) if shown else derived
-    elif b"-----BEGIN " in secret and b"PRIVATE KEY-----" not in secret:
-        logger.warning("--auth-token: %s looks public, but everyone who has it can sign tokens: use a secret", private)
     if verifying is None:
         raise ValueError("auth: missing key data")
     if derived is not None and derived != verifying:

@@ -279,6 +279,22 @@ def test_a_secret_is_its_bytes_even_if_they_are_pem(tmp_path: Path, bits: int) -
     assert tokens.caller(token) == Caller("ann", 7)
 
 
+def test_a_public_file_is_refused_as_a_secret(tmp_path: Path) -> None:
+    certificate, _ = Authority(tmp_path).issue("public")
+    public = ed25519.Ed25519PrivateKey.generate().public_key()
+    encodings, formats = serialization.Encoding, serialization.PublicFormat
+    for data in (
+        certificate.read_bytes(),
+        certificate.read_text().replace("\n", "\r\n").encode("utf-8-sig"),
+        public.public_bytes(encodings.PEM, formats.SubjectPublicKeyInfo),
+        public.public_bytes(encodings.DER, formats.SubjectPublicKeyInfo),
+        public.public_bytes(encodings.OpenSSH, formats.OpenSSH),
+    ):
+        (file := tmp_path / "secret").write_bytes(data)
+        with pytest.raises(TokenError, match="so others could sign tokens"):
+            jwt_tokens(f"jwt,sign-method=HS256,priv-key={file}")
+
+
 def test_keys_for_tokens_may_have_a_mark_and_blank_lines(tmp_path: Path) -> None:
     certificate, key = Authority(tmp_path).issue("signer")
     for file in (certificate, key):
