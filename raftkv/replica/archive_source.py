@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
+from dataclasses import dataclass
 from typing import TypeVar
 
 from raftkv.pb import log_pb2, peer_pb2
@@ -26,6 +27,7 @@ def is_timeline_marker(table: bytes, key: bytes) -> bool:
     return table == META and key == TIMELINE_MARKER
 
 
+@dataclass(eq=False, repr=False)
 class ArchiveSource:
     """The archiver's interface to a replica.
 
@@ -33,118 +35,92 @@ class ArchiveSource:
     `Stopped`.
     """
 
-    def __init__(
-        self,
-        node: RaftView,
-        state: ReplicatedState,
-        *,
-        propose: Proposer,
-        linearizable: Linearizable,
-        flushed: Callable[[], Awaitable[None]],
-        space: DiskSpace,
-        until: Until,
-        agreed_hash: Callable[[], Awaitable[StateHash | None]],
-        peers: PeerClient,
-        jobs: BackgroundJobs,
-        cluster_id: int,
-    ) -> None:
-        """Wrap the components that the archiver needs.
+    node: RaftView
+    state: ReplicatedState
+    propose: Proposer
+    linearizable: Linearizable
+    flushed: Callable[[], Awaitable[None]]
+    """Waits until the store's files hold everything that has been applied."""
+    space: DiskSpace
+    until: Until
+    agreed_hash: Callable[[], Awaitable[StateHash | None]]
+    """Returns the hash of the state at a new entry; None unless a majority has the same."""
+    peers: PeerClient
+    jobs: BackgroundJobs
+    cluster_id: int
 
-        Args:
-            node: the Raft node.
-            state: the replicated state, which is only read.
-            propose: replicates an operation through the log.
-            linearizable: waits until a read of the local state is linearizable.
-            flushed: waits until the store's files hold everything that has been applied.
-            space: ends a stalled upload that holds the space of a full disk.
-            until: waits for a condition.
-            agreed_hash: returns the hash of the state at a new entry; None unless a majority has the same.
-            peers: calls other members.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            cluster_id: the ID of the cluster.
-        """
-        self.cluster_id = cluster_id
-        self.until = until
-        self.agreed_hash = agreed_hash
-        self._peers = peers
+    def __post_init__(self) -> None:
         self._describe: Callable[[], peer_pb2.ArchiverDescription] | None = None
-        self._node = node
-        self._state = state
-        self._propose = propose
-        self._linearizable = linearizable
-        self._flushed = flushed
-        self._space = space
-        self._jobs = jobs
 
     def subscribe(self, listener: Callable[[EntryChanges], None]) -> None:
         """Call `listener` after each applied entry. Installing a snapshot leaves a gap in the indexes that it sees."""
-        self._state.subscribe(listener)
+        self.state.subscribe(listener)
 
     @property
     def index(self) -> int:
         """Index of the last applied entry."""
-        return self._state.index
+        return self.state.index
 
     @property
     def revision(self) -> int:
         """The current revision."""
-        return self._state.store.revision
+        return self.state.store.revision
 
     @property
     def keys(self) -> int:
         """Number of keys at the current revision."""
-        return self._state.store.count((b"", None))
+        return self.state.store.count((b"", None))
 
     @property
     def size_bytes(self) -> int:
         """Size of the store's files."""
-        return self._state.store.backend.size_bytes
+        return self.state.store.backend.size_bytes
 
     @property
     def member_names(self) -> list[str]:
         """The sorted names of the members. One that has never started has its hexadecimal ID instead."""
-        return sorted(member.name or f"{member.ID:x}" for member in self._state.membership.members)
+        return sorted(member.name or f"{member.ID:x}" for member in self.state.membership.members)
 
     @property
     def other_voters(self) -> list[NodeId]:
         """The voters besides this member."""
-        return sorted(voter for voter in self._node.conf_state.voters if voter != self._node.id)
+        return sorted(voter for voter in self.node.conf_state.voters if voter != self.node.id)
 
     @property
     def marker(self) -> log_pb2.TimelineMarker:
         """The last timeline marker applied; empty if the cluster has never had an archive."""
-        return log_pb2.TimelineMarker.FromString(self._state.store.get_meta(TIMELINE_MARKER) or b"")
+        return log_pb2.TimelineMarker.FromString(self.state.store.get_meta(TIMELINE_MARKER) or b"")
 
     def leads(self, term: int) -> bool:
         """Return whether this member believes that it leads in a term."""
-        return self._node.role is Role.LEADER and self._node.term == term
+        return self.node.role is Role.LEADER and self.node.term == term
 
     async def confirm(self, term: int) -> bool:
         """Confirm with a linearizable read that this member still leads in `term`.
 
         True proves that no leader of a later term had committed anything before this call.
         """
-        await self._linearizable()
+        await self.linearizable()
         return self.leads(term)
 
     async def put_marker(self, marker: log_pb2.TimelineMarker) -> None:
         """Replicate a timeline marker. It has no effect unless the leader of its term appends it."""
-        await self._propose("timeline_marker", marker.SerializeToString(), MEMBER)
+        await self.propose("timeline_marker", marker.SerializeToString(), MEMBER)
 
     @asynccontextmanager
     async def pack_store(self, sends: Callable[[], bool] = bool) -> AsyncIterator[tuple[Packer, Reader]]:
         """Hold a copy of the store with every entry applied so far, as a reader of `DiskSpace.reading`."""
-        await self._flushed()
+        await self.flushed()
         with (
             TaskCancelScope() as end,
-            self._space.reading("base backup", self._state.store.backend.durable.segments, end, sends) as reader,
-            closing(Packer(self._state.store.backend)) as packer,
+            self.space.reading("base backup", self.state.store.backend.durable.segments, end, sends) as reader,
+            closing(Packer(self.state.store.backend)) as packer,
         ):
             yield packer, reader
 
     def read(self, thread: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run work that reads the store in a thread. The store stays open until it has ended."""
-        return self._jobs.in_thread(thread, work)
+        return self.jobs.in_thread(thread, work)
 
     def describe_with(self, describe: Callable[[], peer_pb2.ArchiverDescription]) -> None:
         """Answer the calls of `ask` from other members with the result of `describe`."""
@@ -163,6 +139,6 @@ class ArchiveSource:
     async def ask(self, member: NodeId, seconds: float) -> peer_pb2.ArchiverDescription | None:
         """Return the description of another member's archiver; None if it has none, or does not respond in time."""
         try:
-            return await self._peers.describe_archiver(member, timeout=seconds)
+            return await self.peers.describe_archiver(member, timeout=seconds)
         except NoAnswer:
             return None

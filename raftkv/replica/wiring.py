@@ -508,7 +508,7 @@ def _build_persistence(
         state.store,
         space=space,
         match_indexes=node.match_indexes,
-        send=environment.send_snapshot,
+        send_snapshot=environment.send_snapshot,
         report=inputs.inbox.snapshot_sent,
         fetch_value=ValueFetcher(node, environment.peers).fetch_value,
         thread=environment.background_thread,

@@ -7,6 +7,7 @@ another one (`raftkv.server.repair.store_repair`). docs/decisions/0026 has the r
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -44,64 +45,37 @@ def may_leave(member: NodeId, found: Comparison) -> bool:
     return any(digest == agreed and other not in found.damaged for other, digest in found.digests.items())
 
 
+@dataclass(eq=False, repr=False)
 class Repairs:
     """Decides when this member leaves for a repair, and answers members that have left."""
 
-    def __init__(
-        self,
-        node: RaftView,
-        state: ReplicatedState,
-        hashes: StateHashes,
-        checker: ConsistencyChecker,
-        *,
-        until: Until,
-        lasting_damage: Callable[[], Awaitable[StoreDamaged | None]],
-        flusher: Flusher,
-        outgoing: OutgoingSnapshots,
-        space: DiskSpace,
-        prepare_to_leave: Callable[[], Awaitable[None]],
-        stay: Callable[[], None],
-        transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
-        in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
-        fail: Callable[[StoreDamaged], None],
-    ) -> None:
-        """Subscribe to the state checks of `state`: the log entries at which all members hash their state.
+    node: RaftView
+    state: ReplicatedState
+    hashes: StateHashes
+    checker: ConsistencyChecker
+    until: Until
+    lasting_damage: Callable[[], Awaitable[StoreDamaged | None]]
+    """Reads damaged files again, and returns the error if it persists."""
+    flusher: Flusher
+    outgoing: OutgoingSnapshots
+    space: DiskSpace
+    prepare_to_leave: Callable[[], Awaitable[None]]
+    """Drains clients and transfers leadership."""
+    stay: Callable[[], None]
+    """Accepts clients again after `prepare_to_leave`."""
+    transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]]
+    """Transfers leadership to one of the given members."""
+    in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]]
+    """Runs a disk read in a thread."""
+    fail: Callable[[StoreDamaged], None]
+    """Stops the replica, so that the member can replace its store."""
 
-        Args:
-            node: the Raft node.
-            state: the replicated state, which is only read.
-            hashes: proposes state checks, and hashes the state at each.
-            checker: compares hashes with the other members.
-            until: waits for a condition.
-            lasting_damage: reads damaged files again, and returns the error if it persists.
-            flusher: flushes the store at a state check, so that other members can confirm the hash of the copy sent.
-            outgoing: sends the store to a member that is repairing its own.
-            space: checks that another member's store would fit on the disk.
-            prepare_to_leave: drains clients and transfers leadership.
-            stay: accepts clients again after `prepare_to_leave`.
-            transfer_leadership: transfers leadership to one of the given members.
-            in_thread: runs a disk read in a thread.
-            fail: stops the replica, so that the member can replace its store.
-        """
-        self._node = node
-        self._state = state
-        self._hashes = hashes
-        self._checker = checker
-        self._until = until
-        self._lasting_damage = lasting_damage
-        self._flusher = flusher
-        self._outgoing = outgoing
-        self._space = space
-        self._prepare_to_leave = prepare_to_leave
-        self._stay = stay
-        self._transfer_leadership = transfer_leadership
-        self._in_thread = in_thread
-        self._fail = fail
+    def __post_init__(self) -> None:
         self._preparing = asyncio.Lock()
         self._leaving = False
         """Whether this member is about to leave, so that no other may count on it."""
         self._flushed_at: SnapshotMetadata | None = None
-        state.subscribe_to_checks(self._checked)
+        self.state.subscribe_to_checks(self._checked)
 
     async def leave_when_damaged(self, after_seconds: float = 0.0) -> None:
         """Stop this member once its store is damaged, as soon as the others can do without it.
@@ -113,43 +87,43 @@ class Repairs:
         earliest = clock() + after_seconds
         backoff = Backoff(*RETRY_SECONDS)
         while True:
-            if self._state.store.backend.damage is None:
+            if self.state.store.backend.damage is None:
                 backoff.reset()
-                await self._until(lambda: self._state.store.backend.damage, lazy=True)
+                await self.until(lambda: self.state.store.backend.damage, lazy=True)
             await asyncio.sleep(SETTLE_SECONDS)
-            if (damage := await self._lasting_damage()) is None:
+            if (damage := await self.lasting_damage()) is None:
                 continue
             if clock() < earliest:
                 await asyncio.sleep(min(earliest - clock(), backoff.max_seconds))
                 continue
-            voters = self._node.conf_state.voters
+            voters = self.node.conf_state.voters
             if await self._may_leave():
-                await self._prepare_to_leave()
-                if self._node.conf_state.voters == voters:
-                    self._fail(damage)
+                await self.prepare_to_leave()
+                if self.node.conf_state.voters == voters:
+                    self.fail(damage)
                     return
                 # The voters have changed, so those that agreed may no longer be a majority.
                 self._leaving = False
-                self._stay()
+                self.stay()
                 continue
-            if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
+            if any(map(self.outgoing.is_sending, self.node.conf_state.voters)):
                 # A voter is waiting for our snapshot, and the repair may need that voter. Transfer leadership to an
                 # intact member: it sends its store faster, because it need not fetch damaged values. A damaged
                 # successor would only transfer leadership back.
-                await self._transfer_leadership(await self._intact_members())
+                await self.transfer_leadership(await self._intact_members())
             pause = backoff.next_delay()
-            if pause == backoff.first_seconds and not self._space.missing_bytes[REPAIR]:
+            if pause == backoff.first_seconds and not self.space.missing_bytes[REPAIR]:
                 logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
             await asyncio.sleep(pause)
 
     def _why_it_stays(self) -> str:
-        voters = self._node.conf_state.voters
-        if voters == (self._node.id,):
+        voters = self.node.conf_state.voters
+        if voters == (self.node.id,):
             return (
                 "it is the only voter. Do not add a voter, because a damaged store cannot be sent to it. If the error "
                 f"names a key, {OVERWRITE_REMEDY}. Otherwise {SALVAGE_REMEDY}"
             )
-        if len(voters) == 2 and self._node.id in voters:
+        if len(voters) == 2 and self.node.id in voters:
             return (
                 "a repair needs two other voters. Keep the second one running, and add a third (`raftctl member add`). "
                 "If the second one cannot catch up, stop it for good, and restart this one with --force-new-cluster"
@@ -157,20 +131,20 @@ class Repairs:
         return "a repair needs a healthy majority of the other voters. Start those that are down"
 
     async def _may_leave(self) -> bool:
-        voters = self._node.conf_state
-        if not voters.has_quorum({*voters.voters} - {self._node.id}):
+        voters = self.node.conf_state
+        if not voters.has_quorum({*voters.voters} - {self.node.id}):
             return False
         # Stay unless the replacement store would fit on the disk. It is about as large as this one.
-        if not await self._space.make_room(REPAIR, self._state.store.backend.size_bytes, leaving=True):
+        if not await self.space.make_room(REPAIR, self.state.store.backend.size_bytes, leaving=True):
             return False
         try:
-            index, enough = await self._hashes.check(), partial(may_leave, self._node.id)
-            self._leaving = enough(await self._checker.compare(index, enough))
+            index, enough = await self.hashes.check(), partial(may_leave, self.node.id)
+            self._leaving = enough(await self.checker.compare(index, enough))
             # Compare again, now that `_leaving` makes this member withhold its hash. Another member may have found
             # damage since it answered, and may count on this one. If both withhold their hashes and then ask again, at
             # least one gets no answer from the other, so they cannot both count on each other.
             if self._leaving:
-                self._leaving = enough(await self._checker.compare(index, enough))
+                self._leaving = enough(await self.checker.compare(index, enough))
         except StatusError as error:
             logger.debug("not compared with the others: %s", error)
             self._leaving = False
@@ -179,7 +153,7 @@ class Repairs:
     async def _intact_members(self) -> list[NodeId]:
         """Return the members that are up to date, and know of no damage."""
         try:
-            found = await self._checker.compare(await self._hashes.check(), lambda found: False)
+            found = await self.checker.compare(await self.hashes.check(), lambda found: False)
         except StatusError:
             return []
         return [member for member in found.digests if member not in found.damaged]
@@ -190,13 +164,13 @@ class Repairs:
         Raises:
             StatusError: `to` was removed, or this member has no intact copy.
         """
-        if self._state.membership.is_removed(to):
+        if self.state.membership.is_removed(to):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
-        found = self._state.store.backend.history.locate(wanted.revision, wanted.sub_revision)
+        found = self.state.store.backend.history.locate(wanted.revision, wanted.sub_revision)
         if found is None:
             raise StatusError(Code.NOT_FOUND, f"raftkv: this member has no such value in revision {wanted.revision}")
         segment, row = found
-        return peer_pb2.StoredValue(value=await self._in_thread(partial(segment.read, row)))
+        return peer_pb2.StoredValue(value=await self.in_thread(partial(segment.read, row)))
 
     async def hash_at(self, index: int) -> peer_pb2.StateHash:
         """Return this member's hash at a state check, for another member.
@@ -204,7 +178,7 @@ class Repairs:
         Raises:
             StatusError: `StateHashes.at` has no such hash, or this member is about to leave for a repair.
         """
-        answer = await self._checker.answer(index)
+        answer = await self.checker.answer(index)
         if self._leaving:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is leaving for a repair")
         return answer
@@ -218,38 +192,38 @@ class Repairs:
             NotLeader: `only_as_leader` is set, and this member does not lead.
             StatusError: `to` was removed, this member cannot send a store now, or no majority confirms it.
         """
-        if self._state.membership.is_removed(to):
+        if self.state.membership.is_removed(to):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
-        if only_as_leader and self._node.role is not Role.LEADER:
+        if only_as_leader and self.node.role is not Role.LEADER:
             raise errors.NotLeader
         async with self._preparing:
-            if self._state.store.backend.damage is not None or self._outgoing.is_sending(to):
+            if self.state.store.backend.damage is not None or self.outgoing.is_sending(to):
                 raise StatusError(Code.UNAVAILABLE, "raftkv: this member cannot send its store now")
-            with self._flusher.postponed():
+            with self.flusher.postponed():
                 metadata = await self._flush_at_check()
-                self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
+                self.outgoing.send(InstallSnapshot(self.node.id, to, REPAIR_TERM, metadata))
                 # Yield, so that the transfer's task starts while flushes are still postponed. It sends the store as of
                 # the latest flush, which must be the one at the state check whose hashes are compared below.
                 await asyncio.sleep(0)
-        found = await self._checker.compare(metadata.index, lambda found: found.majority(without={to}))
-        own = await self._checker.answer(metadata.index)
+        found = await self.checker.compare(metadata.index, lambda found: found.majority(without={to}))
+        own = await self.checker.answer(metadata.index)
         if found.majority(without={to}) != own.digest:
             raise StatusError(Code.UNAVAILABLE, "raftkv: no majority of the voters confirms this member's store")
         return peer_pb2.ConfirmedStore(index=metadata.index, hash=own)
 
     async def _flush_at_check(self) -> SnapshotMetadata:
         for _ in range(FLUSH_ATTEMPTS):
-            await self._flusher.ended()
-            index = await self._hashes.check()
+            await self.flusher.ended()
+            index = await self.hashes.check()
             if (flushed := self._flushed_at) is not None and flushed.index == index:
-                await self._flusher.ended()
+                await self.flusher.ended()
                 return flushed
         raise StatusError(Code.UNAVAILABLE, "raftkv: this member is busy with other flushes")
 
     def _checked(self) -> None:
-        if self._preparing.locked() and not self._flusher.busy:
-            state = self._state
+        if self._preparing.locked() and not self.flusher.busy:
+            state = self.state
             self._flushed_at = SnapshotMetadata(
                 index=state.index, term=state.term, conf_state=state.membership.conf_state
             )
-            self._flusher.begin()
+            self.flusher.begin()

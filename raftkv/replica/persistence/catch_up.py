@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
 from raftkv.load.memory import Holding
 from raftkv.protocol.compression import compress
@@ -40,57 +41,37 @@ def compression_ratio(files: Sequence[SegmentFile]) -> float:
     return sent_bytes / plain_bytes if plain_bytes else 1.0
 
 
+@dataclass(eq=False, repr=False)
 class EntryFetcher:
     """Reads the compacted entries that the leader asks for, one append at a time for each follower."""
 
-    def __init__(
-        self,
-        node: RaftNode,
-        wal: Log,
-        store: Store,
-        *,
-        just_installed: Callable[[NodeId], bool],
-        jobs: BackgroundJobs,
-        thread: Blocking,
-        fail_stop: FailStop,
-        wake: Callable[[], None],
-        memory: Holding,
-    ) -> None:
-        """Start without any read.
+    node: RaftNode
+    wal: Log
+    store: Store
+    just_installed: Callable[[NodeId], bool]
+    """Returns whether a follower has just installed a snapshot. The plain size counts then."""
+    jobs: BackgroundJobs
+    thread: Blocking
+    """Reads the log."""
+    fail_stop: FailStop
+    wake: Callable[[], None]
+    memory: Holding
+    """Counts the reads in progress. The transport counts their results."""
 
-        Args:
-            node: the Raft node, which asks for entries and receives them.
-            wal: the write-ahead log.
-            store: the store, which is sent instead if its compressed size is below that of the entries.
-            just_installed: returns whether a follower has just installed a snapshot. The plain size counts then.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: reads the log.
-            fail_stop: shows whether the member has stopped.
-            wake: wakes the Ready loop.
-            memory: counts the reads in progress. The transport counts their results.
-        """
-        self._node = node
-        self._wal = wal
-        self._store = store
-        self._just_installed = just_installed
-        self._jobs = jobs
-        self._read_thread = thread
-        self._fail_stop = fail_stop
-        self._wake = wake
-        self._memory = memory
+    def __post_init__(self) -> None:
         self._reading: set[NodeId] = set()
         self._cursors: dict[NodeId, Cursor] = {}
         """The cursors that are not in use by the thread."""
 
     def run(self) -> None:
         """Begin the reads that Raft asks for. It asks again after each, so requests during a read are dropped."""
-        for fetch in self._node.take_fetches():
+        for fetch in self.node.take_fetches():
             if fetch.peer not in self._reading:
                 self._begin(fetch)
 
     def tick(self) -> None:
         """Drop the cursors of members that have caught up, are silent, or no longer follow this one."""
-        node = self._node
+        node = self.node
         for peer in list(self._cursors):
             progress = node.followers().get(peer)
             follows = progress is not None and progress.silent_ticks < node.config.election_ticks
@@ -99,14 +80,14 @@ class EntryFetcher:
 
     def _begin(self, fetch: Fetch) -> None:
         cursor = self._cursors.pop(fetch.peer, None)
-        backend, max_bytes = self._store.backend, self._node.config.max_message_bytes
+        backend, max_bytes = self.store.backend, self.node.config.max_message_bytes
         # Dead values are sent as zeros, which compress to almost nothing.
         live_bytes = (store_bytes := backend.size_bytes) - backend.dead_bytes
         files = [segment.file for segment in backend.durable.segments if segment.file is not None]
-        if self._just_installed(fetch.peer):
+        if self.just_installed(fetch.peer):
             # Installation time depends on the plain size, so the writes meanwhile may exceed the compressed one.
             live_bytes, files = store_bytes, []
-        if (progress := self._node.followers().get(fetch.peer)) is not None:
+        if (progress := self.node.followers().get(fetch.peer)) is not None:
             max_bytes = progress.append_bytes(max_bytes)
         entries: list[Entry] = []
 
@@ -127,20 +108,20 @@ class EntryFetcher:
             self._count_reads()
             if cursor is not None:
                 self._cursors[fetch.peer] = cursor
-            if not self._fail_stop.stopped:
-                self._node.report_fetched(fetch, entries)
-                self._wake()
+            if not self.fail_stop.stopped:
+                self.node.report_fetched(fetch, entries)
+                self.wake()
 
         self._reading.add(fetch.peer)
         self._count_reads()
-        self._jobs.run(self._read_thread, read, done)
+        self.jobs.run(self.thread, read, done)
 
     def _count_reads(self) -> None:
-        self._memory.resize(len(self._reading) * READ_MESSAGES * self._node.config.max_message_bytes)
+        self.memory.resize(len(self._reading) * READ_MESSAGES * self.node.config.max_message_bytes)
 
     def _open(self, fetch: Fetch, store_bytes: int, live_bytes: int, files: Sequence[SegmentFile]) -> Cursor:
         """Return a cursor, unless a snapshot serves the follower better. Blocks."""
-        cursor, size = self._wal.open_cursor(fetch.first)
+        cursor, size = self.wal.open_cursor(fetch.first)
         # The follower writes a snapshot uncompressed, so it may have room only for the entries.
         if store_bytes <= fetch.room_bytes and size > (estimate := round(compression_ratio(files) * live_bytes)):
             raise EntriesUnavailable(f"it lacks {size} bytes of the log, but a snapshot costs about {estimate}")
@@ -151,28 +132,19 @@ class EntryFetcher:
         return cursor
 
 
+@dataclass(eq=False, repr=False)
 class RetiredLog:
     """Decides which retired segments stay. Followers keep them too, because any voter may become the leader."""
 
-    def __init__(
-        self, node: RaftNode, wal: Log, store: Store, space: DiskSpace, *, jobs: BackgroundJobs, thread: Blocking
-    ) -> None:
-        """Assume that an earlier process has left retired segments.
+    node: RaftNode
+    wal: Log
+    store: Store
+    space: DiskSpace
+    jobs: BackgroundJobs
+    thread: Blocking
+    """Deletes segments. That can take 100 ms each, so it is not the log's thread."""
 
-        Args:
-            node: the Raft node, which is only read.
-            wal: the write-ahead log.
-            store: the store, whose size limits that of the segments.
-            space: the free space of the disk.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: deletes segments. That can take 100 ms each, so it is not the log's thread.
-        """
-        self._node = node
-        self._wal = wal
-        self._store = store
-        self._space = space
-        self._jobs = jobs
-        self._delete_thread = thread
+    def __post_init__(self) -> None:
         self._deleting, self._retired_bytes = False, 0
         self._decided_by: tuple[int, bool] | None = None
         """The oldest needed entry at the last deletion, and whether any could stay; None: a deletion is due."""
@@ -186,9 +158,9 @@ class RetiredLog:
         """Delete the segments that no member needs, that exceed the store's size, or whose space is needed."""
         if self._deleting or not (self._decided_by is None or self._retired_bytes):
             return
-        store_bytes, needed = self._store.backend.size_bytes, self._node.log.replicated
+        store_bytes, needed = self.store.backend.size_bytes, self.node.log.replicated
         # Leave room for a second store: rewrites, repairs and the verification of backups need up to that much.
-        keeps = self._node.config.fetches_entries and self._space.room_bytes > store_bytes
+        keeps = self.node.config.fetches_entries and self.space.room_bytes > store_bytes
         if self._decided_by != (needed, keeps):
             self._decided_by = needed, keeps
             self._delete(needed, store_bytes if keeps else 0)
@@ -198,7 +170,7 @@ class RetiredLog:
 
         def delete() -> None:
             try:
-                kept.append(self._wal.trim(keep_from, keep_bytes))
+                kept.append(self.wal.trim(keep_from, keep_bytes))
             except OSError as error:
                 logger.warning("cannot delete retired segments of the log: %s", error)
 
@@ -208,4 +180,4 @@ class RetiredLog:
                 self._retired_bytes = kept[0]
 
         self._deleting = True
-        self._jobs.run(self._delete_thread, delete, done)
+        self.jobs.run(self.thread, delete, done)

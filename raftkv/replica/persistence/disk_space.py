@@ -9,6 +9,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
@@ -76,27 +77,22 @@ class Reader:
             self.progressed()
 
 
+@dataclass(eq=False, repr=False)
 class DiskSpace:
     """Measures, grants and frees the space of a `Volume`. It needs no replica, so a repair uses it too."""
 
-    def __init__(
-        self, volume: Volume | None, store: Store | None, *, confirm: Callable[[], Awaitable[bool]], thread: Blocking
-    ) -> None:
-        """Count the disk as free until `measure` has run.
+    volume: Volume | None
+    """The file system that holds the data; None: everything fits."""
+    store: Store | None
+    """The open store, whose unflushed records will need space; None during a repair."""
+    confirm: Callable[[], Awaitable[bool]]
+    """Returns whether a healthy majority holds every committed entry, so that quarantined files may be deleted."""
+    thread: Blocking
+    """Runs the methods of `volume` for `make_room` and `tick`."""
 
-        Args:
-            volume: the file system that holds the data; None: everything fits.
-            store: the open store, whose unflushed records will need space; None during a repair.
-            confirm: returns whether a healthy majority holds every committed entry, so that quarantined files may be
-                deleted.
-            thread: runs the methods of `volume` for `make_room` and `tick`.
-        """
-        self._volume = volume
-        self._store = store
-        self._confirm = confirm
-        self._run_blocking = thread
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._reserve_bytes = 0 if volume is None else volume.reserve_bytes
+        self._reserve_bytes = 0 if self.volume is None else self.volume.reserve_bytes
         self._margin_bytes = int(CLEAR_MARGIN * self._reserve_bytes)
         self._measured_bytes: int | None = None
         """Result of the last measurement, which any thread may replace."""
@@ -119,9 +115,8 @@ class DiskSpace:
         self._relief: asyncio.Task[int] | None = None
         self._relieved_at = -math.inf
         self._delay_until = self._loop.time() + ALARM_DELAY_SECONDS
-        self.is_watched = volume is not None
         self.missing_bytes = dict.fromkeys(_WORDS, 0)
-        """Space that was lacking at the last check, by purpose."""
+        """Space that was lacking at the last check, by purpose. Set it to 0 when the space is no longer needed."""
 
     def problem(self, purpose: str) -> str:
         """Return what was lacking at the last check for a purpose, and the remedy; empty if nothing was."""
@@ -130,23 +125,15 @@ class DiskSpace:
         remedy = f"free {mib} MiB on the file system of the data directory, or enlarge it"
         return f"the disk has no room for {_WORDS[purpose]}: {remedy}"
 
-    def forget(self, purpose: str) -> None:
-        """Stop reporting a lack of space, because this member no longer needs it."""
-        self.missing_bytes[purpose] = 0
-
-    def assume_as(self, earlier: "DiskSpace") -> None:
-        """Report the results of earlier checks until the next ones."""
-        self.missing_bytes.update(earlier.missing_bytes)
-
     # Space for writes, by the last measurement
 
     def measure(self) -> None:
         """Measure the free space. Blocks."""
-        if self._volume is None:
+        if self.volume is None:
             return
         self._admitted_bytes = 0
         lent = self._lent_bytes()
-        free, inodes, scarcest = self._volume.free_bytes(), self._volume.free_inodes(), "bytes"
+        free, inodes, scarcest = self.volume.free_bytes(), self.volume.free_inodes(), "bytes"
         failed = self._failed_flush
         if inodes * INODE_BYTES < free:
             free, scarcest = inodes * INODE_BYTES, "inodes"
@@ -168,14 +155,14 @@ class DiskSpace:
 
     def _unwritten_bytes(self) -> int:
         """Return the size of the changes that the flush in progress and the next one have yet to write."""
-        if self._store is None:
+        if self.store is None:
             return 0
-        backend, failed = self._store.backend, self._failed_flush
+        backend, failed = self.store.backend, self._failed_flush
         return backend.pending_bytes + (failed[1] if failed else backend.flushing_bytes)
 
     def _needed_bytes(self, cost_bytes: int) -> int:
         """Return the least free space at which this much `fits`."""
-        reserve = reserve_for(0 if self._store is None else self._store.deletion_bytes, self._reserve_bytes)
+        reserve = reserve_for(0 if self.store is None else self.store.deletion_bytes, self._reserve_bytes)
         return self._unwritten_bytes() + cost_bytes + reserve + 1
 
     def _spare_bytes(self, cost_bytes: int) -> int:
@@ -201,8 +188,8 @@ class DiskSpace:
 
     @property
     def is_known(self) -> bool:
-        """Whether the free space has been measured, or is not watched."""
-        return self._volume is None or self._measured_bytes is not None
+        """Whether the free space has been measured, or there is no volume."""
+        return self.volume is None or self._measured_bytes is not None
 
     @property
     def is_full(self) -> bool:
@@ -220,7 +207,7 @@ class DiskSpace:
 
         The margin is at most the size of the data that can still be deleted, so deleting all of it is always enough.
         """
-        return max(0, -self._spare_bytes(min(self._margin_bytes, self._store.used_bytes))) if self._store else 0
+        return max(0, -self._spare_bytes(min(self._margin_bytes, self.store.used_bytes))) if self.store else 0
 
     @property
     def refuses_puts(self) -> bool:
@@ -276,7 +263,7 @@ class DiskSpace:
 
     def _held_bytes(self, paths: dict[str, int]) -> int:
         """Return the dead bytes of some files. A file that the store no longer has is dead as a whole."""
-        segments = self._store.backend.history.segments if self._store else []
+        segments = self.store.backend.history.segments if self.store else []
         dead = {one.file.path: one.dead_bytes for one in segments if one.file}
         return sum([dead.get(path, size) for path, size in paths.items()])
 
@@ -321,12 +308,12 @@ class DiskSpace:
         if not gains or self._floor_bytes or any(map(self._is_read, paths)):
             # It would not end with more free space, or would take that of the store being received.
             return max(0, size - self.room_bytes)
-        if self._store is None or self._measured_bytes is None or not self.refuses_puts:
+        if self.store is None or self._measured_bytes is None or not self.refuses_puts:
             # The other half is for the puts that arrive meanwhile. If some are refused, a small copy must still run.
             return max(0, 2 * size - self._spare_bytes(0) - self.refuses_some_puts * self._reserve_bytes // 4)
         # Leave room for a deletion and for the log. If the reserve is already gone, small copies must still run.
         free = max(0, self._measured_bytes - self._unwritten_bytes())
-        return max(0, size * 4 // 3 - max(free - self._store.deletion_bytes, min(free, self._reserve_bytes // 2)))
+        return max(0, size * 4 // 3 - max(free - self.store.deletion_bytes, min(free, self._reserve_bytes // 2)))
 
     def lend(self, files: Files, path: str, size_bytes: int) -> None:
         """Lend a copy of a file up to a quarter of the reserve, so that it raises no alarm. 0 cancels the loan."""
@@ -345,13 +332,13 @@ class DiskSpace:
             index_bytes: the memory of the store's index, which bounds what its deletion would write.
             leaving: whether the store arrives only after this member has left, when the log may have another segment.
         """
-        if self._volume is None:
+        if self.volume is None:
             return True
         floor = least = self._reserve_bytes
         spare = least + int(HEADROOM * least) + leaving * self._margin_bytes
         old: dict[tuple[Files, str], int] = {}
-        if purpose == SNAPSHOT and self._store is not None:
-            backend = self._store.backend
+        if purpose == SNAPSHOT and self.store is not None:
+            backend = self.store.backend
             files = _file_bytes(backend.history.segments)
             old = {(backend.files, path): size for path, size in files.items() if not self._is_read(path)}
             freed = sum(old.values()) + backend.deltas.size_bytes + len(backend.durable.manifest)
@@ -359,7 +346,7 @@ class DiskSpace:
             spare = reserve_for(min(index_bytes, size_bytes), least) + min(int(HEADROOM * least), size_bytes) - freed
             # A smaller store may use the reserve, except for two short segments of the log.
             spare, floor = (least // 4, least // 8) if size_bytes < freed else (max(spare, least + least // 8), least)
-        missing = self.missing_bytes[purpose] = await self._free(self._volume, size_bytes + spare, in_part=False)
+        missing = self.missing_bytes[purpose] = await self._free(self.volume, size_bytes + spare, in_part=False)
         if missing:
             logger.error("%s. The store has %d bytes", self.problem(purpose), size_bytes)
         elif not leaving:
@@ -370,13 +357,13 @@ class DiskSpace:
         """Measure, and raise OSError if an arriving store must stop, because others fill the disk. Blocks."""
         # A member that has just got room for a snapshot must not raise NOSPACE because of an older measurement.
         self.measure()
-        if self._volume is not None and self._volume.free_bytes() <= self._floor_bytes:
+        if self.volume is not None and self.volume.free_bytes() <= self._floor_bytes:
             raise OSError(errno.ENOSPC, "the disk is nearly full")
 
     def transfer_ended(self) -> None:
         """Keep only the loans for a store that has been replaced, whose files are about to be closed."""
-        if self._store is not None:
-            self._loans = {key: size for key, size in self._loans.items() if key[0] is not self._store.backend.files}
+        if self.store is not None:
+            self._loans = {key: size for key, size in self._loans.items() if key[0] is not self.store.backend.files}
         self._floor_bytes = 0
 
     # Expendable files
@@ -401,11 +388,11 @@ class DiskSpace:
         """End stalled readers, and delete expendable files once the space `is_low`, which is well before NOSPACE."""
         now, idle = self._loop.time(), self._relief is None or self._relief.done()
         self._end_stalled_readers(now)
-        if self._volume is None or not self.is_low:
+        if self.volume is None or not self.is_low:
             self._delay_until, self._relieved_at = now + ALARM_DELAY_SECONDS, -math.inf
         elif idle and now - self._relieved_at >= RELIEF_SECONDS:
             wanted_bytes, self._relieved_at = self._needed_bytes(self._margin_bytes), now
-            self._relief = self._loop.create_task(self._free(self._volume, wanted_bytes, in_part=True))
+            self._relief = self._loop.create_task(self._free(self.volume, wanted_bytes, in_part=True))
             self._relief.add_done_callback(lambda _: self.end_delay())
 
     def close(self) -> None:
@@ -418,14 +405,14 @@ class DiskSpace:
 
         Retired segments go first. Quarantined files are deleted only if that frees enough, or if `in_part` is set.
         """
-        thread = self._run_blocking
+        thread = self.thread
         free = await in_thread(thread, volume.free_bytes)
         try:
             if free < wanted_bytes:
                 await in_thread(thread, volume.delete_retired)
                 free = await in_thread(thread, volume.free_bytes)
             quarantined = await in_thread(thread, volume.quarantined_bytes) if free < wanted_bytes else 0
-            if quarantined and (in_part or free + quarantined >= wanted_bytes) and await self._confirm():
+            if quarantined and (in_part or free + quarantined >= wanted_bytes) and await self.confirm():
                 await in_thread(thread, partial(volume.delete_quarantined, wanted_bytes))
                 free = await in_thread(thread, volume.free_bytes)
             await in_thread(thread, self.measure)

@@ -15,6 +15,7 @@ import contextlib
 import logging
 import math
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -42,6 +43,7 @@ MAX_PENDING_BYTES = 64 << 20
 """Size of unflushed records above which later entries wait for the flush in progress."""
 
 
+@dataclass(eq=False, repr=False)
 class Flusher:
     """Writes snapshots of the replicated state to the store's files.
 
@@ -51,47 +53,26 @@ class Flusher:
     3. The store's files are never ahead of the durable log.
     """
 
-    def __init__(
-        self,
-        state: ReplicatedState,
-        *,
-        when_durable: Callable[[int, Callable[[], None]], None],
-        on_flushed: Callable[[int], None],
-        jobs: BackgroundJobs,
-        thread: Blocking,
-        fail_stop: FailStop,
-        disk: DiskMonitor,
-        max_bytes: int,
-        log_compaction_due: Callable[[int], bool],
-        persist_commit: Callable[[int], None],
-        on_attempt: Callable[[int, int], None],
-    ) -> None:
-        """Create an idle flusher.
+    state: ReplicatedState
+    when_durable: Callable[[int, Callable[[], None]], None]
+    """Calls a function as soon as the log is durable up to an index."""
+    on_flushed: Callable[[int], None]
+    """Called with the index up to which the store is durable."""
+    jobs: BackgroundJobs
+    thread: Blocking
+    """Writes the files."""
+    fail_stop: FailStop
+    disk: DiskMonitor
+    max_bytes: int
+    """The memory for records that wait for a flush. Those of the flush in progress are additional."""
+    log_compaction_due: Callable[[int], bool]
+    """Returns whether the log would be compacted after a flush at an index."""
+    persist_commit: Callable[[int], None]
+    """Makes the log record that an index is committed, which a flush would otherwise show."""
+    on_attempt: Callable[[int, int], None]
+    """Called in `thread` after each attempt, as `DiskSpace.flush_ended`."""
 
-        Args:
-            state: the replicated state to flush.
-            when_durable: calls a function as soon as the log is durable up to an index.
-            on_flushed: called with the index up to which the store is durable.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: writes the files.
-            fail_stop: shows whether the member has stopped.
-            disk: times each flush, to detect a stalled disk.
-            max_bytes: the memory for records that wait for a flush. Those of the flush in progress are additional.
-            log_compaction_due: returns whether the log would be compacted after a flush at an index.
-            persist_commit: makes the log record that an index is committed, which a flush would otherwise show.
-            on_attempt: called in `thread` after each attempt, as `DiskSpace.flush_ended`.
-        """
-        self._log_compaction_due = log_compaction_due
-        self._persist_commit = persist_commit
-        self._on_attempt = on_attempt
-        self._max_bytes = max_bytes
-        self._state = state
-        self._when_durable = when_durable
-        self._on_flushed = on_flushed
-        self._jobs = jobs
-        self._flush_thread = thread
-        self._fail_stop = fail_stop
-        self._disk = disk
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self.busy = False
         """Whether a flush is in progress, or waits for the end of an entry."""
@@ -109,19 +90,19 @@ class Flusher:
 
     def tick(self) -> None:
         """Start the next flush when it is due."""
-        backend, index, now = self._state.store.backend, self._state.index, self._loop.time()
-        if self._disk.is_full and backend.files.has_unused and not self.busy:
+        backend, index, now = self.state.store.backend, self.state.index, self._loop.time()
+        if self.disk.is_full and backend.files.has_unused and not self.busy:
             # The next flush would close them, but the log could take the reserve before that.
-            self._jobs.run(self._flush_thread, backend.files.close_unused, lambda: None)
+            self.jobs.run(self.thread, backend.files.close_unused, lambda: None)
         if self._postponed or (backend.pending_bytes <= FLUSH_BYTES and now - self._began_at <= FLUSH_SECONDS):
             return
         is_small = backend.pending_bytes < min(DEFER_BYTES, FLUSH_BYTES) and index - self._flushed_index < DEFER_ENTRIES
         may_defer = is_small and now < self._defers_until and not self.busy
-        if not may_defer or backend.needs_flush or self._log_compaction_due(index):
+        if not may_defer or backend.needs_flush or self.log_compaction_due(index):
             self.begin()
             return
         # Ask for the previous index, which costs no sync if a later entry has recorded it meanwhile.
-        self._persist_commit(self._deferred_index)
+        self.persist_commit(self._deferred_index)
         self.busy = self._writing = True
         self._began_at, self._deferred_index = now, index
         self._attempt(self._flushed_index, backend, backend.empty_flush())
@@ -141,11 +122,11 @@ class Flusher:
         Applying never pauses for a full disk: the NOSPACE alarm, which stops the growth then, must itself be applied.
         Above `max_bytes`, this starts a flush, because too much could be applied before the next tick.
         """
-        pending = self._state.store.backend.pending_bytes
-        if pending > self._max_bytes and not self._postponed:
+        pending = self.state.store.backend.pending_bytes
+        if pending > self.max_bytes and not self._postponed:
             self.begin()
-            pending = self._state.store.backend.pending_bytes
-        return self._writing and (pending > MAX_PENDING_BYTES or pending > self._max_bytes)
+            pending = self.state.store.backend.pending_bytes
+        return self._writing and (pending > MAX_PENDING_BYTES or pending > self.max_bytes)
 
     def after_write(self, wake: Callable[[], None]) -> None:
         """Call `wake` once, when the flush in progress ends or finds the disk full. It may only schedule work."""
@@ -157,19 +138,19 @@ class Flusher:
         self._defers_until = -math.inf
         if not self.busy:
             self.busy = True
-            self._state.between_entries(self._write)
+            self.state.between_entries(self._write)
 
     def _write(self) -> None:
         self._began_at = self._loop.time()
         self._writing = True
-        applied, backend, flush = self._state.snapshot()
+        applied, backend, flush = self.state.snapshot()
         self._flushed_index = applied
         if flush.size_bytes:
             self._defers_until = self._began_at + DEFER_SECONDS
-        self._when_durable(applied, partial(self._attempt, applied, backend, flush))
+        self.when_durable(applied, partial(self._attempt, applied, backend, flush))
 
     def _attempt(self, applied: int, backend: Backend, flush: Flush) -> None:
-        if backend is not self._state.store.backend:
+        if backend is not self.state.store.backend:
             # A snapshot has replaced the store while this flush waited.
             self._end_write()
             self.busy = False
@@ -185,28 +166,28 @@ class Flusher:
                 if error.errno not in FULL_ERRNOS:
                     raise
                 full.append(str(error))
-                self._on_attempt(error.errno, flush.unwritten_bytes)
+                self.on_attempt(error.errno, flush.unwritten_bytes)
             else:
-                self._on_attempt(0, 0)
+                self.on_attempt(0, 0)
 
         def written() -> None:
-            self._disk.store.end()
+            self.disk.store.end()
             self._end_write()
-            current = backend is self._state.store.backend
+            current = backend is self.state.store.backend
             if full and current:
                 logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())
                 self._wake(errors.NoSpace)
-                self._loop.call_later(FULL_SECONDS, self._fail_stop.run, self._attempt, applied, backend, flush)
+                self._loop.call_later(FULL_SECONDS, self.fail_stop.run, self._attempt, applied, backend, flush)
                 return
             self.busy = False
             self.completed += 1
             self._wake()
             if current:
                 backend.end_flush(flush)
-                self._on_flushed(applied)
+                self.on_flushed(applied)
 
-        self._disk.flush_began(flush.size_bytes)
-        self._jobs.run(self._flush_thread, write, written)
+        self.disk.flush_began(flush.size_bytes)
+        self.jobs.run(self.thread, write, written)
 
     def _end_write(self) -> None:
         self._writing = False
@@ -236,13 +217,13 @@ class Flusher:
         """
         # A flush in progress started before the latest changes, so wait for the next one as well.
         for _ in range(2 if self.busy else 1):
-            if not self._fail_stop.stopped:
+            if not self.fail_stop.stopped:
                 self.begin()
             await self.ended()
 
     async def ended(self) -> None:
         """Wait for the end of the flush in progress, if there is one, with the errors of `flushed`."""
-        if self._fail_stop.stopped:
+        if self.fail_stop.stopped:
             raise errors.Stopped
         if self.busy:
             ended: asyncio.Future[None] = self._loop.create_future()

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
@@ -21,57 +22,31 @@ from raftkv.system.histogram import Histogram
 T = TypeVar("T")
 
 
+@dataclass(eq=False, repr=False)
 class Maintenance:
     """Reads the whole store in the background thread, at moments when it is consistent."""
 
-    def __init__(
-        self,
-        state: ReplicatedState,
-        reclaimer: Reclaimer,
-        *,
-        space: DiskSpace,
-        until: Until,
-        wait_for_compaction: Callable[[], Awaitable[None]],
-        jobs: BackgroundJobs,
-        thread: Blocking,
-        fail_stop: FailStop,
-        timings: Timings,
-        clock: Callable[[], float],
-    ) -> None:
-        """Create the maintenance operations of one replica.
-
-        Args:
-            state: the replicated state, which is only read.
-            reclaimer: defragments the store.
-            space: knows which readers hold files.
-            until: waits for a condition.
-            wait_for_compaction: waits until the current compaction has removed everything.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: runs the long reads.
-            fail_stop: shows whether the member has stopped.
-            timings: the histograms to update.
-            clock: returns monotonic time in seconds.
-        """
-        self._state = state
-        self._store = state.store
-        self._reclaimer = reclaimer
-        self.reading = space.reading
-        self._until = until
-        self._fail_stop = fail_stop
-        self.wait_for_compaction = wait_for_compaction
-        self._jobs = jobs
-        self._thread = thread
-        self._timings = timings
-        self._clock = clock
+    state: ReplicatedState
+    reclaimer: Reclaimer
+    space: DiskSpace
+    until: Until
+    wait_for_compaction: Callable[[], Awaitable[None]]
+    """Waits until the current compaction has removed everything."""
+    jobs: BackgroundJobs
+    thread: Blocking
+    """Runs the long reads."""
+    fail_stop: FailStop
+    timings: Timings
+    clock: Callable[[], float]
 
     def in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run blocking work in the background thread, as `BackgroundJobs.in_thread` does."""
-        return self._jobs.in_thread(self._thread, work)
+        return self.jobs.in_thread(self.thread, work)
 
     async def defragment(self) -> tuple[int, int]:
         """Defragment the store, as `Reclaimer.defragment` does."""
         await self.wait_for_compaction()
-        return await self._reclaimer.defragment()
+        return await self.reclaimer.defragment()
 
     async def settled_view(self) -> View:
         """Return a view of the store between two entries, at a moment when no compaction is in progress.
@@ -81,29 +56,25 @@ class Maintenance:
         Raises:
             Stopped: this member has failed or is closed.
         """
-        store = self._store
+        store = self.state.store
 
         def take(taken: asyncio.Future[View | None]) -> None:
             if not taken.done():
                 taken.set_result(None if store.compacting else store.view())
 
         def has_ended(taken: asyncio.Future[View | None]) -> bool:
-            return taken.done() or self._fail_stop.stopped
+            return taken.done() or self.fail_stop.stopped
 
         while True:
             await self.wait_for_compaction()
             taken: asyncio.Future[View | None] = asyncio.get_running_loop().create_future()
-            self._state.between_entries(partial(take, taken))
-            await self._until(partial(has_ended, taken))
-            if self._fail_stop.stopped:
+            self.state.between_entries(partial(take, taken))
+            await self.until(partial(has_ended, taken))
+            if self.fail_stop.stopped:
                 raise errors.Stopped
             if (view := taken.result()) is not None:
                 return view
             await asyncio.sleep(0)
-
-    def backed_up(self, seconds: float) -> None:
-        """Record how long a complete backup took."""
-        self._timings.backup.observe(seconds)
 
     async def hash(self, revision: int) -> HistoryHash:
         """Hash the history up to a revision (0: the newest), after any compaction in progress.
@@ -113,7 +84,7 @@ class Maintenance:
             FutureRev: the revision has not been applied here.
             Stopped: this member has failed or is closed.
         """
-        return await self._hash(hash_history, revision, self._timings.hash_kv if revision else self._timings.hash)
+        return await self._hash(hash_history, revision, self.timings.hash_kv if revision else self.timings.hash)
 
     async def etcd_hash(self, revision: int) -> EtcdHash:
         """Hash the history up to a revision as etcd does, with the errors of `hash`.
@@ -121,13 +92,13 @@ class Maintenance:
         Raises:
             StoreDamaged: a value cannot be read, or fails its checksum.
         """
-        return await self._hash(hash_as_etcd, revision, self._timings.hash_kv)
+        return await self._hash(hash_as_etcd, revision, self.timings.hash_kv)
 
     async def _hash(self, compute: Callable[[View, int], T], revision: int, seconds: Histogram) -> T:
-        self._store.check_revision(revision)
-        started = self._clock()
+        self.state.store.check_revision(revision)
+        started = self.clock()
         found = await self.read_view(lambda view: compute(view, revision))
-        seconds.observe(self._clock() - started)
+        seconds.observe(self.clock() - started)
         return found
 
     async def read_view(self, compute: Callable[[View], T]) -> T:
@@ -138,5 +109,5 @@ class Maintenance:
             with closing(view):
                 return compute(view)
 
-        with self.reading("hash", view.segments):
+        with self.space.reading("hash", view.segments):
             return await self.in_thread(work)

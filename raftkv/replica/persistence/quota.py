@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -55,6 +56,7 @@ def index_bytes(store: Store) -> int:
     return store.index_bytes() + LEASE_BYTES * len(store.leases)
 
 
+@dataclass(eq=False, repr=False)
 class Quota:
     """The space quota of one member, with etcd's rules and costs.
 
@@ -62,64 +64,37 @@ class Quota:
     as an exceeded quota, and so does an index that has reached its limit. Memory that clients hold does not count.
     """
 
-    def __init__(
-        self,
-        node: RaftNode,
-        store: Store,
-        alarms: Alarms,
-        space: DiskSpace,
-        disk: DiskMonitor,
-        *,
-        propose: Proposer,
-        linearizable: Callable[[], Awaitable[object]],
-        max_bytes: int,
-        jobs: BackgroundJobs,
-        thread: Blocking,
-        fail_stop: FailStop,
-        memory: MemoryBudget,
-        reclaim: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """Start by assuming that this member may need a snapshot.
+    node: RaftNode
+    store: Store
+    alarms: Alarms
+    space: DiskSpace
+    disk: DiskMonitor
+    propose: Proposer
+    linearizable: Callable[[], Awaitable[object]]
+    max_bytes: int
+    """Maximum size of the store; 0: etcd's default, below 0: no limit."""
+    jobs: BackgroundJobs
+    thread: Blocking
+    """The log's thread, which measures `space`."""
+    fail_stop: FailStop
+    memory: MemoryBudget
+    """Counts and limits the keys, versions and leases."""
+    reclaim: Callable[[], bool] = lambda: False
+    """Begins to free the memory of compacted versions, and returns whether there are any."""
 
-        Args:
-            node: the Raft node, which is only read.
-            store: the store whose size is limited.
-            alarms: the active alarms, which are only read.
-            space: the free space of the disk.
-            disk: passes the state of the storage on to the leader.
-            propose: replicates an operation through the log.
-            linearizable: waits until this member has applied everything that is committed.
-            max_bytes: the maximum size of the store; 0: etcd's default, below 0: no limit.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: the log's thread, which measures `space`.
-            fail_stop: shows whether the member has stopped.
-            memory: counts and limits the keys, versions and leases.
-            reclaim: begins to free the memory of compacted versions, and returns whether there are any.
-        """
-        self._node = node
-        self._store = store
-        self._alarms = alarms
-        self._propose = propose
-        self._linearizable = linearizable
-        self._space = space
-        self._disk = disk
-        self._jobs = jobs
-        self._fail_stop = fail_stop
-        self._wal_thread = thread
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._absent_ticks = ABSENT_ELECTIONS * node.config.election_ticks
-        self._last_index = node.log.last_index
-        self._doubted_at = node.log.last_index
+        self._absent_ticks = ABSENT_ELECTIONS * self.node.config.election_ticks
+        self._last_index = self.node.log.last_index
+        self._doubted_at = self.node.log.last_index
         """End of the log when this member last had a reason to think that it needs a snapshot."""
         self._measured_at = float("-inf")
         self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
         """The last proposal to raise or clear an alarm that no request waits for."""
-        self.bytes = max_bytes or DEFAULT_BYTES
+        self.bytes = self.max_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
-        self._memory = memory
-        self._index = Holding(self._memory)
-        self._reclaim = reclaim
+        self._index = Holding(self.memory)
         self.index_bytes = 0
         """Estimated memory of the keys, versions and leases at the last tick."""
         self.index_full = False
@@ -129,7 +104,7 @@ class Quota:
     @property
     def max_index_bytes(self) -> int:
         """Size at which the index is full."""
-        return self._memory.limits.max_index_bytes
+        return self.memory.limits.max_index_bytes
 
     def tick(self) -> None:
         """Measure the free disk space periodically. Raise the alarm if the disk is nearly full, or clear it.
@@ -138,44 +113,44 @@ class Quota:
         write of the log instead of the event loop.
         """
         now = self._loop.time()
-        if not self._node.leader:
+        if not self.node.leader:
             self.doubt()
         is_short = self._index.was_short() or self.index_bytes * 100 >= self.max_index_bytes * RECLAIM_PERCENT
-        self._measure_index(reclaiming=is_short and self._reclaim())
-        if self._space.is_watched and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
+        self._measure_index(reclaiming=is_short and self.reclaim())
+        if self.space.volume is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
-            self._jobs.run(self._wal_thread, self._space.measure, self._measured)
-        if self._space.is_full and not self._fail_stop.stopped:
+            self.jobs.run(self.thread, self.space.measure, self._measured)
+        if self.space.is_full and not self.fail_stop.stopped:
             self._raise_alarm()
         # Keep the alarm until the free space has been measured: after a restart, the disk may still be full.
-        if self._alarms.is_automatic(self._node.id) and self._space.is_known and self._has_room():
-            self._propose_once(lambda: clear_alarm(self._propose, self._node.id, "has space again"))
-        for member, progress in self._node.followers().items():
-            if self._alarms.is_automatic(member) and (reason := self._obstacle(member, progress)):
-                self._propose_once(partial(clear_alarm, self._propose, member, reason))
+        if self.alarms.is_automatic(self.node.id) and self.space.is_known and self._has_room():
+            self._propose_once(lambda: clear_alarm(self.propose, self.node.id, "has space again"))
+        for member, progress in self.node.followers().items():
+            if self.alarms.is_automatic(member) and (reason := self._obstacle(member, progress)):
+                self._propose_once(partial(clear_alarm, self.propose, member, reason))
         self.report()
 
     def report(self) -> None:
         """Pass the last measurements on to the disk monitor, and the alarm to `DiskSpace`."""
-        node, space, damaged = self._node, self._space, self._store.backend.damage is not None
+        node, space, damaged = self.node, self.space, self.store.backend.damage is not None
         if self._last_index != node.log.last_index:
             self._last_index = node.log.last_index
-            space.forget(SNAPSHOT)
+            space.missing_bytes[SNAPSHOT] = 0
         if not damaged:
-            space.forget(REPAIR)
-        space.is_alarmed = self._alarms.is_on(NOSPACE, node.id)
+            space.missing_bytes[REPAIR] = 0
+        space.is_alarmed = self.alarms.is_on(NOSPACE, node.id)
         full = not space.check_entries(is_voter=node.id in node.conf_state.voters)
         shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
-        self._disk.room_bytes = space.room_bytes
-        self._disk.report(full=full, damaged=damaged, shortage=shortage)
+        self.disk.room_bytes = space.room_bytes
+        self.disk.report(full=full, damaged=damaged, shortage=shortage)
 
     def _measure_index(self, *, reclaiming: bool) -> None:
-        self.index_bytes = self._memory.index_bytes = index_bytes(self._store)
+        self.index_bytes = self.memory.index_bytes = index_bytes(self.store)
         self._index.resize(self.index_bytes)
         percent = GRACE_PERCENT if reclaiming and not self.index_full else 100
         was_full, self.index_full = self.index_full, self.index_bytes * 100 >= self.max_index_bytes * percent
         if self.index_full and not was_full:
-            is_learner = self._node.id in self._node.conf_state.learners
+            is_learner = self.node.id in self.node.conf_state.learners
             logger.warning(
                 "the index has reached its limit of %d MiB of memory, so %s",
                 self.max_index_bytes >> 20,
@@ -188,21 +163,21 @@ class Quota:
     @property
     def flush_problem(self) -> str:
         """What the disk lacks while a flush fails: "bytes", "inodes" or "quota". Otherwise empty."""
-        return self._space.scarcest if self._space.missing_bytes[FLUSH] else ""
+        return self.space.scarcest if self.space.missing_bytes[FLUSH] else ""
 
     @property
     def used_up(self) -> bool:
         """Whether the store or its index has reached its maximum size, or the disk is full."""
-        return self.index_full or self._space.is_full or 0 <= self.bytes <= self._store.used_bytes
+        return self.index_full or self.space.is_full or 0 <= self.bytes <= self.store.used_bytes
 
     def admits(self, cost_bytes: int) -> bool:
         """Whether a request of this cost may be proposed without `admit`. A cost of 0 always may."""
-        return not cost_bytes or (not self._alarms.refuses_puts and self._fits(cost_bytes))
+        return not cost_bytes or (not self.alarms.refuses_puts and self._fits(cost_bytes))
 
     def _fits(self, cost_bytes: int) -> bool:
-        if self.index_full or not (self.bytes < 0 or self._store.used_bytes + cost_bytes < self.bytes):
+        if self.index_full or not (self.bytes < 0 or self.store.used_bytes + cost_bytes < self.bytes):
             return False
-        return self._space.admits(cost_bytes)
+        return self.space.admits(cost_bytes)
 
     async def admit(self, cost_bytes: int) -> None:
         """Check that a request fits, and otherwise wait until the NOSPACE alarm is active.
@@ -215,36 +190,36 @@ class Quota:
             StatusError: UNAVAILABLE if only this member has no room to catch up.
         """
         if cost_bytes and not self._fits(cost_bytes) and not await self._fits_after_relief(cost_bytes):
-            if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room() and self._may_raise():
-                await raise_alarm(self._propose, NOSPACE, self._node.id)
-            if self._disk.shortage and not self._alarms.is_on(NOSPACE, self._node.id):
+            if not self.alarms.is_on(NOSPACE, self.node.id) and not self._has_room() and self._may_raise():
+                await raise_alarm(self.propose, NOSPACE, self.node.id)
+            if self.disk.shortage and not self.alarms.is_on(NOSPACE, self.node.id):
                 # Clients take NoSpace as final, but the other members still accept writes.
-                raise StatusError(Code.UNAVAILABLE, f"{DRAIN_MESSAGE}, because {self._disk.shortage}")
+                raise StatusError(Code.UNAVAILABLE, f"{DRAIN_MESSAGE}, because {self.disk.shortage}")
             raise errors.NoSpace
-        if cost_bytes and self._alarms.refuses_puts:
+        if cost_bytes and self.alarms.refuses_puts:
             # A put that is only refused when it is applied takes the reserve of every log, and clients retry. Catch up
             # first, because the alarm may have just been cleared through another member.
-            await self._linearizable()
-            if self._alarms.refuses_puts:
+            await self.linearizable()
+            if self.alarms.refuses_puts:
                 raise errors.NoSpace
 
     async def _fits_after_relief(self, cost_bytes: int) -> bool:
         # Clients take NoSpace as final, so hold the request while expendable files are being deleted.
-        await self._space.wait_for_relief()
+        await self.space.wait_for_relief()
         return self._fits(cost_bytes)
 
     def can_spare_leases(self, count: int) -> bool:
         """Whether all leases, with `count` more, take at most a quarter of the limits, and no alarm comes near."""
         limit = self.max_index_bytes if self.bytes < 0 else min(self.max_index_bytes, self.bytes)
-        if 4 * LEASE_BYTES * (len(self._store.leases) + count) > limit or not self._has_room():
+        if 4 * LEASE_BYTES * (len(self.store.leases) + count) > limit or not self._has_room():
             return False
-        return (index_bytes(self._store) + LEASE_BYTES * count) * 100 < self.max_index_bytes * CLEAR_PERCENT
+        return (index_bytes(self.store) + LEASE_BYTES * count) * 100 < self.max_index_bytes * CLEAR_PERCENT
 
     def _has_room(self) -> bool:
         """Whether the store, its index and the disk are within the thresholds for clearing the alarm."""
-        below = self.bytes < 0 or self._store.used_bytes * 100 < self.bytes * CLEAR_PERCENT
+        below = self.bytes < 0 or self.store.used_bytes * 100 < self.bytes * CLEAR_PERCENT
         below = below and self.index_bytes * 100 < self.max_index_bytes * CLEAR_PERCENT
-        return below and not self._space.shortfall_bytes
+        return below and not self.space.shortfall_bytes
 
     def _may_raise(self) -> bool:
         """Return whether this member may raise NOSPACE now. If not, it only refuses its own clients.
@@ -252,22 +227,22 @@ class Quota:
         A follower is not told that it needs a snapshot until one arrives. An entry that it has accepted since it
         started, lost its leader or was offered a snapshot shows that it needs none.
         """
-        node = self._node
+        node = self.node
         if node.log.last_index < node.catch_up_index:
             # Its entries come from the leader's disk, so the leader would clear each alarm again.
             return False
         follows = node.log.last_index != self._doubted_at and node.disk.ticks < self._absent_ticks
-        return follows and node.id in node.conf_state.voters and not self._space.delays_alarm
+        return follows and node.id in node.conf_state.voters and not self.space.delays_alarm
 
     def doubt(self) -> None:
         """Keep this member from raising NOSPACE until it accepts another entry, because it may need a snapshot."""
-        self._doubted_at = self._node.log.last_index
+        self._doubted_at = self.node.log.last_index
 
     def _obstacle(self, member: NodeId, progress: Progress) -> str:
         """Return why a follower may not keep its alarm; empty if it may."""
-        if member not in self._node.conf_state.voters:
+        if member not in self.node.conf_state.voters:
             return "is a learner"
-        if progress.needs_snapshot(self._node.log.snapshot_index):
+        if progress.needs_snapshot(self.node.log.snapshot_index):
             return "needs a snapshot"
         if max(progress.observed_silence, progress.disk_ticks) >= self._absent_ticks:
             return "no longer follows the log"
@@ -279,16 +254,16 @@ class Quota:
         Refusing its own clients is not enough: the other members accept puts that must also be stored here. They would
         take the reserve while the alarm waits for the deletion of expendable files, so it does not wait.
         """
-        self._space.end_delay()
+        self.space.end_delay()
         self._raise_alarm()
 
     def _raise_alarm(self) -> None:
-        if not self._alarms.is_on(NOSPACE, self._node.id) and self._may_raise():
-            self._propose_once(lambda: raise_alarm(self._propose, NOSPACE, self._node.id))
+        if not self.alarms.is_on(NOSPACE, self.node.id) and self._may_raise():
+            self._propose_once(lambda: raise_alarm(self.propose, NOSPACE, self.node.id))
 
     def _propose_once(self, propose: Callable[[], asyncio.Future[list[bytes]]]) -> None:
         """Call `propose` if there is a leader and the previous proposal has ended."""
-        if self._node.leader and (self._alarm is None or self._alarm.done()):
+        if self.node.leader and (self._alarm is None or self._alarm.done()):
             # Refused while too many proposals are waiting: the next put or tick tries again.
             with contextlib.suppress(Overloaded):
                 self._alarm = propose()

@@ -9,6 +9,7 @@ import errno
 import logging
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from raftkv import errors
 from raftkv.replica.persistence.disk_space import DiskSpace
@@ -31,6 +32,7 @@ COMPACTION_WAIT_SECONDS = 10.0
 after a rewrite has found the disk full."""
 
 
+@dataclass(eq=False, repr=False)
 class Reclaimer:
     """Rewrites segments, and removes stores that a snapshot has replaced.
 
@@ -38,42 +40,21 @@ class Reclaimer:
     1. At most one rewrite is in progress.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        flusher: Flusher,
-        *,
-        space: DiskSpace,
-        snapshot_refused: Callable[[], bool],
-        jobs: BackgroundJobs,
-        thread: Blocking,
-        flush_thread: Blocking,
-        fail_stop: FailStop,
-        timings: Timings,
-    ) -> None:
-        """Create an idle reclaimer.
+    store: Store
+    flusher: Flusher
+    space: DiskSpace
+    snapshot_refused: Callable[[], bool]
+    """Returns whether a peer has not taken this store, perhaps because it is too large."""
+    jobs: BackgroundJobs
+    thread: Blocking
+    """Rewrites segments, and removes replaced stores."""
+    flush_thread: Blocking
+    """The thread of `flusher`, for which the removal of a store waits."""
+    fail_stop: FailStop
+    timings: Timings
 
-        Args:
-            store: the store whose segments are rewritten.
-            flusher: commits the rewrites.
-            space: decides which copies fit.
-            snapshot_refused: returns whether a peer has not taken this store, perhaps because it is too large.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: rewrites segments, and removes replaced stores.
-            flush_thread: the thread of `flusher`, for which the removal of a store waits.
-            fail_stop: stops the member after an unexpected error.
-            timings: the histograms to update.
-        """
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._store = store
-        self._flusher = flusher
-        self._space = space
-        self._snapshot_refused = snapshot_refused
-        self._jobs = jobs
-        self._thread = thread
-        self._flush_thread = flush_thread
-        self._fail_stop = fail_stop
-        self._timings = timings
         self._checked_at = self._loop.time()
         self._urgent = False
         """Whether `free_memory` was called since there was last nothing to gain."""
@@ -82,11 +63,11 @@ class Reclaimer:
 
     def tick(self) -> None:
         """Start to rewrite segments, if there is something to gain."""
-        pause = COMPACTION_WAIT_SECONDS if self._store.compacting and not self._urgent else CHECK_SECONDS
+        pause = COMPACTION_WAIT_SECONDS if self.store.compacting and not self._urgent else CHECK_SECONDS
         if self._task is None and self._defragmentation is None and self._loop.time() - self._checked_at >= pause:
             self._checked_at = self._loop.time()
             if (rewrite := self._begin_rewrite()) is not None or self._urgent:
-                self._task = self._loop.create_task(self._reclaim(self._store.backend, rewrite))
+                self._task = self._loop.create_task(self._reclaim(self.store.backend, rewrite))
 
     def free_memory(self) -> bool:
         """Free compacted versions in the background, even if that copies many values, and compress the others.
@@ -94,17 +75,17 @@ class Reclaimer:
         Return whether `Store.index_bytes` is about to fall. On a full or stalled disk it may not, so limit any wait for
         that. Each call visits all segments.
         """
-        self._urgent = self._store.backend.can_free_memory
+        self._urgent = self.store.backend.can_free_memory
         self.tick()
-        return self._urgent or self._store.compacting
+        return self._urgent or self.store.compacting
 
     def _begin_rewrite(self) -> Rewrite | None:
         dead_share = DEAD_SHARE
         # During a compaction, the same segment would be copied again for each few records that die.
-        if (self._space.is_low or self._snapshot_refused()) and not self._store.compacting:
-            dead_share = 0.0 if self._space.refuses_some_puts else LOW_DISK_SHARE
-        return self._store.backend.begin_rewrite(
-            urgent=self._urgent, dead_share=dead_share, fits=lambda segments: not self._space.missing_for_copy(segments)
+        if (self.space.is_low or self.snapshot_refused()) and not self.store.compacting:
+            dead_share = 0.0 if self.space.refuses_some_puts else LOW_DISK_SHARE
+        return self.store.backend.begin_rewrite(
+            urgent=self._urgent, dead_share=dead_share, fits=lambda segments: not self.space.missing_for_copy(segments)
         )
 
     async def _compress(self, backend: Backend) -> bool:
@@ -115,7 +96,7 @@ class Reclaimer:
             return False
         for _ in steps:
             await asyncio.sleep(0)
-            if self._fail_stop.stopped or backend is not self._store.backend:
+            if self.fail_stop.stopped or backend is not self.store.backend:
                 raise errors.Stopped
         return True
 
@@ -135,7 +116,7 @@ class Reclaimer:
                 logger.warning("cannot reclaim the space of compacted history: %s", error)
                 self._checked_at = self._loop.time() + COMPACTION_WAIT_SECONDS
             else:
-                self._fail_stop.fail(error)
+                self.fail_stop.fail(error)
         finally:
             self._task = None
 
@@ -146,34 +127,34 @@ class Reclaimer:
             Stopped: this member has stopped, or a snapshot has replaced the store.
             NoSpace, OSError, StoreDamaged: the disk is full, fails or is damaged.
         """
-        space = self._space
+        space = self.space
         try:
-            if backend is self._store.backend:
+            if backend is self.store.backend:
                 space.lend(backend.files, rewrite.path, rewrite.size_bytes)
-                await self._jobs.in_thread(self._thread, rewrite.write)
-                await self._jobs.in_thread(self._thread, space.measure)
+                await self.jobs.in_thread(self.thread, rewrite.write)
+                await self.jobs.in_thread(self.thread, space.measure)
         finally:
             if not rewrite.done:
                 space.lend(backend.files, rewrite.path, 0)
-            if backend is self._store.backend:
+            if backend is self.store.backend:
                 backend.end_rewrite(rewrite)
         if space.is_low:
             await self._free_space()
-        if backend is not self._store.backend:
+        if backend is not self.store.backend:
             raise errors.Stopped
 
     async def _free_space(self) -> None:
         # The first flush removes the old files, and the second closes them.
         for _ in range(2):
-            await self._flusher.flushed()
+            await self.flusher.flushed()
 
     def remove(self, backend: Backend) -> None:
         """Remove a store that a snapshot has replaced, after its last flush and its last rewrite."""
 
         def flushed() -> None:
-            self._jobs.run(self._thread, backend.remove, lambda: None)
+            self.jobs.run(self.thread, backend.remove, lambda: None)
 
-        self._jobs.run(self._flush_thread, lambda: None, flushed)
+        self.jobs.run(self.flush_thread, lambda: None, flushed)
 
     @property
     def defragmenting(self) -> bool:
@@ -202,11 +183,11 @@ class Reclaimer:
             logger.warning("could not defragment the store: %s", error)
 
     async def _defragment(self) -> tuple[int, int]:
-        before, started = self._store.backend.size_bytes, self._loop.time()
+        before, started = self.store.backend.size_bytes, self._loop.time()
         if self._task is not None:
             await self._task
-        await self._flusher.flushed()
-        backend = self._store.backend
+        await self.flusher.flushed()
+        backend = self.store.backend
         # Ignore later files, or the compactions of a busy cluster could keep this from ending.
         newest = max([one.file.serial for one in backend.history.segments if one.file], default=0)
 
@@ -216,19 +197,19 @@ class Reclaimer:
             ]
 
         def begin_next() -> Rewrite | None:
-            fitting = next((one for one in wasteful() if not self._space.missing_for_copy([one])), None)
+            fitting = next((one for one in wasteful() if not self.space.missing_for_copy([one])), None)
             return None if fitting is None else backend.begin_defragment(fitting.first)
 
         while (rewrite := begin_next()) is not None:
             await self._rewrite(backend, rewrite)
-        missing = max([self._space.missing_for_copy([one]) for one in wasteful()], default=0)
+        missing = max([self.space.missing_for_copy([one]) for one in wasteful()], default=0)
         backend.defragment_manifest()
         await self._free_space()
         if missing:
-            held = " and the ".join([name for name, size in self._space.held_bytes().items() if size])
+            held = " and the ".join([name for name, size in self.space.held_bytes().items() if size])
             step = f"wait for the end of the {held}" if held else f"free {math.ceil(missing / (1 << 20))} MiB"
             raise OSError(errno.ENOSPC, f"the disk has no room for a copy of some files: {step}, and try again")
-        self._timings.defragment.observe(self._loop.time() - started)
-        after = self._store.backend.size_bytes
+        self.timings.defragment.observe(self._loop.time() - started)
+        after = self.store.backend.size_bytes
         logger.info("defragmented the store: %d bytes before, %d now", before, after)
         return before, after

@@ -12,6 +12,7 @@ import logging
 import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
@@ -44,45 +45,25 @@ REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 
 SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Read], Awaitable[None]]
-"""The type of `Environment.send_snapshot`."""
-Install = Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
-"""The type of `SnapshotInstaller.install`."""
-Fail = Callable[[UnsupportedFormat], None]
-"""Stops a member whose release cannot read the format of a snapshot, and so could never catch up."""
+"""Transfers one snapshot over the network."""
 
 
+@dataclass(eq=False, repr=False)
 class OutgoingSnapshots:
     """The snapshots that one member sends. Files are accessed by one thread, in order."""
 
-    def __init__(
-        self,
-        store: Store,
-        *,
-        space: DiskSpace,
-        match_indexes: Callable[[], Mapping[NodeId, int]],
-        send: SendSnapshot,
-        report: Callable[[NodeId, bool], None],
-        fetch_value: Callable[[DamagedValue], Awaitable[bytes]],
-        thread: Blocking,
-    ) -> None:
-        """Start without any transfer.
+    store: Store
+    space: DiskSpace
+    match_indexes: Callable[[], Mapping[NodeId, int]]
+    send_snapshot: SendSnapshot
+    report: Callable[[NodeId, bool], None]
+    """Tells Raft whether a peer has installed its snapshot."""
+    fetch_value: Callable[[DamagedValue], Awaitable[bytes]]
+    """Fetches another member's copy of a value that is damaged here."""
+    thread: Blocking
+    """Reads and compresses the files."""
 
-        Args:
-            store: the store to send, which is only read.
-            space: ends a stalled transfer that holds the space of a full disk.
-            match_indexes: returns the match index of each follower.
-            send: transfers one snapshot over the network.
-            report: tells Raft whether a peer has installed its snapshot.
-            fetch_value: fetches another member's copy of a value that is damaged here.
-            thread: reads and compresses the files.
-        """
-        self._fetch_value = fetch_value
-        self._store = store
-        self._space = space
-        self._match_indexes = match_indexes
-        self._send = send
-        self._report = report
-        self._thread = thread
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._sending: dict[NodeId, asyncio.Task[None]] = {}
         self._pausing: set[NodeId] = set()
@@ -100,7 +81,7 @@ class OutgoingSnapshots:
         After a long transfer, the follower needs many appends to catch up. If those entries were compacted first, it
         would need another snapshot.
         """
-        now, matched = self._loop.time(), self._match_indexes()
+        now, matched = self._loop.time(), self.match_indexes()
         for peer, (fewest, until) in list(self._sent.items()):
             lacking = durable_index - matched.get(peer, durable_index)
             if lacking <= 0 or now > until:
@@ -116,7 +97,7 @@ class OutgoingSnapshots:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await in_thread(self._thread, lambda: None)
+        await in_thread(self.thread, lambda: None)
 
     def send(self, message: InstallSnapshot) -> None:
         """Send the store to a peer, unless a transfer is in progress. The outcome is reported to Raft."""
@@ -152,7 +133,7 @@ class OutgoingSnapshots:
             try:
                 with (
                     TaskCancelScope() as end,
-                    self._space.reading("member's snapshot", self._store.backend.durable.segments, end) as reader,
+                    self.space.reading("member's snapshot", self.store.backend.durable.segments, end) as reader,
                 ):
                     await self._send_store(message, reader)
                 ok = True
@@ -173,21 +154,21 @@ class OutgoingSnapshots:
         finally:
             self._pausing.discard(peer)
             del self._sending[peer]
-        self._report(peer, ok)
+        self.report(peer, ok)
 
     async def _send_store(self, message: InstallSnapshot, reader: Reader) -> None:
         peer = message.to
-        copy = StoreCopy(self._store.backend, quota.index_bytes(self._store), reader.progressed)
+        copy = StoreCopy(self.store.backend, quota.index_bytes(self.store), reader.progressed)
         try:
-            metadata = await reader.during(in_thread(self._thread, copy.metadata))
+            metadata = await reader.during(in_thread(self.thread, copy.metadata))
             if metadata.index < message.metadata.index:
                 raise OSError(f"the store holds {metadata.index}, less than {message.metadata.index}")
             message = InstallSnapshot(message.sender, peer, message.term, metadata)
             logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, metadata)
-            await self._send(message, copy, lambda offset, length: reader.during(self._read(copy, offset, length)))
+            await self.send_snapshot(message, copy, lambda start, size: reader.during(self._read(copy, start, size)))
         finally:
             # Close the copy in the thread that reads it, because a read may be in progress.
-            self._thread(copy.close, lambda error: None)
+            self.thread(copy.close, lambda error: None)
 
     async def _read(self, copy: StoreCopy, offset: int, length: int) -> list[Chunk]:
         def read() -> list[Chunk]:
@@ -197,13 +178,13 @@ class OutgoingSnapshots:
 
         while True:
             try:
-                return await in_thread(self._thread, read)
+                return await in_thread(self.thread, read)
             except StoreDamaged:
                 if copy.missing is None:
                     raise
             # Shorten the read, so that the fetched value is sent at once. The receiver would give up on a sender that
             # is silent while it fetches many values.
-            length = min(length, copy.supply(await self._fetch_value(copy.missing)))
+            length = min(length, copy.supply(await self.fetch_value(copy.missing)))
 
 
 def receiver_beside(store: Store, message: InstallSnapshot) -> SnapshotReceiver:
@@ -218,45 +199,32 @@ def receiver_beside(store: Store, message: InstallSnapshot) -> SnapshotReceiver:
     return SnapshotReceiver(files.disk, files.directory, files.generation + 1, message, store.backend.max_index_bytes)
 
 
+@dataclass(eq=False, repr=False)
 class IncomingSnapshots:
     """The stores that one member receives, one at a time: to catch up, after a rejoin, or for a repair."""
 
-    def __init__(
-        self,
-        *,
-        accept: Callable[[InstallSnapshot], SnapshotReceiver],
-        install: Install,
-        space: DiskSpace,
-        purpose: str,
-        thread: Blocking,
-        fail: Fail,
-        memory: MemoryBudget,
-        reconnect_seconds: float = SILENCE_SECONDS,
-    ) -> None:
-        """Start without any transfer.
+    accept: Callable[[InstallSnapshot], SnapshotReceiver]
+    """Returns the receiver that writes a snapshot, or raises StatusError if it is not wanted."""
+    install: Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
+    """Installs a complete snapshot, and returns False if it is not needed."""
+    space: DiskSpace
+    purpose: str
+    """The purpose under which `space` reports what is missing."""
+    thread: Blocking
+    """Decompresses and writes the files."""
+    fail: Callable[[UnsupportedFormat], None]
+    """Stops a member whose release cannot read the format of a snapshot, and so could never catch up."""
+    memory: MemoryBudget
+    """Counts the index of the new store, which is loaded beside the old one."""
+    reconnect_seconds: float = SILENCE_SECONDS
+    """The time for which a partial snapshot is kept after its connection has broken."""
 
-        Args:
-            accept: returns the receiver that writes a snapshot, or raises StatusError if it is not wanted.
-            install: installs a complete snapshot, and returns False if it is not needed.
-            space: checks that a snapshot fits on the disk.
-            purpose: the purpose under which `space` reports what is missing.
-            thread: decompresses and writes the files.
-            fail: stops the member if it cannot read the format of a snapshot.
-            memory: counts the index of the new store, which is loaded beside the old one.
-            reconnect_seconds: the time for which a partial snapshot is kept after its connection has broken.
-        """
-        self.memory = memory
-        self._accept = accept
-        self.install = install
-        self.space = space
-        self.purpose = purpose
-        self.thread = thread
-        self.fail = fail
+    def __post_init__(self) -> None:
         self._idle = asyncio.Event()
         """Set unless a snapshot is being received or installed."""
         self._idle.set()
         self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
-        self.service = SnapshotService(self.begin, self.wait_idle, reconnect_seconds)
+        self.service = SnapshotService(self.begin, self.wait_idle, self.reconnect_seconds)
         """Serves the calls that bring snapshots."""
 
     def begin(self, message: InstallSnapshot) -> "IncomingSnapshot":
@@ -267,7 +235,7 @@ class IncomingSnapshots:
         """
         if not self._idle.is_set():
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
-        receiver = self._accept(message)
+        receiver = self.accept(message)
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
         self._idle.clear()
         return IncomingSnapshot(self, receiver, self._idle.set)

@@ -182,7 +182,7 @@ class MaintenanceService:
             digest.update(data)
             return data
 
-        with maintenance.reading("client's snapshot", view.segments, context.cancel_scope) as reader:
+        with maintenance.space.reading("client's snapshot", view.segments, context.cancel_scope) as reader:
             left, pages = await reader.during(maintenance.in_thread(partial(etcd_database, view)))
             chunks = in_chunks(pages, READ_BYTES)
             following = maintenance.in_thread(read)
@@ -202,7 +202,7 @@ class MaintenanceService:
         # The client may stall before the last response too.
         view.close()
         yield header + _snapshot_response(0, digest.digest())
-        maintenance.backed_up(time.perf_counter() - started)
+        maintenance.timings.backup.observe(time.perf_counter() - started)
 
     async def move_leader(self, request: bytes, context: Context) -> bytes:
         """Transfer leadership to another member. As in etcd, the response has no header."""

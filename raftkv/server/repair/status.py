@@ -25,7 +25,7 @@ class RepairStatus:
         The disk space that the previous attempt lacked is still reported, until this attempt is offered a store.
         """
         if self._space is not None:
-            space.assume_as(self._space)
+            space.missing_bytes.update(self._space.missing_bytes)
         self._space = space
 
     def returned(self) -> None:

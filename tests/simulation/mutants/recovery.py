@@ -124,7 +124,7 @@ def repairs_without_majority(original: Any) -> Any:
                 raise
             assert self._flushed_at is not None
             index = self._flushed_at.index
-            return peer_pb2.ConfirmedStore(index=index, hash=await self._checker.answer(index))
+            return peer_pb2.ConfirmedStore(index=index, hash=await self.checker.answer(index))
 
     return send_store
 
@@ -135,8 +135,8 @@ def repairs_with_older_store(original: Any) -> Any:
     """A repair installs the last flush of another member, which may be older than the damaged store."""
 
     async def send_store(self: Repairs, to: int, *, only_as_leader: bool) -> Any:
-        metadata = StoreCopy(self._state.store.backend).metadata()
-        self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
+        metadata = StoreCopy(self.state.store.backend).metadata()
+        self.outgoing.send(InstallSnapshot(self.node.id, to, REPAIR_TERM, metadata))
         return peer_pb2.ConfirmedStore(index=metadata.index)
 
     patch.object(StoreRepair, "_is_usable", lambda *_: True).start()
@@ -159,7 +159,7 @@ def repairs_forget_votes(original: Any) -> Any:
 @replaces(Repairs, "hash_at")
 def damaged_members_leave_together(original: Any) -> Any:
     """A member tells the others neither that it is damaged nor that it is about to leave."""
-    return lambda self, index: _state_hash(self._hashes.at(index))
+    return lambda self, index: _state_hash(self.hashes.at(index))
 
 
 async def _state_hash(hashing: Any) -> Any:
@@ -225,7 +225,7 @@ def does_not_fetch_values(original: Any) -> Any:
 @replaces(Repairs, "_intact_members")
 def damaged_leaders_take_turns(original: Any) -> Any:
     """A damaged leader transfers leadership to any voter, also to a damaged one."""
-    return lambda self: asyncio.sleep(0, self._node.conf_state.voters)
+    return lambda self: asyncio.sleep(0, self.node.conf_state.voters)
 
 
 @searched("I23", seeds=20, faults="differing-state")

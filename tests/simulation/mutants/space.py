@@ -24,7 +24,7 @@ def accepts_stores_that_do_not_fit(original: Any) -> Any:
 @replaces(Quota, "_may_raise")
 def every_member_raises_alarms(original: Any) -> Any:
     """A learner, or a member that waits for a snapshot, raises NOSPACE."""
-    return lambda self: not self._space.delays_alarm
+    return lambda self: not self.space.delays_alarm
 
 
 @searched("I43", seeds=20, faults="small-disk")
@@ -80,7 +80,7 @@ def defragments_into_the_reserve(original: Any) -> Any:
     """A defragmentation copies segments whether or not they fit."""
 
     async def defragment(self: Reclaimer) -> Any:
-        with patch.object(self._space, "missing_for_copy", lambda segments: 0):
+        with patch.object(self.space, "missing_for_copy", lambda segments: 0):
             return await original(self)
 
     return defragment

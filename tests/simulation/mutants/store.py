@@ -60,13 +60,13 @@ def applied_index_ahead(original: Any) -> Any:
                 flushers[state].begin()
         return original(self)
 
-    def remember(self: Flusher, state: Any, **options: Any) -> None:
-        create(self, state, **options)
-        flushers[state] = self
+    def remember(self: Flusher) -> None:
+        create(self)
+        flushers[self.state] = self
 
     flushers: dict[ReplicatedState, Flusher] = {}
-    create = Flusher.__init__
-    Flusher.__init__ = remember
+    create = Flusher.__post_init__
+    Flusher.__post_init__ = remember
     return run_steps
 
 
@@ -143,7 +143,7 @@ def flushes_part_of_a_revision(original: Any) -> Any:
     """A flush does not wait for the end of the entry in progress."""
 
     def begin(self: Flusher) -> None:
-        state = self._state
+        state = self.state
         with patch.object(state, "_applying", None), patch.object(state.store, "position", state.store.history.end):
             original(self)
 
@@ -264,11 +264,11 @@ def defragments_over_snapshot(original: Any) -> Any:
     """A defragmented store replaces the one that a snapshot installed in the meantime (etcd #20271)."""
 
     async def defragment(self: Reclaimer) -> Any:
-        backend = self._store.backend
+        backend = self.store.backend
         manifest, _ = backend.durable
         sizes = await original(self)
-        if backend is not self._store.backend:
-            await self._jobs.in_thread(self._flush_thread, partial(self._store.backend.files.commit, manifest))
+        if backend is not self.store.backend:
+            await self.jobs.in_thread(self.flush_thread, partial(self.store.backend.files.commit, manifest))
         return sizes
 
     return defragment

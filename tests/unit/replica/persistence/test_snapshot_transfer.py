@@ -49,7 +49,7 @@ class Sender:
             Store(self.backend),
             space=self.space,
             match_indexes=lambda: {} if self.matched is None else {PEER: self.matched},
-            send=self._send,
+            send_snapshot=self._send,
             report=self.report_snapshot,
             fetch_value=lambda wanted: pytest.fail("no value is damaged"),
             thread=Thread().run,
