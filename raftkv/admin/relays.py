@@ -22,14 +22,14 @@ from raftkv.protocol.status import Code
 T = TypeVar("T")
 
 
-async def list_members(client: AsyncClient) -> list[Member]:
+async def list_members(client: AsyncClient, timeout: float | None = None) -> list[Member]:
     """Return the members, even if the client reaches only a learner. Like etcd's, that refuses MemberList.
 
     Raises:
         ClientError: no endpoint lists them.
     """
     try:
-        return await client.admin.members()
+        return await client.admin.members(timeout=timeout)
     except ClientError as error:
         if error.message != NotSupportedForLearner.TEXT or not (found := await _first_relay(client)):
             raise

@@ -44,6 +44,15 @@ def listed(words: Iterable[str]) -> str:
     return f"{', '.join(others)} and {last}" if others else last
 
 
+def lease_id(lease: int) -> str:
+    """Format the ID of a lease as etcdctl does.
+
+    >>> lease_id(0x694D77AA9E38260)
+    '0694d77aa9e38260'
+    """
+    return f"{lease:016x}"
+
+
 def printable(key: bytes) -> str:
     """Return a key as text that is safe to print to a terminal."""
     text = key.replace(b"\\", b"\\\\").decode(errors="backslashreplace")

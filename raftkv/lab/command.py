@@ -82,6 +82,6 @@ async def follow_members(site: Site, endpoints: Callable[[], str]) -> None:
     while True:
         current = endpoints()
         async with AsyncClient(current) as client:
-            connect(site, client, endpoints=[])
+            connect(site, client)
             while endpoints() == current:
                 await asyncio.sleep(_MEMBERS_SECONDS)

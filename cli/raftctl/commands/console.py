@@ -6,8 +6,9 @@ import json
 
 import click
 
+from raftctl.client_errors import failure
 from raftctl.edit import check_edit, edited
-from raftctl.failure import BAD_ARGUMENTS, Failure
+from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftctl.flags import Command, switch
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.encryption import label
@@ -20,9 +21,13 @@ from raftctl.session import session
 from raftctl.signals import Interrupted
 from raftkv.admin.console import connect, console_pages
 from raftkv.admin.console.site import bind, run_until_signal, serve
+from raftkv.admin.doctor.gather import may_pass
 from raftkv.admin.relays import list_members
-from raftkv.client import Client
+from raftkv.client import Client, ClientError
 from raftkv.pb.kv_pb2 import KeyValue
+
+START_SECONDS = 5.0
+"""Maximum time for which the start waits for a member."""
 
 
 @click.command("console", cls=Command)
@@ -44,8 +49,8 @@ def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
     client = session().async_client()
     site = console_pages()
     objects = _Objects(click.get_current_context().with_resource(session().client()), session().view)
-    endpoints, tls = session().endpoints, session().tls()
-    connect(site, client, endpoints, tls, objects, user=_user(), read_only=read_only, complete=session().command)
+    tls, complete = session().tls(), session().command
+    connect(site, client, tls, objects, user=_user(), read_only=read_only, complete=complete, describe=_describe)
     try:
         listener = bind(listen)
     except ValueError as error:
@@ -54,17 +59,28 @@ def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
     async def run() -> None:
         async with client:
             # Report a wrong endpoint or password in the terminal, where it can be corrected.
-            await list_members(client)
+            try:
+                await list_members(client, min(client.timeout, START_SECONDS))
+            except ClientError as error:
+                if not may_pass(error):
+                    raise
+                warn(f"{error}; the console starts anyway, and keeps trying")
             await serve(site, listener, browser=not no_browser)
 
     if number := run_until_signal(run):
         raise Interrupted(number)
 
 
+def _describe(error: ClientError) -> str:
+    """Return the lines with which a command ends after an error."""
+    failed = failure(error)
+    return "\n".join([*failed.notes, f"Error: {failed}"])
+
+
 def _user() -> str:
     """Return the user that logs in, or that a token names; empty without either."""
     if token := session()["auth-jwt-token"]:
-        # Only the members can verify the token. They have accepted it before the page is served.
+        # Only the members can verify the token. The name is just shown, and used to read its roles.
         with contextlib.suppress(ValueError, LookupError, TypeError):
             return str(json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))["username"])
         return "of the token"

@@ -4,7 +4,8 @@ import heapq
 from collections.abc import AsyncGenerator, Iterable
 from dataclasses import dataclass, field
 
-from raftkv.client import AsyncClient, rpcs
+from raftkv.admin.browse.tree import Caller
+from raftkv.client import rpcs
 from raftkv.client._core.paging import MissingKeys, Pages
 from raftkv.client._core.scope import key_range
 from raftkv.pb.rpc_pb2 import RangeRequest
@@ -100,7 +101,7 @@ class Tally:
         return usage
 
 
-async def scan(client: AsyncClient, tally: Tally) -> AsyncGenerator[tuple[int, int], None]:
+async def scan(client: Caller, tally: Tally) -> AsyncGenerator[tuple[int, int], None]:
     """Add the keys of a cluster at one revision. Yield the number of keys so far and their total after each request.
 
     Raises:

@@ -7,11 +7,13 @@ from collections.abc import AsyncGenerator, Callable
 
 from raftkv import errors
 from raftkv.admin.browse.usage import Tally, Usage, scan
+from raftkv.admin.console.rights import Rights
 from raftkv.admin.console.site import Json, SiteError
 from raftkv.admin.console.values import key_bytes, key_text
 from raftkv.admin.doctor.gather import Observer
 from raftkv.admin.top import gather
-from raftkv.client import AsyncClient, ClientTls
+from raftkv.client import AsyncClient, ClientError, ClientTls
+from raftkv.client._core.scope import key_range
 
 PROGRESS_SECONDS = 0.2
 """Minimum time between two reports of progress."""
@@ -20,14 +22,31 @@ PROGRESS_SECONDS = 0.2
 class Diagnosis:
     """Runs the analyses of `raftctl doctor`, `top` and `du` for the page. Methods may raise `ClientError`."""
 
-    def __init__(self, client: AsyncClient, tls: ClientTls | None, complete: Callable[[str], str]) -> None:
+    def __init__(
+        self,
+        client: AsyncClient,
+        tls: ClientTls | None,
+        rights: Rights,
+        complete: Callable[[str], str],
+        describe: Callable[[ClientError], str],
+    ) -> None:
+        """The arguments are those of `connect`."""
         self._client = client
+        self._rights = rights
+        self._describe = describe
         self._complete = complete
         self._observer = Observer(client, tls)
 
     async def doctor(self) -> Json:
-        """Observe the cluster for a few seconds, and return the report of `raftctl doctor`."""
-        report = await self._observer.diagnose()
+        """Observe the cluster for a few seconds, and return the report of `raftctl doctor`.
+
+        Raises:
+            SiteError: the cluster could not be examined.
+        """
+        try:
+            report = await self._observer.diagnose()
+        except ClientError as error:
+            raise SiteError(self._describe(error), 502) from error
         for finding in report.findings:
             finding.commands[:] = map(self._complete, finding.commands)
         return dataclasses.asdict(report)
@@ -41,18 +60,20 @@ class Diagnosis:
         """Yield the progress of `raftctl du`, and then its result.
 
         Raises:
-            SiteError: the revision was compacted meanwhile.
+            SiteError: the user may read none of the keys, or the revision was compacted meanwhile.
         """
         tally, due = Tally(key_bytes(prefix)), 0.0
+        spans, _ = await self._rights.readable(tally.prefix)
         try:
-            async with contextlib.aclosing(scan(self._client, tally)) as progress:
+            async with contextlib.aclosing(scan(self._rights, tally)) as progress:
                 async for done, total in progress:
                     if time.monotonic() >= due:
                         due = time.monotonic() + PROGRESS_SECONDS
                         yield {"done": done, "total": total}
         except errors.Compacted as error:
             raise SiteError(f"Revision {tally.revision} was compacted meanwhile. Try a longer prefix.") from error
-        yield {"revision": tally.revision, "usage": _usage(tally.result())}
+        partial = spans != [key_range(None, prefix=tally.prefix)]
+        yield {"revision": tally.revision, "partial": partial, "usage": _usage(tally.result())}
 
 
 def _usage(usage: Usage) -> Json:

@@ -4,9 +4,8 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 
-from raftkv.admin.console.site import Json
-from raftkv.admin.doctor.folders import read_own_files
-from raftkv.client import AsyncClient, ClientError, ClientTls, Closed, rpcs
+from raftkv.admin.console.site import Json, explain
+from raftkv.client import AsyncClient, ClientError, Closed, rpcs
 from raftkv.client._core.endpoints import HTTPS
 from raftkv.client.errors import is_transient
 from raftkv.pb.rpc_pb2 import MemberListRequest
@@ -20,16 +19,16 @@ PULSE_TIMEOUT_SECONDS = 2.5
 class Header:
     """Says where the console acts, and as whom."""
 
-    def __init__(self, client: AsyncClient, tls: ClientTls | None, user: str, *, read_only: bool) -> None:
+    def __init__(self, client: AsyncClient, user: str, *, read_only: bool) -> None:
         """Describe one run of the console.
 
         Args:
-            client, tls: the client of the cluster, and its TLS settings.
-            user: the login of `client`; empty: its certificate names the user, if it has one.
+            client: the client of the cluster.
+            user: the name under which `client` acts; empty: none.
             read_only: whether the console refuses writes.
         """
         self._client = client
-        self._user = user or next((one.subject for one in read_own_files(tls).chain), "")
+        self._user = user
         self._read_only = read_only
         self._probing: asyncio.Task[Json] | None = None
         self._due = 0.0
@@ -71,7 +70,7 @@ class Header:
 def _outage(error: ClientError, *, responds: bool) -> str:
     """Say why a read has failed. The text stays the same during an outage, because a new one refreshes the pages."""
     if not is_transient(error):
-        return f"The cluster refuses reads: {error}."
+        return f"The cluster refuses reads: {explain(error)}"
     if responds:
-        return "The cluster serves no reads, probably because it has no quorum. Doctor tells more."
-    return "The cluster is unreachable, or has no quorum. Doctor tells more."
+        return "The cluster serves no reads, probably because it has no quorum."
+    return "The cluster is unreachable, or has no quorum."

@@ -1,16 +1,16 @@
 """The members of a cluster: their health, alarms, size, certificates, backup and request counters."""
 
-import asyncio
-import re
 import time
 from collections import Counter
 
 from raftkv.admin.console.site import Json
 from raftkv.admin.doctor import backups, pages
 from raftkv.admin.doctor.certificates import is_due
-from raftkv.admin.doctor.facts import published_release
-from raftkv.admin.relays import list_members, protected_urls, relayed_endpoints
-from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
+from raftkv.admin.doctor.facts import MemberFacts, published_release
+from raftkv.admin.doctor.gather import Observer
+from raftkv.admin.doctor.report import MemberReport
+from raftkv.admin.doctor.rules import judge
+from raftkv.client import AsyncClient, ClientTls, Status
 
 PROBE_SECONDS = 2.0
 """Time limit for each request to a member, so that a dead member does not hold up the whole overview."""
@@ -22,56 +22,38 @@ _CERTIFICATES = {
     "peer-trusted-ca-file": "peer CA",
 }
 """What the file of each flag is called."""
-_ALARM = re.compile(r"alarm:\s*(\w+)")
 
 
 class Overview:
-    """Collects the status of every member for the Overview page.
+    """Takes a glance at the members for the Overview page, and judges it by the rules of `raftctl doctor`."""
 
-    It prefers `endpoints` to the members' advertised URLs, which often do not work through a tunnel.
-    """
+    def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
+        self._observer = Observer(client, tls, PROBE_SECONDS)
 
-    def __init__(self, client: AsyncClient, endpoints: list[str], tls: ClientTls | None) -> None:
-        self._client = client
-        self._endpoints = endpoints
-        self._tls = tls
-
-    async def overview(self) -> list[Json]:
-        """Return the status of each member, sorted by name.
+    async def overview(self) -> Json:
+        """Return the `health` of the cluster, its `problems`, the most severe first, and its `members` by name.
 
         Raises:
             ClientError: no member responds.
         """
-        listed = await list_members(self._client)
-        relayed = await relayed_endpoints(self._client, listed)
-        probes = await asyncio.gather(*map(self._probe, self._endpoints))
-        by_id = {probe.get("id"): probe for probe in probes}
+        facts = await self._observer.observe(0)
+        report = judge(facts)
+        problems = [
+            {"severity": one.severity, "code": one.code, "summary": one.summary}
+            for one in report.findings
+            if one.severity != "note"
+        ]
+        members = list(map(_member, facts.members, report.members))
+        return {"health": report.health, "problems": problems, "members": members, "listed": not facts.unlisted}
 
-        async def describe(member: Member) -> Json:
-            identity = {"id": f"{member.id:x}", "name": member.name, "learner": member.is_learner}
-            if not member.client_urls:
-                return identity | {"problem": "not started", "endpoint": ""}
-            urls = [relayed[member.id]] if member.id in relayed else protected_urls(self._client, member)
-            if identity["id"] not in by_id and not urls:
-                return identity | {"problem": "it advertises no URL with TLS", "endpoint": member.client_urls[0]}
-            probe = by_id.get(identity["id"]) or await self._probe(urls[0])
-            if probe.get("id") not in (None, identity["id"]):
-                probe = {"endpoint": probe["endpoint"], "problem": "another member responds at this URL"}
-            return probe | identity
 
-        return await asyncio.gather(*map(describe, sorted(listed, key=lambda member: member.name)))
-
-    async def _probe(self, endpoint: str) -> Json:
-        found: Json = {"endpoint": endpoint}
-        try:
-            status = await self._client.admin.status(endpoint, timeout=PROBE_SECONDS)
-            page = await pages.fetch(self._client, endpoint, "/metrics", self._tls, PROBE_SECONDS)
-            found |= _status(status) | _measured(pages.MetricsPage(page or ""), status) | {"time": time.monotonic()}
-            if not status.is_learner:
-                found["readSeconds"] = await self._client.admin.health(endpoint, timeout=PROBE_SECONDS)
-        except (ClientError, ValueError) as error:
-            found["problem"] = str(error)
-        return found
+def _member(one: MemberFacts, judged: MemberReport) -> Json:
+    seen, status = one.seen, one.seen.status
+    found: Json = {name: getattr(judged, name) for name in ("name", "id", "endpoint", "role", "severity", "state")}
+    found |= {"readSeconds": judged.read_seconds, "alarms": sorted(kind for _, kind in seen.alarms)}
+    if status is None:
+        return found | {"problem": seen.error}
+    return found | _status(status) | _measured(seen.after, status) | {"time": seen.samples[-1].time}
 
 
 def _measured(metrics: pages.MetricsPage, status: Status) -> Json:
@@ -108,8 +90,6 @@ def _certificates(metrics: pages.MetricsPage) -> list[Json]:
 
 def _status(status: Status) -> Json:
     return {
-        "id": f"{status.member_id:x}",
-        "leader": status.is_leader,
         "version": status.version,
         "term": status.raft_term,
         "commit": status.raft_index,
@@ -117,6 +97,4 @@ def _status(status: Status) -> Json:
         "size": status.db_size,
         "inUse": status.db_size_in_use,
         "quota": status.db_size_quota,
-        # Parse the alarms from Status, because each Alarm RPC would append an entry to the Raft log.
-        "alarms": _ALARM.findall(" ".join(status.errors)),
     }

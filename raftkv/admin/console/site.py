@@ -117,7 +117,7 @@ class Site:
         try:
             await self._handle(exchange)
         except (SiteError, ClientError) as error:
-            respond(exchange, _status(error), _explain(error).encode(errors="replace"), _headers(b"text/plain"))
+            respond(exchange, _status(error), explain(error).encode(errors="replace"), _headers(b"text/plain"))
 
     async def _handle(self, exchange: Exchange) -> None:
         _check_origin(exchange.request)
@@ -165,7 +165,7 @@ async def _stream(results: AsyncGenerator[Json, None], socket: WebSocket) -> Non
                     socket.write(f"{to_json(result)}\n".encode())
                     await socket.drain()
         except (SiteError, ClientError) as error:
-            socket.end(to_json({"error": _explain(error)}).encode())
+            socket.end(to_json({"error": explain(error), "status": _status(error)}).encode())
         else:
             socket.end()
 
@@ -186,8 +186,13 @@ def _status(error: SiteError | ClientError) -> int:
     return 400 if isinstance(error, errors.Compacted | errors.FutureRev) else 502
 
 
-def _explain(error: Exception) -> str:
-    return f"{error}. The write may still take effect." if isinstance(error, OutcomeUnknown) else str(error)
+def explain(error: Exception) -> str:
+    """Return the text that the page shows for an error."""
+    if isinstance(error, OutcomeUnknown):
+        return f"{error}. The write may still take effect."
+    if isinstance(error, errors.UserEmpty | errors.AuthFailed | errors.InvalidAuthToken | errors.PermissionDenied):
+        return f"{error}. Start the console again with the --user or --credentials of a user who has the permission."
+    return str(error)
 
 
 def _matches(given: str, secret: str) -> bool:

@@ -38,18 +38,45 @@ _PASSING = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.DATA_L
 """Codes of errors that come from the state of the cluster, and not from the caller's settings."""
 _SERVER_CERTIFICATE = "server certificate"
 _PEER_CERTIFICATE = "peer certificate"
+_TLS_SECONDS = 10.0
+"""Time for which a glance reuses what a member has said about its certificates."""
+
+
+def may_pass(error: ClientError) -> bool:
+    """Return whether an error may come from the state of the cluster, so that a diagnosis can go on after it."""
+    passing = error.code in _PASSING or isinstance(error, NotSupportedForLearner | errors.AuthenticationOff)
+    return passing and not isinstance(error, errors.AuthFailed)
 
 
 class Observer:
-    """Observes the cluster of a client. Each request may take the client's timeout."""
+    """Observes the cluster of a client."""
 
-    def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
-        """`tls` must be the TLS settings of `client`. They are needed for HTTP requests and certificates."""
+    def __init__(self, client: AsyncClient, tls: ClientTls | None, timeout: float | None = None) -> None:
+        """Prepare the observation.
+
+        Args:
+            client, tls: the client, and its TLS settings, which are needed for HTTP requests and certificates.
+            timeout: the time limit of each request in seconds; None: that of the client.
+        """
         self._client = client
         self._tls = tls
+        self._timeout = timeout
+        self._seconds = timeout or client.timeout
+        self._answers: dict[str, tuple[float, tls_reports.Answer]] = {}
 
     async def diagnose(self, seconds: float = OBSERVE_SECONDS, *, hash_all: bool = False) -> Report:
         """Observe the members for `seconds`, and judge them. `hash_all` compares stores without a size or time limit.
+
+        Raises:
+            ClientError: as `observe`.
+        """
+        facts = await self.observe(seconds)
+        serving = [] if facts.unlisted else [one.seen for one in facts.members if one.seen.serves]
+        facts.unhashed = await self._hash(serving, hash_all=hash_all)
+        return await culprits.name_culprits(self._client, facts, judge(facts))
+
+    async def observe(self, seconds: float) -> Facts:
+        """Observe the members for `seconds`. 0 is a glance: it asks once, and so learns nothing about speed or lag.
 
         Raises:
             ClientError: no endpoint responds to anything, or the cluster refuses the credentials, and no finding
@@ -62,7 +89,7 @@ class Observer:
         async with asyncio.TaskGroup() as group:
             endpoints = {*given, *filter(None, advertised.values())}
             tasks = {endpoint: group.create_task(self._observe(endpoint, seconds)) for endpoint in endpoints}
-            peers = [group.create_task(self._peer_certificates(member)) for member in members]
+            peers = [group.create_task(self._peer_certificates(member, seconds)) for member in members]
             seen = [await tasks[endpoint] for endpoint in given]
             # Prefer the endpoints that the user gave, because advertised URLs often do not work through a tunnel.
             by_id = {one.id: one for one in seen if one.id}
@@ -90,9 +117,7 @@ class Observer:
             if facts.refused and not certificates.explains_refusal(facts):
                 raise refusal
         histories.separate_strangers(facts, list(observed.values()))
-        serving = [] if facts.unlisted else [one.seen for one in facts.members if one.seen.serves]
-        facts.unhashed = await self._hash(serving, hash_all=hash_all)
-        return await culprits.name_culprits(self._client, facts, judge(facts))
+        return facts
 
     async def _members(self) -> tuple[list[Member], ClientError | None]:
         """Return the members, or an empty list and the error if the cluster is in no state to list them.
@@ -100,22 +125,23 @@ class Observer:
         Such an error does not end the diagnosis: logging in needs a quorum, but /metrics works without one.
         """
         try:
-            return sorted(await list_members(self._client), key=lambda member: member.name), None
+            return sorted(await list_members(self._client, self._timeout), key=lambda member: member.name), None
         except ClientError as error:
-            passing = error.code in _PASSING or isinstance(error, NotSupportedForLearner | errors.AuthenticationOff)
-            if not passing or isinstance(error, errors.AuthFailed):
+            if not may_pass(error):
                 raise
             return [], error
 
     async def _observe(self, endpoint: str, seconds: float) -> Observation:
         seen = Observation(endpoint)
         url, began = with_scheme(endpoint), time.monotonic()
-        times = [began + seconds * number / (ROUNDS - 1) for number in range(ROUNDS)]
+        times = [began + seconds * number / (ROUNDS - 1) for number in range(ROUNDS if seconds else 1)]
         async with asyncio.TaskGroup() as group:
             group.create_task(self._sample(seen, url, times))
             group.create_task(self._read(seen, url, times))
-            scraping = group.create_task(self._scrape(seen, url, times[-1]))
-            seen.tls = await tls_reports.ask(url, self._tls, self._client.timeout, self._client)
+            scraping = group.create_task(self._scrape(seen, url, times))
+            if seconds or url not in self._answers or began > self._answers[url][0] + _TLS_SECONDS:
+                self._answers[url] = began, await tls_reports.ask(url, self._tls, self._seconds, self._client)
+            _, seen.tls = self._answers[url]
             if seen.tls.presented:
                 seen.certificates.append(Certificate(_SERVER_CERTIFICATE, url, seen.tls.presented))
         if not scraping.result() and not seen.samples:
@@ -127,7 +153,7 @@ class Observer:
         for due in times:
             started = await _sleep_until(due)
             try:
-                status = await self._client.admin.status(url)
+                status = await self._client.admin.status(url, timeout=self._timeout)
             except ClientError as error:
                 seen.error = cause(error)
             else:
@@ -140,23 +166,26 @@ class Observer:
         for due in times:
             started = await _sleep_until(due)
             try:
-                seen.reads.append(ReadProbe(await self._client.admin.health(url)))
+                seen.reads.append(ReadProbe(await self._client.admin.health(url, timeout=self._timeout)))
             except ClientError as error:
                 seen.reads.append(ReadProbe(time.monotonic() - started, cause(error)))
             if time.monotonic() > times[-1] and (seen.reads[-1].error or len(seen.reads) >= MIN_READS):
                 return
 
-    async def _scrape(self, seen: Observation, url: str, end: float) -> bool:
-        """Fetch the pages now and at `end`. Return False if the first request has timed out."""
+    async def _scrape(self, seen: Observation, url: str, times: Sequence[float]) -> bool:
+        """Fetch the pages now and at the last time. Return False if the first request has timed out."""
 
         async def get(path: str) -> str:
-            return await pages.fetch(self._client, url, path, self._tls, self._client.timeout) or ""
+            return await pages.fetch(self._client, url, path, self._tls, self._seconds) or ""
 
-        first = await pages.fetch(self._client, url, "/metrics", self._tls, self._client.timeout)
-        if first is None and time.monotonic() > end:
+        first = await pages.fetch(self._client, url, "/metrics", self._tls, self._seconds)
+        if len(times) == 1:
+            seen.after = pages.MetricsPage(first or "")
+            return first is not None
+        if first is None and time.monotonic() > times[-1]:
             return False
         seen.before = pages.MetricsPage(first or "")
-        await _sleep_until(end)
+        await _sleep_until(times[-1])
         seen.after = pages.MetricsPage(await get("/metrics"))
         # Without a leader, the excluded check waits for the server's own timeout, unless the member is draining.
         is_draining = seen.after.total("raftkv_member_state", state="draining")
@@ -188,10 +217,11 @@ class Observer:
 
         return next(filter(None, await asyncio.gather(*map(ask, serving))), "")
 
-    async def _peer_certificates(self, member: Member) -> list[Certificate]:
+    async def _peer_certificates(self, member: Member, seconds: float) -> list[Certificate]:
         # No client certificate is needed: with TLS 1.3, a server sends its own before it refuses the client.
-        for url in [url for url in member.peer_urls if url.startswith(HTTPS)][:1]:
-            if shown := await tls_reports.presented(url, ClientTls(), self._client.timeout):
+        # A glance does without, because the member logs each refusal.
+        for url in [url for url in member.peer_urls if url.startswith(HTTPS) and seconds][:1]:
+            if shown := await tls_reports.presented(url, ClientTls(), self._seconds):
                 return [Certificate(_PEER_CERTIFICATE, url, shown)]
         return []
 

@@ -35,7 +35,8 @@ async def test_a_login_stays_encrypted(tmp_path: Path) -> None:
 
         async def shown() -> list[tuple[str, str | None]]:
             async with AsyncClient(secure[0], tls=tls, user="root", password=PASSWORD, timeout=CALL_SECONDS) as client:
-                return [(one["endpoint"], one.get("problem")) for one in await Overview(client, [], tls).overview()]
+                members = (await Overview(client, tls).overview())["members"]
+            return [(one["endpoint"], one.get("problem")) for one in members]
 
         assert health("--cluster") == sorted([*plain, secure[0]]), "without a secret, all URLs count as in etcdctl"
         with running.client() as client:
@@ -46,7 +47,7 @@ async def test_a_login_stays_encrypted(tmp_path: Path) -> None:
         assert "name the members in --endpoints instead, or add https" in health("--cluster", login)
         assert health(login, endpoints=",".join(secure)) == sorted(secure)
         (first, _), other = await shown()
-        assert (first, other) == (secure[0], (plain[1], "it advertises no URL with TLS"))
+        assert (first, other) == (secure[0], ("", "it advertises no client URL that can be used"))
 
         second.stop()
         second.set_flag("--advertise-client-urls", f"{plain[1]},{secure[1]}")

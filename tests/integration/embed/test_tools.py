@@ -32,7 +32,7 @@ class Tools:
 
     async def shown_healthy(self):
         async with AsyncClient(self.endpoint, timeout=CALL_SECONDS) as client:
-            shown = await Overview(client, [self.endpoint], None).overview()
+            shown = (await Overview(client, None).overview())["members"]
         return [one["name"] for one in shown if "problem" not in one and one["requests"] is not None]
 
 

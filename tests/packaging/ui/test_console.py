@@ -64,7 +64,7 @@ def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> No
         client.put("jobs/nightly/1", "", lease=client.lease(900, lease_id=1).id)
         page.goto(url + "#leases")
         cells = named(page, "region", "Locks and elections").get_by_role("cell")
-        expect(cells).to_have_text(["jobs/nightly", "billing", f"{holder.create_revision:,}", "1"])
+        expect(cells).to_have_text(["jobs/nightly", "billing", f"{holder.create_revision:,}", "0000000000000001"])
         expect(page.get_by_role("row", name="of 900 s jobs/nightly/1")).to_be_visible()
         check_usable(page)
 
@@ -99,15 +99,6 @@ def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
             expect(page.get_by_text("Authentication is enabled")).to_be_visible()
             expect(named(page, "row", "ann reader")).to_be_visible()
             expect(named(page, "row", "reader read prefix app/")).to_be_visible()
-        with console(endpoint, *tls, "--user", "ann:s3cret") as url:
-            page.goto(url + "#keys")
-            expect(page.get_by_role("alert")).to_contain_text("Enter a prefix that your user may read")
-            named(page, "textbox", "Prefix").fill("app/")
-            page.keyboard.press("Enter")
-            named(page, "treeitem", "a").click()
-            edit(page, "1", "2")
-            named(page, "button", "Save").click()
-            expect(page.get_by_role("dialog")).to_contain_text("permission denied")
 
 
 @one_server

@@ -131,7 +131,7 @@ def test_a_stream_ends_with_its_connection(endpoint: str, url: str) -> None:
             lines = connection.getresponse().read().decode().splitlines()
         return next(line.split()[1] for line in lines if line.startswith("etcd_debugging_mvcc_watcher_total"))
 
-    assert first_message(url + 'api/changes?{"prefix":"quiet"}') == {"changes": []}
+    assert first_message(url + 'api/changes?{"prefix":"quiet"}')["changes"] == []
     until(lambda: float(watchers()) == 0, "the console has cancelled its watch")
 
 

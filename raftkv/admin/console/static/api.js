@@ -73,9 +73,9 @@ export function subscribe(name, parameters, { signal, report }, receive, source 
     signal.removeEventListener("abort", close);
   }
 
-  function retry(message) {
+  function retry(message, status) {
     close();
-    report(new Error(message), source);
+    report(Object.assign(new Error(message), { status }), source);
     setTimeout(() => subscribe(name, parameters, { signal, report }, receive, source), RETRY_MS);
   }
 
@@ -83,7 +83,7 @@ export function subscribe(name, parameters, { signal, report }, receive, source 
   socket.onclose = () => retry(GONE);
   socket.onmessage = (event) => {
     const data = JSON.parse(event.data);
-    if (data.error) return retry(data.error);
+    if (data.error) return retry(data.error, data.status);
     if (data.problem) return report(new Error(data.problem), source);
     source.read = Date.now();
     report(null, source);

@@ -1,61 +1,73 @@
 // The newest changes below a prefix, as they happen.
 
-import { poll } from "./api.js";
 import { badge, button, card, html, stat, table, update } from "./dom.js";
 import { keyLink, number, size } from "./format.js";
-import { prefixField } from "./prefix.js";
+import { prefixField, remember } from "./prefix.js";
 
-const SHOWN_LIVE = 30;
-const SHOWN_PAUSED = 500;
+const SHOWN = 500;
+const RENDER_MS = 250;
 const RATE_MS = 3000;
+const HEADINGS = ["#Revision", "Change", "Key", "#Version", "#Size"];
+const GAP = "Some earlier changes may be missing: they were compacted, or too many to catch up with.";
+
+// These outlast a visit, so that the list goes on after a look at a key.
+const position = {};
+let newest = null;
+let total = 0;
+let hasGap = false;
+/** The list that is shown during a pause; null otherwise. */
+let frozen = null;
 
 export function changesPage(page) {
   const figures = html("div.card.stats");
+  const notice = html("p.notice.warn");
   const list = html("div.changes");
-  const pause = button("Pause", togglePause);
-  let newest = null;
-  let total = 0;
+  const pause = button("Pause", () => {
+    frozen = frozen ? null : newest;
+    showList();
+  });
   let samples = [];
-  let paused = false;
+  let shown;
 
   function restart() {
-    [newest, total, samples] = [[], 0, []];
-    showList(0);
+    [newest, total, hasGap, frozen, samples] = [[], 0, false, null, []];
   }
 
-  function receive(changes) {
+  function receive(changes, gap) {
     total += changes.length;
-    newest = changes.reverse().concat(newest).slice(0, SHOWN_PAUSED);
+    hasGap ||= gap;
+    if (changes.length) newest = changes.reverse().concat(newest).slice(0, SHOWN);
   }
 
-  function togglePause() {
-    paused = !paused;
-    update(pause, paused ? "Resume" : "Pause");
-    if (newest) showList(SHOWN_PAUSED);
+  function showList() {
+    update(pause, frozen ? "Resume" : "Pause");
+    if (!newest || shown === (frozen ?? newest)) return;
+    shown = frozen ?? newest;
+    const limit = shown.length === SHOWN && html("p.empty", `The list holds the newest ${SHOWN} changes.`);
+    update(list, table(HEADINGS, shown.map(row), "Waiting for changes…"), limit);
   }
 
-  function showList(count) {
-    const headings = ["#Revision", "Change", "Key", "#Version", "#Size"];
-    update(list, table(headings, newest.slice(0, count).map(row), "Waiting for changes…"));
-  }
-
-  async function render() {
-    if (!newest) return;
+  function render() {
+    if (!newest || document.hidden) return;
     const now = performance.now();
     samples = [...samples.filter(({ time }) => time > now - RATE_MS), { time: now, total }];
     const rate = ((total - samples[0].total) * 1000) / (now - samples[0].time || 1);
-    const revision = newest[0]?.revision;
     update(
       figures,
       stat("Received", number(total)),
-      stat("Per second", number(rate)),
-      stat("Revision", number(revision)),
+      stat("Per second", figures.closest(".stale") ? "unknown" : number(rate)),
+      stat("Revision", number(newest[0]?.revision)),
     );
-    if (!paused) showList(SHOWN_LIVE);
+    update(notice, hasGap && GAP);
+    showList();
   }
 
-  poll(0.25, { signal: page.signal, report() {} }, render);
-  return html("div.stack", figures, card("Live changes", [prefixField(page, restart, receive), pause], list));
+  if (!page.query.has("prefix") && position.prefix) remember(page.query, "prefix", position.prefix);
+  if ((page.query.get("prefix") ?? "") !== position.prefix) newest = null;
+  const timer = setInterval(render, RENDER_MS);
+  page.signal.addEventListener("abort", () => clearInterval(timer));
+  const tools = [prefixField(page, restart, receive, position), pause];
+  return html("div.stack", figures, card("Live changes", tools, notice, list));
 }
 
 function row({ key, revision, version, size: bytes }) {

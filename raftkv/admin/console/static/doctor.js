@@ -1,40 +1,47 @@
 // What is wrong with the cluster, with the evidence and the remedy: the report of raftctl doctor.
 
 import { call, poll } from "./api.js";
-import { badge, card, html, stat, table, update } from "./dom.js";
-import { duration, number, plural, size } from "./format.js";
+import { badge, card, html, table, update } from "./dom.js";
+import { clock, duration, number, plural, size } from "./format.js";
+import { verdict } from "./freshness.js";
+import { healthStat, judged, memberCells, TONES } from "./health.js";
 
 const PAUSE_SECONDS = 10;
 const BUSY_SECONDS = 15;
-const TONES = { healthy: "good", warning: "warn", critical: "bad", note: "info" };
-const ROLE_TONES = { leader: "good", learner: "info" };
 
 export function doctorPage(page) {
   const element = html("div.stack", html("p.empty", "Observing the members for a few seconds…"));
-  poll(PAUSE_SECONDS, page, async () => {
-    const report = await call("doctor");
-    update(element, summary(report), findings(report), memberTable(report));
-  }, BUSY_SECONDS);
+
+  async function diagnose() {
+    try {
+      const report = await call("doctor");
+      update(element, summary(report), findings(report), memberTable(report));
+    } catch (error) {
+      if (!element.querySelector(".card")) update(element, html("p.empty", "The cluster could not be examined."));
+      throw error;
+    }
+  }
+
+  poll(PAUSE_SECONDS, page, diagnose, BUSY_SECONDS);
   return element;
 }
 
 function summary({ health, findings, voters, working_voters: working, tolerated_failures: tolerated }) {
   const count = (severity) => findings.filter((finding) => finding.severity === severity).length;
   const problems = count("critical") + count("warning");
-  const title = { healthy: "Healthy", warning: "Needs attention", critical: "Critical" }[health];
   const margin = tolerated === 0 ? "The next failure stops the cluster" : "Voters that may fail without an outage";
   return html(
     "div.card.stats",
-    stat("Diagnosis", title, `at ${new Date().toLocaleTimeString("en-GB")}`, TONES[health]),
-    stat("Problems", problems || "None", problems > 0 && `${count("critical")} critical, ${plural(count("warning"), "warning")}`),
-    stat("Working voters", `${working} of ${voters}`, `${Math.floor(voters / 2) + 1} needed for a quorum`),
-    stat("Failures tolerated", number(tolerated), tolerated !== null && margin, tolerated === 0 && voters > 1 ? "warn" : ""),
+    healthStat("Diagnosis", health, `at ${clock()}`),
+    judged("Problems", problems || "None", problems > 0 && `${count("critical")} critical, ${plural(count("warning"), "warning")}`),
+    judged("Working voters", `${working} of ${voters}`, `${Math.floor(voters / 2) + 1} needed for a quorum`),
+    judged("Failures tolerated", number(tolerated), tolerated !== null && margin, tolerated === 0 && voters > 1 ? "warn" : ""),
   );
 }
 
 function findings({ findings }) {
   const healthy = "No problem with quorum, lag, data, disks, links, elections, quota, compaction or certificates.";
-  const content = findings.length ? findings.map(finding) : html("p.empty", healthy);
+  const content = findings.length ? findings.map(finding) : html("p.empty", verdict(healthy));
   return card("Findings", html("small", "This page only reads. It runs none of the commands."), content);
 }
 
@@ -52,10 +59,7 @@ function finding({ severity, summary, evidence, advice, commands }) {
 function memberTable({ members, observed_seconds: seconds }) {
   const headings = ["Member", "Role", "State", "Endpoint", "#Fastest read", "#Mean sync", "#Size", "#Quota"];
   const rows = members.map((member) => [
-    [html("b", member.name), html("br"), html("small.mono", member.id)],
-    member.role ? badge(member.role, ROLE_TONES[member.role]) : "–",
-    html(`span.${TONES[member.severity ?? "healthy"]}`, member.state.replaceAll("-", " ")),
-    html("span.mono", member.endpoint),
+    ...memberCells(member),
     duration(member.read_seconds),
     duration(member.sync_seconds),
     size(member.size_bytes),

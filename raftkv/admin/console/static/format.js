@@ -9,6 +9,8 @@ export const number = (value) => (value == null ? "–" : integers.format(value)
 export const plural = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
 
+export const clock = (time = Date.now()) => new Date(time).toLocaleTimeString("en-GB");
+
 export function size(bytes) {
   if (bytes == null) return "–";
   const power = Math.floor(Math.log2(Math.max(bytes, 1)) / 10);

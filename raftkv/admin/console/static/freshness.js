@@ -7,6 +7,8 @@ const LATE = "The response is overdue.";
 
 /** Mark a judgement such as "Healthy". It becomes "unknown" as soon as its data is stale. */
 export const verdict = (...content) => html("span.verdict", content);
+/** Mark the explanation of a verdict, which vanishes with it. */
+export const verdictNote = (...content) => html("span.verdict.note", content);
 
 function age(seconds) {
   if (seconds < 120) return `${Math.floor(seconds)} s`;
@@ -54,7 +56,9 @@ export function trackFreshness(element, signal, show) {
     const hasData = sources.some((source) => source.read && !source.pulse);
     element.classList.toggle("stale", stale);
     // The text is replaced rather than hidden, so that only a new read can bring a verdict back.
-    if (stale) for (const one of element.querySelectorAll(".verdict")) update(one, html("span.muted", "unknown"));
+    for (const one of stale ? element.querySelectorAll(".verdict") : []) {
+      update(one, !one.matches(".note") && html("span.muted", "unknown"));
+    }
     show({
       stale,
       problems: [...new Set([...problems, actionError?.message])].filter(Boolean),

@@ -1,40 +1,60 @@
 // Leases, and the locks and elections that are built on them.
 
-import { call, poll } from "./api.js";
-import { card, html, table, update } from "./dom.js";
-import { keyLink, number, plural, showKey } from "./format.js";
+import { call, poll, subscribe } from "./api.js";
+import { button, card, html, table, update } from "./dom.js";
+import { clock, keyLink, number, plural, showKey } from "./format.js";
+import { partialNote } from "./prefix.js";
 
-export function leasesPage(page) {
-  const element = html("div.stack");
-  const index = Number(page.query.get("page"));
-  const link = (text, step) => html("a", { href: `#leases?page=${index + step}` }, text);
-  poll(2, page, async () => {
-    const { leases, locks, total, more } = await call("leases", { page: index });
-    const scope = (more || index > 0) && html("small", "Of the leases on this page");
-    const paging = [html("small", plural(total, "lease")), index > 0 && link("Previous", -1), more && link("Next", 1)];
-    const lockTable = table(
-      ["Name", "Held by", "#Fencing token", "Waiting"],
-      locks.map(lockRow),
-      "No lock is held.",
-    );
-    const leaseTable = table(["Lease", "Time to live", "Keys"], leases.map(leaseRow), "There are no leases.");
-    update(element, card("Locks and elections", scope, lockTable), card("Leases", paging, leaseTable));
+export const leasesPage = (page) => html("div.stack", lockCard(page), leaseCard(page));
+
+function lockCard(page) {
+  const element = html("div");
+  const show = (tools, content) => update(element, card("Locks and elections", tools, content));
+  show(null, html("p.empty", "Looking for locks…"));
+  subscribe("locks", {}, page, ({ locks, partial }) => {
+    const headings = ["Name", "Held by", "#Fencing token", "Waiting"];
+    show(partial && partialNote(), table(headings, locks.map(lockRow), "No lock is held."));
   });
   return element;
 }
 
-function lockRow({ name, queue: [holder, ...waiting] }) {
+function lockRow({ name, oldest, holders, waiting }) {
   const link = ({ key, lease, owner }) => html("div", keyLink(key, { text: owner || lease }));
-  return [html("b.mono", showKey(name)), link(holder), number(holder.revision), waiting.map(link)];
+  const holder = holders.length ? holders.map(link) : ["Nobody: it is blocked by the older key ", keyLink(oldest)];
+  return [html("b.mono", showKey(name)), holder, number(holders[0]?.revision), waiting.map(link)];
 }
 
-function leaseRow({ id, ttl, granted, keys, count }) {
+/** The list follows the cluster. Each lease is read only once, because that takes a request of its own. */
+function leaseCard(page) {
+  const element = html("div");
+  const index = Number(page.query.get("page"));
+  const link = (text, step) => html("a", { href: `#leases?page=${index + step}` }, text);
+  let known = new Map();
+  let again = false;
+  poll(2, page, async () => {
+    if (again) [known, again] = [new Map(), false];
+    const found = await call("leases", { page: index, known: [...known.keys()].join(" ") });
+    if (found.refusal) return update(element, card("Leases", null, html("p.empty", found.refusal)));
+    for (const lease of found.details) known.set(lease.id, { ...lease, read: Date.now() });
+    known = new Map(found.ids.filter((id) => known.has(id)).map((id) => [id, known.get(id)]));
+    const paging = [index > 0 && link("Previous", -1), found.more && link("Next", 1)];
+    const tools = [html("small", plural(found.total, "lease")), paging, button("Read again", () => (again = true))];
+    const empty = found.total ? "This page has no leases." : "There are no leases.";
+    const leases = table(["Lease", "Time to live", "Keys", "#Read at"], [...known.values()].map(leaseRow), empty);
+    update(element, card("Leases", tools, leases));
+  });
+  return element;
+}
+
+function leaseRow({ id, ttl, granted, keys, count, hidden, read }) {
   return [
     html("span.mono", id),
     [html("progress", { value: ttl, max: granted, "aria-hidden": true }), `${number(ttl)} of ${number(granted)} s`],
     [
       keys.map((key) => html("div", keyLink(key))),
       count > keys.length && html("small", `and ${number(count - keys.length)} more`),
+      hidden && html("small", "Your user may not read all of them."),
     ],
+    clock(read),
   ];
 }

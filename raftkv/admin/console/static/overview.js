@@ -1,29 +1,31 @@
 // The members of the cluster, with health, alarms, size, certificates, backup and request rates.
 
 import { call, poll } from "./api.js";
-import { badge, card, html, stat, svg, table, update } from "./dom.js";
+import { card, html, stat, svg, table, update } from "./dom.js";
 import { duration, number, plural, size, sum } from "./format.js";
+import { healthStat, judged, memberCells, TONES } from "./health.js";
 
 const SAMPLES = 60;
 const METHODS = ["Range", "Put", "Txn", "DeleteRange"];
-const REMEDIES = {
-  NOSPACE: "The cluster refuses writes. Delete keys and compact. With etcd, also defragment and run raftctl alarm disarm.",
-  CORRUPT: "The data of a member differs from that of the others. Replace this member.",
-};
-const BACKUP_TONES = { current: "good", behind: "warn", stopped: "warn", failing: "bad" };
+/** Time that a dead member may add to a refresh: twice PROBE_SECONDS in overview.py. */
+const BUSY_SECONDS = 4;
 const DAY_SECONDS = 86400;
 
 export function overviewPage(page) {
   const element = html("div.stack", html("p.empty", "Asking the members…"));
   let previous = [];
   let samples = [];
-  poll(1, page, async () => {
-    const members = await call("overview");
+
+  async function refresh() {
+    const report = await call("overview");
+    const { members } = report;
     const rates = requestRates(previous, members);
     previous = members;
     if (rates) samples = [...samples, rates].slice(-SAMPLES);
-    update(element, summary(members), upkeep(members), memberTable(members), requestCharts(members, samples));
-  });
+    update(element, summary(report), upkeep(report), memberTable(members), requestCharts(members, samples));
+  }
+
+  poll(1, page, refresh, BUSY_SECONDS);
   return element;
 }
 
@@ -43,29 +45,27 @@ function requestRates(previous, members) {
   return rates;
 }
 
-function summary(members) {
-  const healthy = sum(members.map(({ problem }) => !problem));
-  const serving = members.some(({ readSeconds }) => readSeconds != null);
-  const alarms = [...new Set(members.flatMap((member) => member.alarms ?? []))];
+function summary({ health, problems, members, listed }) {
+  const healthy = sum(members.map(({ severity }) => !severity));
+  const alarms = [...new Set(members.flatMap((member) => member.alarms))];
   const highest = (field) =>
     members.reduce((best, member) => (member[field] > (best[field] ?? -1) ? member : best), {});
   const largest = highest("size");
   const quota = largest.quota > 0 ? `, quota ${size(largest.quota)}` : "";
-  let [health, tone] = ["Healthy", "good"];
-  if (healthy < members.length || alarms.length) [health, tone] = ["Degraded", "warn"];
-  if (!serving) [health, tone] = ["Unavailable", "bad"];
-  const remedies = alarms.map((alarm) => REMEDIES[alarm]).join(" ");
+  const count = html("div", `${healthy} of ${plural(members.length, listed ? "member" : "endpoint")} healthy`);
+  const worst = problems[0] && html("a", { href: "#doctor" }, problems[0].summary);
+  const none = largest.size == null ? "unknown" : "None";
   return html(
     "div.card.stats",
-    stat("Health", health, `${healthy} of ${plural(members.length, "member")} healthy`, tone),
-    stat("Alarms", alarms.join(", ") || "None", remedies, alarms.length ? "bad" : ""),
+    healthStat("Health", health, [count, worst]),
+    judged("Alarms", alarms.join(", ") || none, null, alarms.length ? TONES[health] : ""),
     stat("Revision", number(highest("revision").revision), `term ${number(highest("term").term)}`),
     stat("Size", size(largest.size), `${size(largest.inUse)} in use${quota}`),
   );
 }
 
 /** Return the release, the certificates and the backup. etcd reports none of them. */
-function upkeep(members) {
+function upkeep({ members, problems }) {
   const releases = [...new Set(members.map(({ release }) => release).filter(Boolean))].sort();
   if (!releases.length) return null;
   const api = members.find(({ release }) => release).version;
@@ -73,11 +73,13 @@ function upkeep(members) {
   const note = mixed ? "The members run different releases." : `with the API of etcd ${api}`;
   const { state = "unknown", note: progress = "The leader has not responded." } =
     members.find(({ backup }) => backup)?.backup ?? {};
+  const severity = problems.find(({ code }) => code.startsWith("backup-"))?.severity;
+  const tone = TONES[severity] ?? (state === "current" ? "good" : "");
   return html(
     "div.card.stats",
     stat("Release", `raftkv ${releases.join(", ")}`, note, mixed ? "warn" : ""),
     certificates(members),
-    stat("Backup", state[0].toUpperCase() + state.slice(1), progress, BACKUP_TONES[state]),
+    judged("Backup", state[0].toUpperCase() + state.slice(1), progress, tone),
   );
 }
 
@@ -92,7 +94,7 @@ function certificates(members) {
   if (!first) return stat("Certificates", "None", "The members do not use TLS.");
   const days = daysLeft(first);
   const note = `The ${first.use} of ${first.name} ${days < 0 ? "expired" : "expires first,"} on ${day(first)}.`;
-  return stat("Certificates", days < 0 ? "Expired" : `${plural(days, "day")} left`, note, expiryTone(first));
+  return judged("Certificates", days < 0 ? "Expired" : `${plural(days, "day")} left`, note, expiryTone(first));
 }
 
 function expiry({ certificates }) {
@@ -100,21 +102,12 @@ function expiry({ certificates }) {
   return first ? html(`span.date.${expiryTone(first)}`, { title: first.use }, day(first)) : "–";
 }
 
-function role({ leader, learner, term }) {
-  if (learner) return badge("learner", "info");
-  if (term == null) return "–";
-  return leader ? badge("leader", "good") : badge("follower");
-}
-
 function memberTable(members) {
   const tls = members.some(({ certificates }) => certificates?.length);
   const facts = ["Member", "Role", "Health", "Endpoint", "Version", ...(tls ? ["Expires"] : [])];
   const headings = [...facts, "#Term", "#Commit index", "#Size", "#Read"];
   const rows = members.map((member) => [
-    [html("b", member.name), html("br"), html("small.mono", member.id)],
-    role(member),
-    member.problem ? html("span.bad", member.problem) : html("span.good", "healthy"),
-    html("span.mono", member.endpoint),
+    ...memberCells(member),
     member.release ?? member.version ?? "–",
     ...(tls ? [expiry(member)] : []),
     number(member.term),

@@ -2,56 +2,54 @@
 
 import { subscribe } from "./api.js";
 import { card, html, stat, table, update } from "./dom.js";
-import { keyLink, number, parseKey, showKey, size } from "./format.js";
-import { remember } from "./prefix.js";
+import { clock, keyLink, number, showKey, size } from "./format.js";
+import { keyField, partialNote } from "./prefix.js";
 
 export function spacePage({ query, signal, report }) {
-  const value = showKey(query.get("prefix") ?? "");
-  const input = html("input.mono", { value, "aria-label": "Prefix", placeholder: "All keys", spellcheck: "false" });
-  const form = html("form.measure", { onsubmit: measure }, input, html("button.primary", "Measure"));
+  const form = keyField(query, "prefix", "Prefix", "All keys", measure);
+  form.className = "measure";
+  form.append(html("button.primary", "Measure"));
   const totals = html("div.card.stats", figures());
   const content = html("div.space", html("p.empty", "Measuring reads every value below the prefix, at one revision."));
   let measuring;
 
-  function measure(event) {
-    event?.preventDefault();
-    const prefix = parseKey(input.value);
-    if (event) remember(query, "prefix", prefix);
+  function measure(prefix) {
     measuring?.abort();
-    const current = (measuring = new AbortController());
+    measuring = new AbortController();
+    const shown = AbortSignal.any([signal, measuring.signal]);
+    const reading = new AbortController();
 
-    // Abort the stream once it ends or fails, because `subscribe` would restart it.
-    function fail(error) {
-      if (current.signal.aborted) return;
-      report(error);
-      if (!error) return;
-      current.abort();
-      update(content, html("p.empty", "The measurement failed."));
+    // `subscribe` restarts a stream that ends or fails. That is too costly if it would fail again.
+    function follow(error, source) {
+      if (error) update(content, html("p.empty", error.status === 400 ? error.message : "The measurement failed."));
+      if (error?.status === 400) reading.abort();
+      report(error, source);
     }
 
     update(totals, figures());
     update(content, html("p.empty", "Reading…"));
-    subscribe("usage", { prefix }, { signal: AbortSignal.any([signal, current.signal]), report: fail }, (data) => {
+    subscribe("usage", { prefix }, { signal: AbortSignal.any([shown, reading.signal]), report: follow }, (data) => {
       if (!data.usage) return update(content, progress(data));
-      current.abort();
-      update(totals, figures(data.usage, data.revision));
+      reading.abort();
+      report(null, { signal: shown, read: Date.now() });
+      update(totals, figures(data));
       const empty = data.usage.keys ? "The prefix is a single key." : "No key has this prefix.";
       update(content, table(["Prefix", "Share", "#Size", "#Keys", "#Mean size"], rows(data.usage, data.usage.size), empty));
     });
   }
 
-  if (query.has("prefix")) measure();
+  if (query.has("prefix")) measure(query.get("prefix"));
   return html("div.stack", totals, card("Space by prefix", form, content));
 }
 
 const mean = (usage) => size(usage?.keys ? Math.round(usage.size / usage.keys) : null);
 
-function figures(usage, revision) {
+function figures({ usage, revision, partial } = {}) {
   return [
     stat("Size", size(usage?.size), "Keys and values, without history"),
-    stat("Keys", number(usage?.keys)),
+    stat("Keys", number(usage?.keys), partial && partialNote()),
     stat("Mean size", mean(usage)),
-    stat("Revision", number(revision)),
+    stat("Revision", number(revision), usage && `Read at ${clock()}`),
   ];
 }
 
