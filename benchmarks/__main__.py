@@ -7,6 +7,7 @@ import sys
 
 from benchmarks.commands import (
     backup_cost,
+    breadth,
     cloud,
     compare,
     embed,
@@ -23,6 +24,7 @@ PROGRAM = "python -m benchmarks"
 COMMANDS = {
     "run": run,
     "compare": compare,
+    "breadth": breadth,
     "fleet": fleet,
     "pairs": pairs,
     "failover": failover,

@@ -1,6 +1,6 @@
 """gRPC calls that prepare and check a run, with raw messages whose bytes can be counted."""
 
-from collections.abc import Iterator
+from collections.abc import Generator
 
 import grpc
 
@@ -23,12 +23,13 @@ class Channel:
         else:
             self._channel = grpc.insecure_channel(address, options)
 
-    def call(self, path: str, request: bytes, timeout: float = 30.0) -> bytes:
-        """Call a unary method and return the encoded response."""
-        response: bytes = self._channel.unary_unary(path, bytes, bytes)(request, timeout=timeout)
+    def call(self, path: str, request: bytes, timeout: float = 30.0, token: str = "") -> bytes:
+        """Call a unary method and return the encoded response. `token` authenticates the call."""
+        metadata = (("token", token),) if token else ()
+        response: bytes = self._channel.unary_unary(path, bytes, bytes)(request, timeout=timeout, metadata=metadata)
         return response
 
-    def stream(self, path: str, request: bytes, timeout: float) -> Iterator[bytes]:
+    def stream(self, path: str, request: bytes, timeout: float) -> Generator[bytes, None, None]:
         """Yield the encoded responses of a streaming call."""
         yield from self._channel.unary_stream(path, bytes, bytes)(request, timeout=timeout)
 

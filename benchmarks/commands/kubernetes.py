@@ -32,7 +32,7 @@ from benchmarks.control_plane.members import Figures
 from benchmarks.machine import perf
 from benchmarks.reports import page
 from benchmarks.servers import trees
-from benchmarks.servers.contenders import ETCD, FORMS, Contender, missing, sources, versions
+from benchmarks.servers.contenders import ETCD, Contender, missing, named, versions
 from raftkv.testing import MemberExited
 from tests.support.load import go_client
 from tests.support.load.errors import CheckFailed
@@ -47,7 +47,6 @@ EXAMPLES = (
     "--servers etcd,07e49e41,compiled --endpoints follower --rounds 3",
     "--replay --servers compiled --phases status --endpoints all --rounds 1 --profile build/profiles",
 )
-SERVERS = {ETCD.name: ETCD, **FORMS}
 ENDPOINTS = ("all", "follower")
 COSTS = (*workload.PHASES, "watch")
 """The phases that share the first table. Each other phase has its own."""
@@ -120,7 +119,8 @@ def main(options: argparse.Namespace) -> int:
     with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as directory:
         base = Path(directory)
         try:
-            contenders = [_contender(name, base) for name in dict.fromkeys(options.servers.split(","))]
+            names = dict.fromkeys(options.servers.split(","))
+            contenders = [ETCD if name == ETCD.name else named(name, base) for name in names]
             absent = _missing(contenders, options)
         except (trees.TreeError, pytest.skip.Exception) as error:
             absent = str(error)
@@ -165,13 +165,6 @@ def _conflict(options: argparse.Namespace) -> str:
     if options.write and set() < set(options.phases) & set(COSTS) < set(COSTS):
         return f"{','.join(COSTS)} share one table: select all or none of them, or omit --write"
     return ""
-
-
-def _contender(name: str, base: Path) -> Contender:
-    if name in SERVERS:
-        return SERVERS[name]
-    compiled = not Path(name).is_dir() or trees.is_compiled(Path(name))
-    return sources(name, trees.prepare(name, Path(tempfile.mkdtemp(dir=base), "tree"), compiled=compiled))
 
 
 def _missing(contenders: list[Contender], options: argparse.Namespace) -> str:

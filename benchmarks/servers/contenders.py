@@ -4,10 +4,12 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from benchmarks.servers import trees
 from raftkv.testing import Program
 from tests.support.paths import ROOT
 from tests.support.programs import etcd_build
@@ -37,6 +39,18 @@ def sources(name: str, tree: Path) -> Contender:
 ETCD = Contender("etcd", Program([etcd_build.find("etcd")]), (etcd_build.find("etcdctl"),), etcd_build.DIRECTORY)
 PLAIN, COMPILED = sources("plain", ROOT), sources("compiled", ROOT / "build" / "compiled")
 FORMS = {form.name: form for form in (PLAIN, COMPILED)}
+
+
+def named(name: str, scratch: Path) -> Contender:
+    """Return one of `FORMS`, the raftkv in a directory, or a compiled commit. Copies are made below `scratch`.
+
+    Raises:
+        TreeError: the name is unknown, or the build failed.
+    """
+    if name in FORMS:
+        return FORMS[name]
+    compiled = not Path(name).is_dir() or trees.is_compiled(Path(name))
+    return sources(name, trees.prepare(name, Path(tempfile.mkdtemp(dir=scratch), "tree"), compiled=compiled))
 
 
 def versions(contenders: Iterable[Contender]) -> dict[str, str]:

@@ -1,0 +1,1 @@
+"""The rows of `python -m benchmarks breadth`: one for each kind of work that users ask of raftkv."""
