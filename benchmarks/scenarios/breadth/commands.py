@@ -30,11 +30,13 @@ _POLL_SECONDS = 0.02
 _NAME_BYTES = 9
 """Length of the number at the end of the name of an object, such as `-n0000042`."""
 
+Words = Sequence[str | bytes | Path]
+
 
 class Job(NamedTuple):
     """A run of a command. `check` receives its output, and returns whether that and the store are right."""
 
-    words: Sequence[str | bytes | Path]
+    words: Words
     check: Callable[[bytes], object]
     stdin: bytes = b""
     endless: bool = False
@@ -134,7 +136,7 @@ def _manifests(store: Store) -> Job:
 
 def _watch(*flags: str) -> Callable[[Store], Job]:
     def job(store: Store) -> Job:
-        words = "watch", store.prefix, "--prefix", f"--rev={FIRST_REVISION}", *flags
+        words: Words = ("watch", store.prefix, "--prefix", f"--rev={FIRST_REVISION}", *flags)
         return Job(words, lambda output: count_keys(output, store.prefix) >= store.events, endless=True)
 
     return job
@@ -200,7 +202,7 @@ def _import(source: Callable[[Store], Path], target: Callable[[Store], bytes], *
     def job(store: Store) -> Job:
         prefix = target(store)
         wanted = store.read(prefix) if "--dry-run" in flags else store.keys
-        words = "import", source(store), "--dest-prefix", prefix, *flags
+        words: Words = ("import", source(store), "--dest-prefix", prefix, *flags)
         return Job(words, lambda output: store.read(prefix) == wanted)
 
     return job
@@ -218,7 +220,7 @@ def _revert(*flags: str, deleted: bool = False) -> Callable[[Store], Job]:
             store.call("KV.DeleteRange", **below(prefix))
         else:
             store.copy(prefix=prefix, suffix=b"-changed")
-        words = "revert", prefix, "--prefix", f"--rev={revision}", *flags
+        words: Words = ("revert", prefix, "--prefix", f"--rev={revision}", *flags)
         return Job(words, lambda output: store.read(prefix) == store.keys)
 
     return job
