@@ -23,14 +23,13 @@ logging.basicConfig(level=logging.INFO)
 
 async def issue_invoices(client: AsyncClient) -> None:
     counters = client.namespace("counters/", codec=codecs.INTEGER)
-    # Closing the terms resigns, so another worker takes over at once. After a crash, that takes 5 seconds.
-    async with contextlib.aclosing(client.election("billing", ttl=5).terms(f"{NAME} {os.getpid()}")) as terms:
-        async for term in terms:
-            while not await term.wait_lost(1):
-                # The fence rejects the write if another worker has taken over in the meantime.
-                with contextlib.suppress(LeadershipLost, NoLeader, OutcomeUnknown, Unavailable):
-                    number = await counters.update("invoices", lambda last: last + 1, default=0, fence=term)
-                    logging.info("invoice %d", number)
+    # When this worker stops, another one takes over at once. After a crash, that takes 5 seconds.
+    async for term in client.election("billing", ttl=5).terms(f"{NAME} {os.getpid()}"):
+        while not await term.wait_lost(1):
+            # The fence rejects the write if another worker has taken over in the meantime.
+            with contextlib.suppress(LeadershipLost, NoLeader, OutcomeUnknown, Unavailable):
+                number = await counters.update("invoices", lambda last: last + 1, default=0, fence=term)
+                logging.info("invoice %d", number)
 
 
 @contextlib.asynccontextmanager

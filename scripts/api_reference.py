@@ -26,8 +26,8 @@ from scripts.generated import write_or_check
 PAGES = Path(__file__).parent.parent / "docs" / "reference"
 _PART = re.compile(r"^<!-- (client|module|table): (.+) -->\n(?:(?:(?!<!--).*\n)*<!-- end -->\n)?", re.MULTILINE)
 _INTERNAL = (
-    "LOST, NOUN, after, compacted, compare, fence, finish, grant, kept, next_response, of, outcome, rejected, request, "
-    "result, scope, start, acquire"
+    "LOST, NOUN, after, compacted, compare, end_with, fence, finish, grant, kept, next_response, of, outcome, "
+    "rejected, request, result, scope, start, acquire"
 )
 """Members of the client's classes that only its own modules use."""
 _PUBLIC = ("Lock.acquire",)

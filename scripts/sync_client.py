@@ -21,7 +21,7 @@ REPLACEMENTS = {
     r"AsyncGenerator\[(.+), None\]": r"Generator[\1, None, None]",
     r"Awaitable\[(\w+)\]": r"\1",
     r"\bAsync(?=[A-Z])|(?<=\bStop)Async|\basync(?=contextmanager)|(?<=\benter_)async_": "",
-    r"\b(__)?a(enter__|exit__|iter__|next__|next\b|close\b|closing\b)": r"\1\2",
+    r"\b(__)?a(enter__|exit__|iter__|next__|next\b|close\b|closing\b|send\b|throw\b)": r"\1\2",
     r"\btask(s?)\b": r"thread\1",
     r"\bor is cancelled\b": "or is interrupted",
 }

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any
 
 from raftkv.client import AsyncClient
@@ -58,7 +58,7 @@ class Blocking:
         self._loop = loop
 
     def __getattr__(self, name: str) -> Any:
-        if name == "close" and inspect.isasyncgen(self.wrapped):
+        if name == "close" and isinstance(self.wrapped, AsyncGenerator):
             name = "aclose"
         found = getattr(self.wrapped, _ASYNC_NAMES.get(name, name))
         if not callable(found):

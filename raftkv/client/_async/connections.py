@@ -95,11 +95,11 @@ class AsyncConnections:
         self._transport.disown()
         self.end(forks.INHERITED)
 
-    async def close(self) -> None:
-        """End the connections, and cancel the calls in progress."""
+    async def close(self, deadline: float = math.inf) -> None:
+        """End the connections and cancel their calls. Wait for background work until a time on the monotonic clock."""
         self.end(CLOSED)
         await self._transport.close()
-        await self._follower.join()
+        await self._follower.join(deadline)
 
     async def call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None) -> A:
         """Make a unary call.

@@ -15,6 +15,7 @@ from typing import ClassVar, Generic, Never, Self, TypeVar
 from raftkv import errors
 from raftkv.client import codecs, rpcs
 from raftkv.client._async.lease import AsyncLease
+from raftkv.client._async.runtime import FINALIZERS_CAN_WAIT
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._async.watch import AsyncWatch
 from raftkv.client._core.conditions import Condition, Key
@@ -67,6 +68,7 @@ class AsyncHolder(Generic[V]):
         # Keep the current connections. A forked child's session gets new ones, which must not act for the parent's
         # holder.
         self._connections = session.connections
+        self._claim = session.claims.add(self._connections, lease.id)
         self._scope = scope
         self._name = key_bytes(name)
         self._key = self._name + (RECIPE_MARK if scope.hides_recipes else b"/") + b"%x" % lease.id
@@ -97,28 +99,36 @@ class AsyncHolder(Generic[V]):
             ttl: the TTL of its lease in seconds.
             deadline: when to stop waiting.
         """
+        name = key_bytes(name)
         lease = await AsyncLease.grant(session, ttl, timeout=deadline.request_seconds(session.timeout))
+        holder = cls(session, scope, name, lease)
         try:
-            holder = cls(session, scope, name, await lease.__aenter__())
+            await lease.__aenter__()
             if not await holder._enter(value, deadline):
                 await holder._wait_for_turn(deadline)
+            holder._claim.begin()
             holder.check()
             return holder
         except BaseException:
             with contextlib.suppress(ClientError):
-                await lease.revoke(timeout=deadline.request_seconds(_within(lease, session.timeout)))
+                await holder._revoke(deadline.request_seconds(_within(lease, session.timeout)))
             raise
 
     def kept(self) -> Self:
         """Return this holder, which stays held until its `release` even if the program drops it."""
         try:
             self._session.held.add(self)
+            self._claim.detach()
         except BaseException:
             # A signal handler has raised an exception, so the program will never receive the holder.
             self._session.held.discard(self)
             self.lease.abandon()
             raise
         return self
+
+    def end_with(self, iterator: object) -> None:
+        """Count the holder's block as ended once the `iterator` that yielded it is freed."""
+        self._claim.end_with(iterator)
 
     def __repr__(self) -> str:
         return f"<{self.NOUN} {key_text(self._name)!r}, token {self.token}{', lost' if self.lost else ''}>"
@@ -131,6 +141,7 @@ class AsyncHolder(Generic[V]):
         """
         try:
             self.check()
+            self._claim.begin()
             # Drop the session's reference, now that the `with` block has one. If an interrupt skips the end of the
             # block, the holder can be garbage collected, and its lease expires.
             self._session.held.discard(self)
@@ -238,11 +249,29 @@ class AsyncHolder(Generic[V]):
                 raise
             if self._own_deletion is not None:
                 await self._own_deletion.close()
-            await self.lease.revoke(timeout=timeout)
+            await self._revoke(timeout)
 
     @property
     def _held(self) -> Condition[Never]:
         return Key(self._key).create_revision == self.token
+
+    async def _revoke(self, timeout: float | None) -> None:
+        """Revoke the lease, even if the client has been closed."""
+        claims, claim = self._session.claims, self._claim
+        claim.end()
+        try:
+            await self.lease.revoke(timeout=timeout)
+        except Closed:
+            claims.keep(claim, self.lease.ttl)
+            if self._session.closed and claim.is_due and (FINALIZERS_CAN_WAIT or not claim.loop_has_ended):
+                await claims.withdraw_late(claim)
+            if not claim.revoked:
+                raise
+        except ClientError:
+            claim.settle(revoked=False)
+            raise
+        else:
+            claim.settle(revoked=True)
 
     def _lost_error(self) -> Lost:
         """Return the error that says why the acquisition has ended."""

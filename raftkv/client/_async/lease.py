@@ -1,6 +1,5 @@
 """The handle of a lease: it renews and revokes the lease, and reports its loss."""
 
-import contextlib
 import math
 import secrets
 import time
@@ -10,14 +9,13 @@ from typing import Self
 
 from raftkv import errors
 from raftkv.client import rpcs
-from raftkv.client._async.lease_stream import EXPIRED, AsyncLeaseStream, Validity
+from raftkv.client._async.lease_stream import EXPIRED, AsyncLeaseStream, Validity, revoke
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client.errors import ClientError, LeaseLost, Refused, typed
 from raftkv.pb import rpc_pb2
 
 _GRANT_RANDOM_ID = replace(rpcs.LEASE_GRANT, repeatable=True)
-_REVOKE_AGAIN = replace(rpcs.LEASE_REVOKE, repeatable=True)
 
 
 class AsyncLease:
@@ -200,8 +198,7 @@ class AsyncLease:
         self.abandon()
         if self._entered:
             self._stream.remove(self._validity)
-        with contextlib.suppress(errors.LeaseNotFound):
-            await self._stream.connections.call(_REVOKE_AGAIN, rpc_pb2.LeaseRevokeRequest(ID=self.id), timeout)
+        await revoke(self._stream.connections, self.id, timeout)
 
 
 def valid_ttl(ttl: int) -> int:

@@ -16,12 +16,20 @@ C = TypeVar("C", bound=AbstractAsyncContextManager[Any, None], covariant=True)
 sleep = asyncio.sleep
 run_blocking = asyncio.to_thread
 
+FINALIZERS_CAN_WAIT = False
+"""Whether the cleanup of a dropped generator can wait. asyncio runs it in a task that an ending event loop destroys."""
+
 _MAX_WAIT_SECONDS = 3600.0
 
 
 def current_owner() -> object:
     """Return what identifies the calling task."""
     return asyncio.current_task()
+
+
+def running_owners() -> set[object]:
+    """Return the `current_owner` of each task of this event loop that has not finished."""
+    return set(asyncio.all_tasks())
 
 
 class Signal:
@@ -88,10 +96,10 @@ class Background:
             # The task serves all callers, so it must not keep the context variables of the first one.
             self._task = asyncio.create_task(function(), name=self._name, context=contextvars.Context())
 
-    async def join(self) -> None:
-        """Wait until the function has returned, if it was started."""
+    async def join(self, deadline: float) -> None:
+        """Wait until the function has returned, if it was started, or until a time on the monotonic clock."""
         if self._task is not None and not self._task.done():
-            await asyncio.wait([self._task])
+            await asyncio.wait([self._task], timeout=deadline - time.monotonic())
 
 
 class Opening(Coroutine[Any, Any, C], Generic[C]):

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable, MutableMapping
 from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
+from raftkv.client._async import claims
 from raftkv.client._async.connections import CLOSED, AsyncConnections
 from raftkv.client._async.lease_stream import AsyncLeaseStream
 from raftkv.client._async.runtime import running_loop, sleep
@@ -37,11 +38,15 @@ class _Link:
         # Greenlets survive a fork, so even then the streams must be woken to end.
         self._finalizer()
 
-    async def close(self) -> None:
-        await self.connections.close()
-        for stream in (self.watches, self.leases):
-            stream.wake()
-            await stream.join()
+    def end(self) -> None:
+        self.connections.end(CLOSED)
+        self.watches.wake()
+        self.leases.wake()
+
+    async def close(self, deadline: Deadline) -> None:
+        await self.connections.close(deadline.at)
+        await self.watches.join(deadline.at)
+        await self.leases.join(deadline.at)
 
 
 class AsyncSession:
@@ -56,10 +61,12 @@ class AsyncSession:
         """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
         self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
         """The lock objects that each task has entered, by their stored names."""
+        self.claims = claims.AsyncClaims()
+        """The keys of waiters and holders in this process and cluster."""
+        self.closed = False
         self._settings = settings
         self._links: dict[Any, _Link] = {}
         """The links by the result of `running_loop`."""
-        self._closed = False
         forks.HOOK.notice_fork()
         forks.HOOK.add(self)
         if settings.from_environment:
@@ -92,8 +99,9 @@ class AsyncSession:
         if loop is None and (links := self._all_links()):
             return links[-1]
         self._drop([old for old in self._links.copy() if old and old.is_closed()], "its event loop is closed")
+        self.claims.forget_expired()
         link = self._links.setdefault(loop, _Link(self, self._settings))
-        if self._closed:
+        if self.closed:
             link.abandon(CLOSED)
         return link
 
@@ -127,11 +135,13 @@ class AsyncSession:
         """Use new connections in a child process. Inherited leases and watches keep the old, closed ones."""
         for link in self._all_links():
             link.connections.disown()
+        self.claims = claims.AsyncClaims()
         self._drop(self._links.copy(), forks.INHERITED)
 
     def redirect(self, endpoints: str) -> None:
         """Connect to another cluster from now on. Leases and watches keep the old, closed connections."""
         self._settings = replace(self._settings, targets=tuple(targets(endpoints)))
+        self.claims = claims.AsyncClaims()
         self._drop(self._links.copy(), "a test fixture has moved the client to its own members")
 
     def deadline(self, timeout: float | None) -> Deadline:
@@ -153,13 +163,18 @@ class AsyncSession:
             await sleep(PAUSE_SECONDS)
 
     async def close(self) -> None:
-        """Close the connections, and wait for the end of the background tasks."""
-        self._closed = True
+        """Withdraw the claims that are not in use, close the connections, and wait for the background tasks."""
+        self.closed = True
         forks.HOOK.notice_fork()
-        own = running_loop()
+        own, deadline = running_loop(), Deadline(claims.CLOSE_SECONDS)
         self._drop(self._links.copy().keys() - {own}, CLOSED)
         if link := self._links.get(own):
-            await link.close()
+            link.end()
+        try:
+            await self.claims.withdraw(deadline, claims.GRACE_SECONDS)
+        finally:
+            if link:
+                await link.close(deadline)
 
 
 def _abandon(connections: AsyncConnections, watches: AsyncWatchStream, leases: AsyncLeaseStream) -> None:

@@ -54,9 +54,9 @@ class AsyncSharedStream(ABC, Generic[Q, A]):
         """Let the background task notice that the connections have ended."""
         self._posted.notify()
 
-    async def join(self) -> None:
-        """Wait for the end of the background task."""
-        await self._task.join()
+    async def join(self, deadline: float) -> None:
+        """Wait for the end of the background task, or until a time on the monotonic clock."""
+        await self._task.join(deadline)
 
     @abstractmethod
     def is_behind(self) -> bool:

@@ -122,7 +122,12 @@ class Client(Namespace[bytes]):
     def close(self) -> None:
         """Close the connections. Calls and waits in progress raise an error, and so do later ones.
 
-        Leases and locks count as lost. They are not revoked, because another thread may still rely on them.
+        Waiters for locks and candidates are withdrawn, and the term of a loop that has ended is released. Leases, held
+        locks and other terms count as lost, but remain in the store, because the program may still rely on them. A lock
+        or a term is released when its block ends, and blocks in other threads get a second for that. This waits at most
+        two seconds, and raises no error: a key that it cannot withdraw expires.
+
+        etcd RPC: `Lease.LeaseRevoke`.
 
         Example:
             try:

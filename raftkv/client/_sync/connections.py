@@ -96,11 +96,11 @@ class Connections:
         self._transport.disown()
         self.end(forks.INHERITED)
 
-    def close(self) -> None:
-        """End the connections, and cancel the calls in progress."""
+    def close(self, deadline: float = math.inf) -> None:
+        """End the connections and cancel their calls. Wait for background work until a time on the monotonic clock."""
         self.end(CLOSED)
         self._transport.close()
-        self._follower.join()
+        self._follower.join(deadline)
 
     def call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None) -> A:
         """Make a unary call.

@@ -20,6 +20,7 @@ from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client._core.operations import Get, GetRange, Put, Txn, Unbound
 from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key_text
 from raftkv.client._sync.lease import Lease
+from raftkv.client._sync.runtime import FINALIZERS_CAN_WAIT
 from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
 from raftkv.client.errors import ClientError, Closed, Lost, Refused, WatchCompacted, is_transient
@@ -68,6 +69,7 @@ class Holder(Generic[V]):
         # Keep the current connections. A forked child's session gets new ones, which must not act for the parent's
         # holder.
         self._connections = session.connections
+        self._claim = session.claims.add(self._connections, lease.id)
         self._scope = scope
         self._name = key_bytes(name)
         self._key = self._name + (RECIPE_MARK if scope.hides_recipes else b"/") + b"%x" % lease.id
@@ -98,28 +100,36 @@ class Holder(Generic[V]):
             ttl: the TTL of its lease in seconds.
             deadline: when to stop waiting.
         """
+        name = key_bytes(name)
         lease = Lease.grant(session, ttl, timeout=deadline.request_seconds(session.timeout))
+        holder = cls(session, scope, name, lease)
         try:
-            holder = cls(session, scope, name, lease.__enter__())
+            lease.__enter__()
             if not holder._enter(value, deadline):
                 holder._wait_for_turn(deadline)
+            holder._claim.begin()
             holder.check()
             return holder
         except BaseException:
             with contextlib.suppress(ClientError):
-                lease.revoke(timeout=deadline.request_seconds(_within(lease, session.timeout)))
+                holder._revoke(deadline.request_seconds(_within(lease, session.timeout)))
             raise
 
     def kept(self) -> Self:
         """Return this holder, which stays held until its `release` even if the program drops it."""
         try:
             self._session.held.add(self)
+            self._claim.detach()
         except BaseException:
             # A signal handler has raised an exception, so the program will never receive the holder.
             self._session.held.discard(self)
             self.lease.abandon()
             raise
         return self
+
+    def end_with(self, iterator: object) -> None:
+        """Count the holder's block as ended once the `iterator` that yielded it is freed."""
+        self._claim.end_with(iterator)
 
     def __repr__(self) -> str:
         return f"<{self.NOUN} {key_text(self._name)!r}, token {self.token}{', lost' if self.lost else ''}>"
@@ -132,6 +142,7 @@ class Holder(Generic[V]):
         """
         try:
             self.check()
+            self._claim.begin()
             # Drop the session's reference, now that the `with` block has one. If an interrupt skips the end of the
             # block, the holder can be garbage collected, and its lease expires.
             self._session.held.discard(self)
@@ -239,11 +250,29 @@ class Holder(Generic[V]):
                 raise
             if self._own_deletion is not None:
                 self._own_deletion.close()
-            self.lease.revoke(timeout=timeout)
+            self._revoke(timeout)
 
     @property
     def _held(self) -> Condition[Never]:
         return Key(self._key).create_revision == self.token
+
+    def _revoke(self, timeout: float | None) -> None:
+        """Revoke the lease, even if the client has been closed."""
+        claims, claim = self._session.claims, self._claim
+        claim.end()
+        try:
+            self.lease.revoke(timeout=timeout)
+        except Closed:
+            claims.keep(claim, self.lease.ttl)
+            if self._session.closed and claim.is_due and (FINALIZERS_CAN_WAIT or not claim.loop_has_ended):
+                claims.withdraw_late(claim)
+            if not claim.revoked:
+                raise
+        except ClientError:
+            claim.settle(revoked=False)
+            raise
+        else:
+            claim.settle(revoked=True)
 
     def _lost_error(self) -> Lost:
         """Return the error that says why the acquisition has ended."""

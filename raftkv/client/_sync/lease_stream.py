@@ -6,20 +6,23 @@ response proves nothing, because the response may have been delayed. After that 
 it still exists on the server.
 """
 
+import contextlib
 import heapq
 import itertools
 import math
 import time
 from collections import deque
+from dataclasses import replace
 from typing import NamedTuple
 
+from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client._sync.connections import Connections
 from raftkv.client._sync.runtime import Signal
 from raftkv.client._sync.shared_stream import SharedStream
 from raftkv.client._sync.transport import BidiStream
 from raftkv.client.errors import ClientError, Unavailable
-from raftkv.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from raftkv.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest
 from raftkv.protocol.status import Code
 
 MIN_RENEWAL_TIMEOUT_SECONDS = 1.0
@@ -31,6 +34,14 @@ MAX_ROUNDS = 3
 """Maximum number of extensions of the renewal timeout. It grows whenever all endpoints in turn have timed out."""
 EXPIRED = "it was not renewed in time"
 GONE = "it has expired or was revoked"
+
+_REVOKE_AGAIN = replace(rpcs.LEASE_REVOKE, repeatable=True)
+
+
+def revoke(connections: Connections, lease_id: int, timeout: float) -> None:
+    """Revoke a lease within `timeout` seconds, unless it has ended already."""
+    with contextlib.suppress(errors.LeaseNotFound):
+        connections.call(_REVOKE_AGAIN, LeaseRevokeRequest(ID=lease_id), timeout)
 
 
 class _Renewal(NamedTuple):

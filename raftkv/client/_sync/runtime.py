@@ -5,7 +5,6 @@ A signal handler can raise an exception in the main thread after almost any inst
 """
 
 import contextlib
-import math
 import queue
 import sys
 import threading
@@ -17,6 +16,9 @@ from raftkv.client._process.threads import spawn
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+FINALIZERS_CAN_WAIT = True
+"""Whether the cleanup of a dropped generator can wait. It runs in the thread that drops the generator."""
 
 _MAX_WAIT_SECONDS = 3600.0
 _MAX_MAIN_WAIT_SECONDS = 0.5
@@ -40,6 +42,11 @@ def run_blocking(function: Callable[P, T], /, *arguments: P.args, **options: P.k
 def current_owner() -> object:
     """Return what identifies the calling thread."""
     return threading.current_thread()
+
+
+def running_owners() -> set[object]:
+    """Return the `current_owner` of each thread that has not finished."""
+    return set(threading.enumerate())
 
 
 class Signal:
@@ -100,8 +107,8 @@ class Background:
             # A daemon thread: a client that was never closed must not keep the process alive.
             spawn(self._name, run_once)
 
-    def join(self) -> None:
-        """Wait until the function has returned, if it is running."""
+    def join(self, deadline: float) -> None:
+        """Wait until the function has returned, if it is running, or until a time on the monotonic clock."""
         # While the interpreter exits, daemon threads no longer run.
         if self._claimed.locked() and not sys.is_finalizing():
-            self._changed.wait_for(lambda: self._finished, math.inf)
+            self._changed.wait_for(lambda: self._finished, deadline)

@@ -11,6 +11,7 @@ from raftkv.client._core.endpoints import targets
 from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.settings import Settings
 from raftkv.client._process import defaults, forks
+from raftkv.client._sync import claims
 from raftkv.client._sync.connections import CLOSED, Connections
 from raftkv.client._sync.lease_stream import LeaseStream
 from raftkv.client._sync.runtime import running_loop, sleep
@@ -38,11 +39,15 @@ class _Link:
         # Greenlets survive a fork, so even then the streams must be woken to end.
         self._finalizer()
 
-    def close(self) -> None:
-        self.connections.close()
-        for stream in (self.watches, self.leases):
-            stream.wake()
-            stream.join()
+    def end(self) -> None:
+        self.connections.end(CLOSED)
+        self.watches.wake()
+        self.leases.wake()
+
+    def close(self, deadline: Deadline) -> None:
+        self.connections.close(deadline.at)
+        self.watches.join(deadline.at)
+        self.leases.join(deadline.at)
 
 
 class Session:
@@ -57,10 +62,12 @@ class Session:
         """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
         self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
         """The lock objects that each thread has entered, by their stored names."""
+        self.claims = claims.Claims()
+        """The keys of waiters and holders in this process and cluster."""
+        self.closed = False
         self._settings = settings
         self._links: dict[Any, _Link] = {}
         """The links by the result of `running_loop`."""
-        self._closed = False
         forks.HOOK.notice_fork()
         forks.HOOK.add(self)
         if settings.from_environment:
@@ -93,8 +100,9 @@ class Session:
         if loop is None and (links := self._all_links()):
             return links[-1]
         self._drop([old for old in self._links.copy() if old and old.is_closed()], "its event loop is closed")
+        self.claims.forget_expired()
         link = self._links.setdefault(loop, _Link(self, self._settings))
-        if self._closed:
+        if self.closed:
             link.abandon(CLOSED)
         return link
 
@@ -128,11 +136,13 @@ class Session:
         """Use new connections in a child process. Inherited leases and watches keep the old, closed ones."""
         for link in self._all_links():
             link.connections.disown()
+        self.claims = claims.Claims()
         self._drop(self._links.copy(), forks.INHERITED)
 
     def redirect(self, endpoints: str) -> None:
         """Connect to another cluster from now on. Leases and watches keep the old, closed connections."""
         self._settings = replace(self._settings, targets=tuple(targets(endpoints)))
+        self.claims = claims.Claims()
         self._drop(self._links.copy(), "a test fixture has moved the client to its own members")
 
     def deadline(self, timeout: float | None) -> Deadline:
@@ -154,13 +164,18 @@ class Session:
             sleep(PAUSE_SECONDS)
 
     def close(self) -> None:
-        """Close the connections, and wait for the end of the background threads."""
-        self._closed = True
+        """Withdraw the claims that are not in use, close the connections, and wait for the background threads."""
+        self.closed = True
         forks.HOOK.notice_fork()
-        own = running_loop()
+        own, deadline = running_loop(), Deadline(claims.CLOSE_SECONDS)
         self._drop(self._links.copy().keys() - {own}, CLOSED)
         if link := self._links.get(own):
-            link.close()
+            link.end()
+        try:
+            self.claims.withdraw(deadline, claims.GRACE_SECONDS)
+        finally:
+            if link:
+                link.close(deadline)
 
 
 def _abandon(connections: Connections, watches: WatchStream, leases: LeaseStream) -> None:

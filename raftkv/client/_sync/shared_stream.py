@@ -55,9 +55,9 @@ class SharedStream(ABC, Generic[Q, A]):
         """Let the background thread notice that the connections have ended."""
         self._posted.notify()
 
-    def join(self) -> None:
-        """Wait for the end of the background thread."""
-        self._task.join()
+    def join(self, deadline: float) -> None:
+        """Wait for the end of the background thread, or until a time on the monotonic clock."""
+        self._task.join(deadline)
 
     @abstractmethod
     def is_behind(self) -> bool:

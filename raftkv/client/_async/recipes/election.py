@@ -4,7 +4,7 @@ import contextlib
 import functools
 import logging
 from collections.abc import AsyncGenerator
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from raftkv.client import rpcs
 from raftkv.client._async.holder import AsyncHolder, oldest
@@ -54,6 +54,36 @@ class AsyncTerm(AsyncHolder[V]):
         await AsyncKeyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
 
 
+class _Terms(AsyncGenerator[AsyncTerm[V], None]):
+    """A generator of terms that shows when a loop over it has ended, even if the program keeps it in a variable.
+
+    Each loop gets an iterator of its own, which Python frees when the loop ends in any way.
+    """
+
+    def __init__(self, terms: AsyncGenerator[AsyncTerm[V], None], latest: list[AsyncTerm[V]]) -> None:
+        self._terms = terms
+        self._latest = latest
+        """The last term that was yielded, if any. All iterators share the list."""
+
+    def __aiter__(self) -> "_Terms[V]":
+        return _Terms(self._terms, self._latest)
+
+    async def asend(self, value: None) -> AsyncTerm[V]:
+        self._take_over()
+        term = await self._terms.asend(value)
+        term.end_with(self)
+        self._latest[:] = [term]
+        return term
+
+    async def athrow(self, *error: Any) -> AsyncTerm[V]:
+        self._take_over()
+        return await self._terms.athrow(*error)
+
+    def _take_over(self) -> None:
+        for term in self._latest:
+            term.end_with(self)
+
+
 class AsyncElection(Generic[V]):
     """An election to campaign in or to observe, compatible with `etcdctl elect`. Several tasks may share it."""
 
@@ -92,7 +122,7 @@ class AsyncElection(Generic[V]):
         """
         return (await self._campaign(value, Deadline(timeout))).kept()
 
-    async def terms(self, value: Value[V], *, timeout: float | None = None) -> AsyncGenerator[AsyncTerm[V], None]:
+    def terms(self, value: Value[V], *, timeout: float | None = None) -> AsyncGenerator[AsyncTerm[V], None]:
         """Campaign again and again, and yield each term. It is released when the body of the loop ends.
 
         Outages and lost leases only delay the next term. `timeout` limits the wait for each one, in seconds.
@@ -110,13 +140,7 @@ class AsyncElection(Generic[V]):
                 await client.put("invoices", "sent", fence=term)
                 break  # A real job would work until the term is lost.
         """
-        while True:
-            term = await self._campaign_until_elected(value, Deadline(timeout))
-            try:
-                yield term
-            finally:
-                with contextlib.suppress(ClientError):
-                    await term.release()
+        return _Terms(self._terms(value, timeout), [])
 
     async def leader(self, *, timeout: float | None = None) -> Item[V] | None:
         """Return the key and value of the leader, or None if there is no leader.
@@ -171,6 +195,15 @@ class AsyncElection(Generic[V]):
         finally:
             await follower.close()
 
+    async def _terms(self, value: Value[V], timeout: float | None) -> AsyncGenerator[AsyncTerm[V], None]:
+        while True:
+            term = await self._campaign_until_elected(value, Deadline(timeout))
+            try:
+                yield term
+            finally:
+                with contextlib.suppress(ClientError):
+                    await term.release()
+
     async def _campaign(self, value: Value[V], deadline: Deadline) -> AsyncTerm[V]:
         stored = self._scope.encode(value)
         return await AsyncTerm.acquire(self._session, self._scope, self._name, stored, self._ttl, deadline)
@@ -182,5 +215,6 @@ class AsyncElection(Generic[V]):
             except ClientError as error:
                 if not (isinstance(error, Lost) or is_transient(error)) or not deadline.remaining:
                     raise
+                self._session.connections.check()
                 log.warning("campaigning again in %r: %s", self._name, error)
             await sleep(PAUSE_SECONDS)

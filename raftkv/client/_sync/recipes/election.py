@@ -5,7 +5,7 @@ import contextlib
 import functools
 import logging
 from collections.abc import Generator
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from raftkv.client import rpcs
 from raftkv.client._core.candidates import Candidates
@@ -53,6 +53,36 @@ class Term(Holder[V]):
         """
         put = Put(self.key, value, keep_lease=True)
         Keyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
+
+
+class _Terms(Generator[Term[V], None, None]):
+    """A generator of terms that shows when a loop over it has ended, even if the program keeps it in a variable.
+
+    Each loop gets an iterator of its own, which Python frees when the loop ends in any way.
+    """
+
+    def __init__(self, terms: Generator[Term[V], None, None], latest: list[Term[V]]) -> None:
+        self._terms = terms
+        self._latest = latest
+        """The last term that was yielded, if any. All iterators share the list."""
+
+    def __iter__(self) -> "_Terms[V]":
+        return _Terms(self._terms, self._latest)
+
+    def send(self, value: None) -> Term[V]:
+        self._take_over()
+        term = self._terms.send(value)
+        term.end_with(self)
+        self._latest[:] = [term]
+        return term
+
+    def throw(self, *error: Any) -> Term[V]:
+        self._take_over()
+        return self._terms.throw(*error)
+
+    def _take_over(self) -> None:
+        for term in self._latest:
+            term.end_with(self)
 
 
 class Election(Generic[V]):
@@ -110,13 +140,7 @@ class Election(Generic[V]):
                 client.put("invoices", "sent", fence=term)
                 break  # A real job would work until the term is lost.
         """
-        while True:
-            term = self._campaign_until_elected(value, Deadline(timeout))
-            try:
-                yield term
-            finally:
-                with contextlib.suppress(ClientError):
-                    term.release()
+        return _Terms(self._terms(value, timeout), [])
 
     def leader(self, *, timeout: float | None = None) -> Item[V] | None:
         """Return the key and value of the leader, or None if there is no leader.
@@ -171,6 +195,15 @@ class Election(Generic[V]):
         finally:
             follower.close()
 
+    def _terms(self, value: Value[V], timeout: float | None) -> Generator[Term[V], None, None]:
+        while True:
+            term = self._campaign_until_elected(value, Deadline(timeout))
+            try:
+                yield term
+            finally:
+                with contextlib.suppress(ClientError):
+                    term.release()
+
     def _campaign(self, value: Value[V], deadline: Deadline) -> Term[V]:
         stored = self._scope.encode(value)
         return Term.acquire(self._session, self._scope, self._name, stored, self._ttl, deadline)
@@ -182,5 +215,6 @@ class Election(Generic[V]):
             except ClientError as error:
                 if not (isinstance(error, Lost) or is_transient(error)) or not deadline.remaining:
                     raise
+                self._session.connections.check()
                 log.warning("campaigning again in %r: %s", self._name, error)
             sleep(PAUSE_SECONDS)
