@@ -65,7 +65,7 @@ def _encode_integer(value: object) -> bytes:
 
 
 def _encode_json(value: object) -> bytes:
-    # Sorted names give equal values equal bytes, which the conditions of transactions compare.
+    # Sorted names give equal values equal bytes, which the server can compare in one request.
     return json.dumps(value, sort_keys=True, separators=(",", ":"), allow_nan=False).encode()
 
 

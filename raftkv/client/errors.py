@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 class ClientError(Exception):
     """Base class. `code` is the gRPC code, `message` the text from the server or from the client."""
 
+    key: str | None = None
+    """The key of a conflict, or of a value that cannot be decoded; otherwise None."""
+
     def __init__(self, code: Code, message: str) -> None:
         self.code = code
         self.message = message
@@ -62,7 +65,7 @@ class Conflict(Refused):
     def __init__(self, key: str, current: "Item[Any] | None") -> None:
         now = "does not exist" if current is None else f"was changed at revision {current.revision}"
         super().__init__(Code.ABORTED, f"conflict: {key!r} {now}; read it again")
-        self.key = key
+        self.key: str = key
         self.current = current
 
 
@@ -119,7 +122,7 @@ class DecodeError(ClientError, ValueError):
 
     def __init__(self, key: str, stored: bytes, reason: str) -> None:
         super().__init__(Code.DATA_LOSS, f"cannot decode the value of {key!r}: {reason}")
-        self.key = key
+        self.key: str = key
         self.stored = stored
         self.reason = reason
 

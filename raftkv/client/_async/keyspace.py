@@ -4,6 +4,7 @@ import contextlib
 import inspect
 import itertools
 import random
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from enum import Enum
 from typing import Any, Generic, TypeVar
@@ -16,6 +17,7 @@ from raftkv.client._async.runtime import opens, sleep
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._async.stm import AsyncTransaction
 from raftkv.client._async.watch import AsyncWatch
+from raftkv.client._core.comparisons import DecodedComparisons
 from raftkv.client._core.conditions import BoundKey, Condition, Key
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.operations import (
@@ -409,12 +411,13 @@ class AsyncKeyspace(Generic[V]):
 
         Args:
             key: the key to change.
-            expected: the value that it must have. A missing key never matches.
+            expected: the value that it must have after decoding. A missing or undecodable value never matches.
             value: the new value.
             fence: a held lock or a term. The write takes effect only while it is held.
             timeout: the time limit in seconds; None: that of the client.
 
         Raises:
+            TimeoutError: the key was written again during each attempt, with other bytes for the same value.
             EmptyKey: a key is empty.
             Lost: `fence` is no longer held.
             NoSpace: the store is over its quota, or the alarm NOSPACE is active.
@@ -507,6 +510,7 @@ class AsyncKeyspace(Generic[V]):
 
         Raises:
             DecodeError: the codec does not accept a value that was read. The writes have taken effect.
+            TimeoutError: a key whose value is compared changed during each attempt. Nothing was written.
             TooManyOps: there are more conditions or operations than `--max-txn-ops` allows.
             DuplicateKey: the operations could change the same key twice.
             EmptyKey: a key is empty.
@@ -761,7 +765,22 @@ class AsyncKeyspace(Generic[V]):
     async def _txn(
         self, txn: Txn[object], scope: Scope[Any], fence: AsyncHolder[Any] | None, timeout: float | None
     ) -> TxnResult[V]:
-        request = txn.request(scope)
+        comparisons, begun, seconds = DecodedComparisons(txn, scope), time.monotonic(), timeout
+        attempts = itertools.count()
+        while True:
+            response, revision = await self._fenced(comparisons.request, fence, seconds)
+            if (final := comparisons.take(response)) is not None:
+                return txn.outcome(scope, final, revision)
+            deadline = Deadline(timeout or self._session.timeout, begun)
+            # The first attempt may only have read the values, which is no conflict.
+            if attempt := next(attempts):
+                await _back_off(attempt, deadline, "the compared values did not stop changing")
+            seconds = deadline.request_seconds(timeout or self._session.timeout)
+
+    async def _fenced(
+        self, request: rpc_pb2.TxnRequest, fence: AsyncHolder[Any] | None, timeout: float | None
+    ) -> tuple[rpc_pb2.TxnResponse, int]:
+        """Send a transaction, and return its response and the revision of the store."""
         if fence is not None:
             if not isinstance(fence, AsyncHolder):
                 raise TypeError(f"fence must be a held lock or a term, the `x` of `with ... as x`, not {fence!r}")
@@ -769,11 +788,9 @@ class AsyncKeyspace(Generic[V]):
             # Nested, so that a failed fence can be distinguished from a failed condition, and runs neither branch.
             request = rpc_pb2.TxnRequest(compare=[fence.fence()], success=[request_op(request)])
         response = await self._session.connections.call(rpcs.txn_rpc(request), request, timeout)
-        if fence is None:
-            return txn.outcome(scope, response, response.header.revision)
-        if not response.succeeded:
+        if fence is not None and not response.succeeded:
             raise fence.rejected()
-        return txn.result(scope, response.responses[0], response.header.revision)
+        return response if fence is None else response.responses[0].response_txn, response.header.revision
 
 
 async def drop_lease(lease: AsyncLease) -> None:

@@ -1,5 +1,6 @@
 """Determine the leader of an election from the keys of its candidates. Without I/O."""
 
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Generic, TypeVar
@@ -17,12 +18,13 @@ class Candidates(Generic[V]):
     """
 
     def __init__(self) -> None:
-        self._candidates: dict[str, Item[V]] = {}
+        self._candidates: OrderedDict[str, Item[V]] = OrderedDict()
+        """The candidates in the order of their creation."""
         self._reported: tuple[str, int] | None = None
 
     def reset(self, items: Iterable[Item[V]]) -> Iterator[Item[V]]:
         """Replace all candidates; yield the leader unless it was reported before."""
-        self._candidates = {item.key: item for item in items}
+        self._candidates = OrderedDict((one.key, one) for one in sorted(items, key=lambda one: one.create_revision))
         yield from self._changed_leader()
 
     def apply(self, events: Iterable[Event[V]]) -> Iterator[Item[V]]:
@@ -36,7 +38,7 @@ class Candidates(Generic[V]):
             yield from self._changed_leader()
 
     def _changed_leader(self) -> Iterator[Item[V]]:
-        leader = min(self._candidates.values(), key=lambda item: item.create_revision, default=None)
+        leader = next(iter(self._candidates.values()), None)
         if leader is not None and (leader.key, leader.revision) != self._reported:
             self._reported = leader.key, leader.revision
             yield leader

@@ -68,7 +68,7 @@ class Key(_Keys):
 
     @property
     def value(self) -> "ValueField":
-        """The value. The server compares the encoded bytes."""
+        """The value. For one key, `==` and `!=` compare decoded values. Other conditions compare the stored bytes."""
         return ValueField(self, "value")
 
 
@@ -84,7 +84,7 @@ class BoundKey(_Keys, Generic[V]):
 
     @property
     def value(self) -> "BoundField[codecs.Value[V]]":
-        """The value. The server compares the encoded bytes."""
+        """The value. For one key, `==` and `!=` compare decoded values. Other conditions compare the stored bytes."""
         return BoundField(self, "value")
 
 
@@ -156,6 +156,10 @@ class Condition(Generic[W_co]):
         # Otherwise `a and b`, or `1 < field < 5`, would silently drop a condition.
         raise TypeError("only the server can evaluate a condition: list all of them in txn(when=[a, b])")
 
+    def scope(self, default: Scope[Any]) -> Scope[Any]:
+        """Return the scope to which the key is bound, or else `default`."""
+        return self.field.key.scope if isinstance(self.field.key, BoundKey) else default
+
     def compare(self, scope: Scope[Any]) -> Compare:
         """Return this condition as etcd's Compare message, in `scope` unless its key is bound to another.
 
@@ -163,7 +167,7 @@ class Condition(Generic[W_co]):
             TypeError: the operand does not have the type of the field, or the server cannot order such values.
         """
         key, name = self.field.key, self.field.name
-        scope = key.scope if isinstance(key, BoundKey) else scope
+        scope = self.scope(scope)
         if name != "value" and not isinstance(self.operand, int):
             raise TypeError(f"the {name} of a key must be compared with an int, not {self.operand!r}")
         ordered = self.result in (Compare.LESS, Compare.GREATER)

@@ -8,20 +8,20 @@ MIN_REQUEST_SECONDS = 1.0
 
 
 class Deadline:
-    """The moment `timeout` seconds from now; None: never.
+    """The moment `timeout` seconds from now, or from the time `start` on the monotonic clock; None: never.
 
     Raises:
         TypeError: the timeout is not a number.
         ValueError: the timeout is negative.
     """
 
-    def __init__(self, timeout: float | None) -> None:
+    def __init__(self, timeout: float | None, start: float | None = None) -> None:
         if not isinstance(timeout, int | float | None):
             raise TypeError(f"timeout must be None or a number of seconds, not {timeout!r}")
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"timeout must be None or at least 0 seconds, not {timeout}")
         self._timeout = timeout
-        self.at = math.inf if timeout is None else time.monotonic() + timeout
+        self.at = math.inf if timeout is None else (start or time.monotonic()) + timeout
         """The time on the monotonic clock."""
 
     @property

@@ -3,6 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Generic, Literal, Never, Protocol, TypeVar, overload
 
 from raftkv.client._core.conditions import BoundKey, Condition
@@ -357,7 +358,7 @@ class TxnResult(Generic[V]):
         return self.succeeded
 
     def __contains__(self, operation: object) -> bool:
-        return operation in self._by_operation()
+        return operation in self._by_operation
 
     @overload
     def __getitem__(self, operation: Get[Unbound]) -> Item[V] | None: ...
@@ -378,15 +379,16 @@ class TxnResult(Generic[V]):
     def __getitem__(self, operation: Txn[object]) -> "TxnResult[V]": ...
 
     def __getitem__(self, operation: Operation[object]) -> object:
-        if operation not in (results := self._by_operation()):
+        if operation not in (results := self._by_operation):
             raise KeyError(f"{operation!r} did not run: pass the same object as in the branch that was taken")
         return results[operation]
 
+    @cached_property
     def _by_operation(self) -> dict[object, object]:
         found: dict[object, object] = dict(zip(self.operations, self.results, strict=True))
         for result in self.results:
             if isinstance(result, TxnResult):
-                found |= result._by_operation()
+                found |= result._by_operation
         return found
 
 

@@ -15,7 +15,8 @@ V = TypeVar("V")
 log = logging.getLogger("raftkv.client")
 
 
-@dataclass(frozen=True, slots=True)
+# Not frozen, which would make it several times slower to create.
+@dataclass(slots=True)
 class _Decoded(Generic[V]):
     value: V
     revision: int
@@ -45,6 +46,7 @@ class MirrorView(Mapping[str, V]):
         revision: int,
         changed: int,
         suspects: Iterable[str] = (),
+        added: int = 0,
     ) -> None:
         """Create a view. Programs get one from a mirror.
 
@@ -55,12 +57,14 @@ class MirrorView(Mapping[str, V]):
             revision: revision of the store that the view shows.
             changed: revision of the last change.
             suspects: keys among which are all those that the codec rejects.
+            added: number of keys that `recent` adds, less those that it deletes.
         """
         self._scope = scope
         self._base = base
         """Shared with earlier views, so that a change does not copy all keys."""
         self._recent = recent
         """The changes since `_base`; None: the key was deleted."""
+        self._added = added
         self.revision = revision
         """The revision of the store that the view shows."""
         self.changed = changed
@@ -83,7 +87,7 @@ class MirrorView(Mapping[str, V]):
         return iter(self._names)
 
     def __len__(self) -> int:
-        return len(self._names)
+        return len(self._base) + self._added - len(self._rejected)
 
     @property
     def undecodable(self) -> dict[str, bytes]:
@@ -112,7 +116,8 @@ class MirrorView(Mapping[str, V]):
                 changes[event.key] = None
         changed = update.revision if changes else self.changed
         suspects = [*self._rejected, *changes]
-        view = MirrorView(self._scope, self._base, self._recent | changes, update.revision, changed, suspects)
+        added = self._added + sum((new is not None) - (self._entry(key) is not None) for key, new in changes.items())
+        view = MirrorView(self._scope, self._base, self._recent | changes, update.revision, changed, suspects, added)
         # Merge the recent changes once they exceed sqrt(n) for n keys. Each update copies them and each merge copies
         # all keys, so this keeps the amortized cost of a change at about sqrt(n).
         if len(view._recent) ** 2 > len(self._base):
@@ -138,7 +143,7 @@ class MirrorView(Mapping[str, V]):
         return merged
 
     def _hides(self, item: Item[bytes]) -> bool:
-        return self._scope.hides(self._scope.key(item.key), item.value, item.lease)
+        return self._scope.hides_recipes and self._scope.hides(self._scope.key(item.key), item.value, item.lease)
 
     def _decode(self, item: Item[bytes]) -> _Entry[V]:
         try:

@@ -123,7 +123,7 @@ def test_an_outage_does_not_hide_an_undecodable_value(connect, live, keys, prefi
             until(lambda: "good" in mirror)
             with proxy.outage():
                 problem = until(lambda: not isinstance(found := mirror.problem, DecodeError) and found)
-            assert str(problem).count("'bad'") == 1
+            assert (str(problem).count("'bad'"), problem.key) == (1, "bad")
 
 
 def test_reports_an_outage_and_lists_again_after_a_compaction(connect, live, client, keys, prefix):
@@ -135,6 +135,7 @@ def test_reports_an_outage_and_lists_again_after_a_compaction(connect, live, cli
         assert mirror.problem is None
         with proxy.outage():
             until(lambda: mirror.problem is not None)
+            assert mirror.problem.key is None
             missed = keys.delete("deleted") and keys.put("added", "1")
             client.admin.compact(keys.put("added", "2"))
             assert dict(mirror.items()) == {"kept": b"2", "deleted": b"1"}
@@ -172,6 +173,19 @@ def test_raises_after_its_end_and_wakes_waiters(client, keys, closed):
         with pytest.raises(Closed):
             use()
     mirror.close()
+
+
+@pytest.mark.parametrize("waiting", [False, True])
+def test_closing_ends_a_loop_over_views(keys, waiting):
+    mirror = keys.mirror()
+    views = mirror.views()
+    next(views)
+    with ThreadPoolExecutor() as pool:
+        rest = pool.submit(list, views) if waiting else None
+        mirror.close()
+        assert (rest.result() if waiting else list(views)) == []
+    with pytest.raises(Closed):
+        next(mirror.views())
 
 
 def test_raises_once_the_server_refuses_its_watch(connect, kind, tmp_path):
@@ -234,6 +248,7 @@ def test_every_view_keeps_the_contents_of_its_revision(transactions):
         stored = {key: item for key, item in (stored | items).items() if item}
         history.append((view, {key: int(stored[key].value) for key in sorted(stored) if stored[key].value != b"x"}))
     for old, expected in history:
+        assert len(old) == len(expected)
         assert list(old.items()) == list(expected.items())
         assert {key for key in "abcdefghijklmnop" if key in old} == set(expected)
     assert view.after(Range(items=list(stored.values()), count=0, more=False, revision=1000)).changed == view.changed

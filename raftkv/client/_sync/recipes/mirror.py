@@ -18,13 +18,14 @@ from raftkv.client._sync.recipes.follower import Follower
 from raftkv.client._sync.recipes.keeper import CHECK_SECONDS, Keeper
 from raftkv.client._sync.runtime import sleep
 from raftkv.client._sync.session import Session
-from raftkv.client.errors import ClientError, Unavailable, is_transient
+from raftkv.client.errors import ClientError, Closed, Unavailable, is_transient
 from raftkv.protocol.status import Code
 
 V = TypeVar("V")
 
 PROGRESS_SECONDS = 1.0
 """Time for which `catch_up` waits for the watch to advance, before the keys are listed instead."""
+_CLOSED = "it is closed"
 
 log = logging.getLogger("raftkv.client")
 
@@ -228,7 +229,7 @@ class Mirror(Mapping[str, V]):
         """Why the mirror may differ from the store; None: this client knows of no reason.
 
         That is the error of an outage, or a `DecodeError` that names the keys which the codec rejects. Those count as
-        absent. During an outage, its message names them too.
+        absent. During an outage, its message names them too. Its `key` is the first of them, or None.
 
         A frozen member, or one without a leader, is noticed after several seconds. To be certain, use `catch_up`.
         """
@@ -238,6 +239,7 @@ class Mirror(Mapping[str, V]):
         rejected = self._copier.view._problem()
         if outage and rejected:
             outage.message += f"; {rejected}"
+            outage.key = rejected.key
         return outage or rejected
 
     def view(self) -> MirrorView[V]:
@@ -257,8 +259,11 @@ class Mirror(Mapping[str, V]):
     def views(self, *, timeout: float | None = None) -> Generator[MirrorView[V], None, None]:
         """Yield the current contents, and again after each change. A slow reader skips to the newest contents.
 
+        The iteration ends without an error only after `close`.
+
         Raises:
             TimeoutError: there was no change for `timeout` seconds; None: no limit.
+            Closed: the mirror was closed before the iteration began, or has ended in another way.
 
         Example:
             client.put("config/colour", "red")
@@ -267,11 +272,17 @@ class Mirror(Mapping[str, V]):
                     print(dict(view))  # {'colour': b'red'}
                     break
         """
+        view = self.view()
         while True:
-            view = self.view()
             yield view
-            if not self.wait_changed(timeout, since=view.revision):
-                raise Deadline(timeout).error(f"{self._copier.name} did not change")
+            try:
+                if not self.wait_changed(timeout, since=view.revision):
+                    raise Deadline(timeout).error(f"{self._copier.name} did not change")
+                view = self.view()
+            except Closed:
+                if self._latest.ended != _CLOSED:
+                    raise
+                return
 
     def wait_changed(self, timeout: float | None = None, *, since: int | None = None) -> bool:
         """Wait up to `timeout` seconds for a change; None: no limit. Return whether there was one.
@@ -313,12 +324,12 @@ class Mirror(Mapping[str, V]):
             raise deadline.error(f"{copier.name} did not reach revision {revision}")
 
     def close(self) -> None:
-        """End the mirror. This also ends the waits of other threads.
+        """End the mirror. This also ends loops over `views`, and makes other waits raise `Closed`.
 
         Example:
             config = client.mirror("config/")
             config.close()
         """
-        self._latest.stop("it is closed")
+        self._latest.stop(_CLOSED)
         self._latest.follower.close()
         self._latest.join()
