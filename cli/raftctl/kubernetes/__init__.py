@@ -14,5 +14,6 @@ resources    what `check` reads from the cluster
 yaml         YAML as kubectl prints and reads it
 cbor         custom resources that are stored as CBOR
 compression  compressed values
+numbers      numbers with all their digits
 quantity     the canonical form of quantities such as 1.5Gi
 """

@@ -86,7 +86,8 @@ def _from_json(value: Any) -> Any:
     if isinstance(value, int) and not -(2**63) <= value < 2**63:
         # Store a float, as the API server does when it reads such an integer from JSON. It cannot read one from CBOR.
         return float(value)
-    return _scalar(value)
+    # cbor2 finds the shortest form only for the type itself, not for a `Number`.
+    return _scalar(float(value) if isinstance(value, float) else value)
 
 
 def _scalar(value: Any) -> Any:

@@ -9,6 +9,7 @@ import contextlib
 import copy
 import json
 import re
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -19,6 +20,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from raftctl.golang import JSON_ESCAPES
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FRAME, compress, decompress
+from raftctl.kubernetes.numbers import Number, is_same_number
 from raftctl.kubernetes.objects import (
     CLAIM_KIND,
     EPOCH,
@@ -33,6 +35,7 @@ from raftctl.kubernetes.objects import (
 from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import Field, fields, message_class
 from raftkv.pb.descriptors import is_repeated
+from raftkv.system.yaml_reader import without_surrogates
 
 _PATH_CHARACTERS = 1000
 """Maximum length of a path. Each value has a copy of its parent's."""
@@ -50,12 +53,13 @@ def encode(shown: Json, stored: bytes) -> bytes:
     """
     metadata = {name: value for name, value in shown["metadata"].items() if name != "resourceVersion"}
     shown = shown | {"metadata": metadata}
-    plain = decompress(stored)
+    current = decode(plain := decompress(stored))
+    kept = _with_stored_forms(shown, current)
     if plain.startswith(PROTOBUF):
-        value = _protobuf(shown, plain)
+        value = _protobuf(kept, plain)
     else:
-        _check_fields(shown, decode(plain))
-        value = cbor.dump(shown) if plain.startswith(cbor.CBOR) else _json(shown) + b"\n"
+        _check_fields(shown, current)
+        value = cbor.dump(kept) if plain.startswith(cbor.CBOR) else _json(kept) + b"\n"
     if "\ufffd" in str(shown) and has_invalid_text(plain):
         raise ValueError("the stored object has text that is not UTF-8, which would change: replace each U+FFFD")
     return compress(value) if stored.startswith(FRAME) else value
@@ -87,6 +91,17 @@ class _Path:
 
     def item(self, number: int) -> "_Path":
         return _Path(f"{self.text}[{number}]", self.unknown)
+
+
+def _with_stored_forms(shown: Any, stored: Any) -> Any:
+    """Return `shown` with the stored form of each unchanged value. YAML shows 1.0 as 1, for example."""
+    if isinstance(shown, dict) and isinstance(stored, dict):
+        return dict(zip(shown, map(_with_stored_forms, shown.values(), map(stored.get, shown)), strict=True))
+    if isinstance(shown, list) and isinstance(stored, list):
+        return [*map(_with_stored_forms, shown, stored), *shown[len(stored) :]]
+    if isinstance(stored, str):
+        return stored if shown == without_surrogates(stored) else shown
+    return stored if is_same_number(shown, stored) else shown
 
 
 def _protobuf(shown: Json, stored: bytes) -> bytes:
@@ -143,9 +158,21 @@ def _fill_object(message: Any, shown: Json, root: _Path) -> None:
 
 
 def _json(value: Any) -> bytes:
-    """Return JSON as Go writes it."""
-    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
-    return text.translate(JSON_ESCAPES).encode()
+    """Return JSON as Go writes it, but each `Number` as it was written."""
+    # The json module cannot write a given text, so each such number passes through it as a marked string.
+    mark = secrets.token_hex()
+
+    def marked(one: Any) -> Any:
+        if isinstance(one, dict):
+            return dict(zip(one, map(marked, one.values()), strict=True))
+        if isinstance(one, list):
+            return list(map(marked, one))
+        return f"{mark}{one!r}{mark}" if isinstance(one, Number) else one
+
+    text = json.dumps(marked(value), separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
+    text = text.replace(f'"{mark}', "").replace(f'{mark}"', "")
+    # Half of a surrogate pair gets its escape back.
+    return text.translate(JSON_ESCAPES).encode(errors="backslashreplace")
 
 
 def _fill(message: Any, value: Any, path: _Path) -> None:

@@ -23,6 +23,7 @@ from raftctl.golang import valid_text
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FrameError, decompress
 from raftctl.kubernetes.encryption import label
+from raftctl.kubernetes.numbers import Number
 from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
 from raftkv.pb.descriptors import is_repeated
@@ -182,9 +183,8 @@ def _from_cbor(value: bytes) -> Any:
 def _from_json(value: bytes) -> Any:
     if value.lstrip()[:1] not in (b"{", b"["):
         raise ValueError("neither an object nor a list")
-    return json.loads(
-        valid_text(value) if b'"apiVersion"' in value else value, object_pairs_hook=_unique, parse_constant=_refuse
-    )
+    text = valid_text(value) if b'"apiVersion"' in value else value
+    return json.loads(text, object_pairs_hook=_unique, parse_float=Number, parse_constant=_refuse)
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> Json:
@@ -269,7 +269,7 @@ def _base64(value: bytes) -> str:
 
 
 def _raw(value: Any) -> Any:
-    return json.loads(valid_text(value.raw)) if value.raw else None
+    return json.loads(valid_text(value.raw), parse_float=Number) if value.raw else None
 
 
 def _time(value: Any) -> str | None:

@@ -17,10 +17,12 @@ from yaml.representer import SafeRepresenter
 from yaml.resolver import Resolver
 
 from raftctl.failure import Failure
+from raftctl.kubernetes.numbers import Number, is_rounded
 from raftkv.system.yaml_reader import (
     CONSTANTS,
     MAX_BYTES,
     NO_LIBYAML,
+    Node,
     encoding,
     parse,
     parse_number,
@@ -32,6 +34,7 @@ V = TypeVar("V")
 
 _ESCAPED = re.compile(r"[\x85\u2028\u2029\U00010000-\U0010ffff]")
 """Characters that PyYAML might not escape: line breaks that a parser could change, and emoji, which kubectl escapes."""
+_JSON_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _DIGITS = re.compile(r"\d+")
 _TIME = re.compile(r"[0-9]{4}(-[0-9]{1,2}){2}([Tt ][0-9:.,+Z -]+)?|[+-]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?")
 """Text that a parser of YAML 1.1 may read as a date, or as a number in base 60."""
@@ -129,6 +132,10 @@ def _add_events(value: Any, events: list[yaml.Event]) -> None:
         events.append(_SEQUENCE_END)
     elif isinstance(value, str):
         events.append(_strings[value])
+    elif isinstance(value, Number):
+        # kubectl would round it, and an edit would then store the rounded number.
+        digits = yaml.ScalarEvent(None, None, (True, False), repr(value))
+        events.append(digits if is_rounded(value) else _small_scalar(float(value)))
     else:
         events.append(_other_scalar(value) if isinstance(value, bytes) else _small_scalar(value))
 
@@ -183,7 +190,18 @@ def load(document: bytes, source: str) -> Any:
     """
     # kubectl ends the last line, which a block of text would otherwise lose in an editor that trims files.
     end = "\n".encode(encoding(document))
-    return parse(document if document.endswith(end) else document + end, source).plain()
+    return _value(parse(document if document.endswith(end) else document + end, source))
+
+
+def _value(node: Node) -> Any:
+    """Return `Node.plain`, but with all digits of each number."""
+    if isinstance(node.value, dict):
+        return {key: _value(inner) for key, inner in node.value.items()}
+    if isinstance(node.value, list):
+        return list(map(_value, node.value))
+    if isinstance(node.value, float) and _JSON_NUMBER.fullmatch(node.text) and is_rounded(number := Number(node.text)):
+        return number
+    return node.plain()
 
 
 def _compare(left: str, right: str) -> int:
