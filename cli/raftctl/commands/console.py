@@ -7,24 +7,16 @@ import json
 import click
 
 from raftctl.client_errors import failure
-from raftctl.edit import check_edit, edited
+from raftctl.console_objects import Objects
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftctl.flags import Command, switch
-from raftctl.kubernetes.check import Check
-from raftctl.kubernetes.encryption import label
-from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity, outline
-from raftctl.kubernetes.rules import stored_form
-from raftctl.kubernetes.schema import RELEASE
-from raftctl.kubernetes.yaml import dump, load
-from raftctl.printers.view import View
 from raftctl.session import session
 from raftctl.signals import Interrupted
 from raftkv.admin.console import connect, console_pages
 from raftkv.admin.console.site import bind, run_until_signal, serve
 from raftkv.admin.doctor.gather import may_pass
 from raftkv.admin.relays import list_members
-from raftkv.client import Client, ClientError
-from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.client import ClientError
 
 START_SECONDS = 5.0
 """Maximum time for which the start waits for a member."""
@@ -48,7 +40,7 @@ def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
     """
     client = session().async_client()
     site = console_pages()
-    objects = _Objects(click.get_current_context().with_resource(session().client()), session().view)
+    objects = Objects(click.get_current_context().with_resource(session().client()), session().view)
     tls, complete = session().tls(), session().command
     connect(site, client, tls, objects, user=_user(), read_only=read_only, complete=complete, describe=_describe)
     try:
@@ -85,37 +77,3 @@ def _user() -> str:
             return str(json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))["username"])
         return "of the token"
     return session().user
-
-
-class _Objects:
-    """The `ObjectFormat` of Kubernetes. Its methods run in threads, so it has a blocking client."""
-
-    def __init__(self, client: Client, view: View) -> None:
-        self._client, self._view = client, view
-
-    def to_yaml(self, key: bytes, value: bytes) -> str | None:
-        try:
-            found = decode(plain := self._view.keyring.decrypt(key, value))
-            note = f"# Fields that {RELEASE} does not know are left out.\n" if has_unknown_fields(plain) else ""
-            return note + dump(found) if identity(found) else None
-        except (NotAnObject, RecursionError, Failure):
-            return None
-
-    def from_yaml(self, key: bytes, text: str, stored: bytes) -> bytes:
-        return edited(load(text.encode(), "the text"), self._view.keyring.decrypt(key, stored))
-
-    def checked(self, key: bytes, value: bytes, stored: bytes) -> bytes:
-        keyring = self._view.keyring
-        try:
-            check_edit(check := Check(self._client, keyring), key, value, stored, keyring.decrypt(key, stored))
-            if found := check.problems():
-                raise ValueError(" ".join(f"{'. '.join(lines)}. {rule.value}" for rule, lines in found.items()))
-            return stored_form(keyring, key, value)
-        except Failure as error:
-            raise ValueError(str(error)) from error
-
-    def diff(self, key: bytes, old: bytes | None, new: bytes | None) -> list[str] | None:
-        if not any(value and (label(value) or outline(value)) for value in (old, new)):
-            return None
-        before, after = (None if value is None else KeyValue(key=key, value=value) for value in (old, new))
-        return list(self._view.diff(before, after))

@@ -23,6 +23,12 @@ def hunks(old: Sequence[str], new: Sequence[str]) -> Iterator[str]:
                 yield from ("+" + line for line in new[new_start:new_end])
 
 
+def aligned(old: Sequence[str], new: Sequence[str]) -> Iterator[tuple[range, range]]:
+    """Yield the indices in both sides of each run of lines that is unchanged, or that replaces another run."""
+    for _, old_start, old_end, new_start, new_end in _Matcher(old, new).get_opcodes():
+        yield range(old_start, old_end), range(new_start, new_end)
+
+
 def _span(start: int, end: int) -> str:
     return str(end) if end - start == 1 else f"{min(start + 1, end)},{end - start}"
 

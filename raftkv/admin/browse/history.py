@@ -61,14 +61,15 @@ class History:
         self.confirmed = True
         """False if deletions may be missing: etcd before 3.4.31 or 3.5.13 cannot say that it has sent all events."""
 
-    async def changes(self) -> AsyncGenerator[Event[bytes], None]:
-        """Yield the puts and deletions up to now, newest first. `previous` is None if it is not retained.
+    async def changes(self, revision: int = 0) -> AsyncGenerator[Event[bytes], None]:
+        """Yield the puts and deletions up to `revision` (0: now), newest first.
+
+        `previous` is None if it is not retained.
 
         Raises:
             ClientError: a request fails.
         """
         name = self._key.decode(errors="surrogateescape")
-        revision = 0
         deletions: list[int] | None = None
         newer: Event[bytes] | None = None
         while True:

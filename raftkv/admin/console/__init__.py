@@ -5,6 +5,7 @@ header     the calls that name the cluster and the user, and the pulse that tell
 overview   the call for the health of the members
 keys       the calls that browse and edit keys
 changes    the call that watches keys
+search     finds text in keys and values
 values     converts keys and values to and from text
 leases     the calls for leases and locks
 access     the call for users and roles
@@ -62,8 +63,8 @@ def connect(
     """
     user = user or next((one.subject for one in read_own_files(tls).chain), "")
     rights = Rights(client, user, complete)
-    keys = KeyBrowser(client, objects)
-    site.add_calls(keys.children, keys.value, keys.history, keys.diff)
+    keys = KeyBrowser(client, objects, rights)
+    site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.conflict, keys.search)
     if read_only:
         site.refuse_calls("This console was started with --read-only.", keys.save, keys.delete)
     else:

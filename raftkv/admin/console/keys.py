@@ -1,80 +1,115 @@
-"""The calls that browse, compare, edit and watch keys. Keys are in the form of `values.key_text`."""
+"""The calls that browse, compare, search and edit keys. Keys are in the form of `values.key_text`."""
 
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 
-from raftkv import errors
-from raftkv.admin.browse.history import versions
-from raftkv.admin.browse.tree import TreePage, list_children
+from raftkv.admin.browse.diff import hunks
+from raftkv.admin.browse.history import History
+from raftkv.admin.browse.tree import MAX_PAGE_KEYS, PAGE_KEYS, TreePage, list_children
+from raftkv.admin.console.rights import Rights
+from raftkv.admin.console.search import find
 from raftkv.admin.console.site import Json, SiteError
-from raftkv.admin.console.values import ObjectFormat, diff, key_bytes, key_text, parse, show
-from raftkv.client import AsyncClient, ClientError, Conflict, Event, Item
+from raftkv.admin.console.values import ObjectFormat, key_bytes, key_text, parse, show, with_line_ends
+from raftkv.admin.wording import lease_id
+from raftkv.client import AsyncClient, Conflict, Item
 
 HISTORY_PAGE = 12
-"""Number of versions that one call returns."""
-BATCH_SECONDS = 0.1
-"""Minimum time between two batches of changes."""
-BATCH_CHANGES = 10_000
-"""Number of changes at which a batch ends. Later ones wait in the watch, or in the cluster's history."""
+"""Maximum number of changes that one call returns."""
+HISTORY_SECONDS = 5.0
+"""Time to wait for each response of the watch that finds the deletions of a key."""
 
 
 class KeyBrowser:
-    """Reads, edits and watches keys for the page.
+    """Reads, searches and edits keys for the page.
 
     In reads, revision 0 means the current revision. Methods may raise `SiteError` or `ClientError`.
     """
 
-    def __init__(self, client: AsyncClient, objects: ObjectFormat | None) -> None:
+    def __init__(self, client: AsyncClient, objects: ObjectFormat | None, rights: Rights) -> None:
         self._client = client
-        self._objects = objects
+        self._rights = rights
+        self._objects = objects or ObjectFormat()
 
-    async def children(self, prefix: str, start: str = "") -> Json:
-        """Return a page of the folders and keys directly below a prefix."""
-        return _page(await list_children(self._client, key_bytes(prefix), key_bytes(start)))
+    async def children(self, prefix: str, start: str = "", size: int = 0) -> Json:
+        """Return a page of the folders and keys directly below a prefix. `size` asks for a larger page than usual."""
+        page_keys = min(max(size, PAGE_KEYS), MAX_PAGE_KEYS)
+        return _page(await list_children(self._rights, key_bytes(prefix), key_bytes(start), page_keys=page_keys))
 
     async def value(self, key: str, revision: int = 0) -> Json | None:
-        """Return a key with its value as text, or None if it does not exist."""
-        item = await self._client.get(key_bytes(key), revision=revision)
+        """Return a key with its value as `Shown`, or None if it does not exist."""
+        item = await self._get(key, revision)
         if item is None:
             return None
-        form, text = await asyncio.to_thread(show, key_bytes(key), item.value, self._objects)
-        lease = f"{item.lease:x}" if item.lease else ""
-        return _version(item) | {"created": item.create_revision, "lease": lease, "form": form, "text": text}
+        shown = await asyncio.to_thread(show, key_bytes(key), item.value, self._objects)
+        facts = {
+            "created": item.create_revision,
+            "lease": lease_id(item.lease) if item.lease else "",
+            "encryption": self._objects.encryption(item.value),
+        }
+        return _version(item) | facts | shown._asdict()
+
+    async def conflict(self, key: str, text: str) -> Json | None:
+        """Return the current `value`, with the `lines` of a diff from the `text` that the user has started from.
+
+        Unlike `diff`, this needs no history, and hides nothing that the editor shows.
+        """
+        if (found := await self.value(key)) is None:
+            return None
+        return found | {"lines": await asyncio.to_thread(list, hunks(text.split("\n"), found["text"].split("\n")))}
 
     async def history(self, key: str, revision: int = 0) -> Json:
-        """Return the versions of a key up to `revision`, newest first, and why they end: created, compacted or more."""
+        """Return the changes of a key up to `revision`, newest first. Version 0 marks a deletion.
+
+        Each can be read at its `readAt`, even if its own revision is compacted. `end` says why the list ends:
+        complete, compacted, unconfirmed or more.
+        """
+        name = key_bytes(key)
+        _, now = await self._rights.readable(name, prefix=False)
+        read_at = revision or now
+        history = History(self._client, name, HISTORY_SECONDS)
         found: list[Json] = []
-        try:
-            async with contextlib.aclosing(versions(self._client, key_bytes(key), revision)) as earlier:
-                async for item, read_at in earlier:
-                    found.append(_version(item) | {"readAt": read_at})
-                    if len(found) == HISTORY_PAGE and item.version > 1:
-                        return {"versions": found, "end": "more"}
-        except errors.Compacted:
-            return {"versions": found, "end": "compacted"}
-        return {"versions": found, "end": "created"}
+        async with contextlib.aclosing(history.changes(read_at)) as events:
+            async for event in events:
+                version = _version(event.item) if event.item else {"revision": event.revision, "version": 0}
+                found.append(version | {"readAt": read_at})
+                read_at = event.revision - 1
+                # The search for what came before a creation is slow, so it gets a call of its own.
+                if len(found) == HISTORY_PAGE or version["version"] == 1:
+                    return {"versions": found, "end": "more"}
+        end = "compacted" if history.compacted_revision else "complete" if history.confirmed else "unconfirmed"
+        return {"versions": found, "end": end}
 
     async def diff(self, key: str, before: int, after: int) -> list[str]:
         """Return the lines of a unified diff between the values at two revisions."""
-        items = [await self._client.get(key_bytes(key), revision=revision) for revision in (before, after)]
+        items = [await self._get(key, revision) for revision in (before, after)]
         old, new = (item.value if item else None for item in items)
-        return await asyncio.to_thread(diff, key_bytes(key), old, new, self._objects)
+        return await asyncio.to_thread(self._objects.diff, key_bytes(key), old, new)
 
-    async def save(self, key: str, text: str, revision: int) -> None:
+    async def search(self, prefix: str, text: str) -> AsyncIterator[Json]:
+        """Yield the results of `find`."""
+        async for result in find(self._rights, key_bytes(prefix), self._objects.matcher(text.encode(errors="replace"))):
+            yield result
+
+    async def save(self, key: str, text: str, revision: int, form: str = "text", deleted: str = "") -> None:
         """Write a key if its mod revision is still `revision`; 0: if it does not exist. It keeps its lease.
+
+        Args:
+            key, revision: the key, and the version that the user has seen.
+            text, form: the new value, and its `Shown.form`.
+            deleted: the text of a version that was deleted during the edit, whose line ends `text` then gets.
 
         Raises:
             SiteError: the key has changed, or the text is invalid.
         """
-        stored = await self._client.get(key_bytes(key))
+        async with self._writing(key, revision):
+            stored = await self._client.get(key_bytes(key))
         if (stored.revision if stored else 0) != revision:
             raise _conflict(revision)
-        value = await asyncio.to_thread(parse, key_bytes(key), text, stored.value if stored else b"", self._objects)
-        try:
+        text, before = (text, stored.value) if stored else (with_line_ends(text, deleted), b"")
+        value = await asyncio.to_thread(parse, key_bytes(key), text, form, before, self._objects)
+        async with self._writing(key, revision):
             await self._client.put(key_bytes(key), value, lease=stored.lease if stored else None, if_revision=revision)
-        except Conflict:
-            raise _conflict(revision) from None
 
     async def delete(self, key: str, revision: int) -> None:
         """Delete a key if its mod revision is still `revision`.
@@ -82,24 +117,20 @@ class KeyBrowser:
         Raises:
             SiteError: the key has changed.
         """
-        try:
+        async with self._writing(key, revision):
             await self._client.delete(key_bytes(key), if_revision=revision)
+
+    async def _get(self, key: str, revision: int = 0) -> Item[bytes] | None:
+        async with self._rights.explaining("read", key_bytes(key)):
+            return await self._client.get(key_bytes(key), revision=revision)
+
+    @contextlib.asynccontextmanager
+    async def _writing(self, key: str, revision: int) -> AsyncIterator[None]:
+        try:
+            async with self._rights.explaining("write", key_bytes(key)):
+                yield
         except Conflict:
             raise _conflict(revision) from None
-
-    async def changes(self, prefix: str) -> AsyncIterator[Json]:
-        """Yield an empty batch once the prefix is watched, and then all its changes. Version 0 marks a deletion."""
-        async with self._client.watch(prefix=key_bytes(prefix)) as watch:
-            yield {"changes": []}
-            while True:
-                events = (await watch.next_batch()).events
-                await asyncio.sleep(BATCH_SECONDS)
-                # Send the changes collected so far even if the watch fails. The next `next_batch` raises the error
-                # again.
-                with contextlib.suppress(ClientError):
-                    while len(events) < BATCH_CHANGES and await watch.wait(0):
-                        events += (await watch.next_batch()).events
-                yield {"changes": list(map(_change, events))}
 
 
 def _page(page: TreePage) -> Json:
@@ -113,11 +144,6 @@ def _page(page: TreePage) -> Json:
 
 def _version(item: Item[bytes]) -> Json:
     return {"revision": item.revision, "version": item.version, "size": len(item.value)}
-
-
-def _change(event: Event[bytes]) -> Json:
-    version = _version(event.item) if event.item else {"revision": event.revision, "version": 0, "size": 0}
-    return version | {"key": key_text(event.key)}
 
 
 def _conflict(revision: int) -> SiteError:

@@ -1,6 +1,8 @@
 """Steps of a user on the Keys page."""
 
-from playwright.sync_api import Page, expect
+import re
+
+from playwright.sync_api import Locator, Page, expect
 
 from tests.packaging.ui.browser import named
 
@@ -15,3 +17,25 @@ def edit(page: Page, old: str, new: str) -> None:
 def save(page: Page, label: str = "Save") -> None:
     named(page.get_by_role("dialog"), "button", label).click()
     expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def refused(page: Page, reason: str, label: str = "Save") -> None:
+    named(page.get_by_role("dialog"), "button", label).click()
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text(reason)
+
+
+def discard(page: Page) -> None:
+    page.once("dialog", lambda question: question.accept())
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def changed_lines(page: Page) -> Locator:
+    return page.locator("del, ins")
+
+
+def search(page: Page, text: str, status: str) -> None:
+    """Search, and wait until the status matches a pattern."""
+    named(page, "searchbox", "Search").fill(text)
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("search").get_by_role("status")).to_contain_text(re.compile(status))

@@ -1,5 +1,7 @@
 """The Keys page of `raftctl console` in a browser, with raftkv and with etcd."""
 
+import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +15,10 @@ from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
 from raftkv.testing import until
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
-from tests.packaging.ui.keys_page import edit, save
+from tests.packaging.ui.keys_page import changed_lines, discard, edit, refused, save, search
 from tests.support.builders import registry
+from tests.support.programs.processes import cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
 from tests.support.programs.servers import KINDS, serve
 
 # For tests of the page's own logic, one kind of server is enough.
@@ -91,6 +95,8 @@ def test_an_encrypted_secret_stays_encrypted(page: Page, tmp_path: Path) -> None
         revision = client.put(key, cipher.encrypt(key, plain))
         with console(endpoint) as url:
             page.goto(f"{url}#keys?key={key.decode()}")
+            expect(page.get_by_text("encrypted with aesgcm v1 k")).to_be_visible()
+            search(page, "old", "0 hits in 1 key.*1 value could not be decoded")
             named(page, "button", "Edit").click()
             named(page, "textbox", "Value").fill(plain.hex())
             named(page, "button", "Save").click()
@@ -101,8 +107,14 @@ def test_an_encrypted_secret_stays_encrypted(page: Page, tmp_path: Path) -> None
         assert client.get(key).revision == revision
         with console(endpoint, "--encryption-config", config) as url:
             page.goto(f"{url}#keys?key={key.decode()}")
+            search(page, "old", "1 hit in 1 key")
             edit(page, "a: b2xk", "a: bmV3")
-            save(page)
+            theirs = client.put(key, cipher.encrypt(key, plain.replace(b"b2xk", b"eHl6")))
+            refused(page, "Merge this change")
+            expect(changed_lines(page)).to_have_text(["-  a: b2xk", "+  a: eHl6"])
+            save(page, f"Replace revision {theirs:,}")
+            page.get_by_role("button", name="version 3").click()
+            expect(changed_lines(page)).to_have_text(["-  a: '*** (before)'", "+  a: '*** (after)'"])
         assert cipher.decrypt(key, client.get(key).value) == plain.replace(b"b2xk", b"bmV3")
 
 
@@ -161,12 +173,15 @@ def test_a_concurrent_change_is_not_lost(page: Page, client: Client, url: str) -
 
 @one_server
 def test_binary_keys_and_values_keep_their_bytes(page: Page, client: Client, url: str) -> None:
-    client.put(b"\xff\0", b"a\r\n")
+    client.put(b"\xff\0", b"a\r\n\0")
     page.goto(url + "#keys")
     named(page, "treeitem", r"\xff\x00").click()
+    edit(page, "61 0d", "text")
+    refused(page, "Enter two hexadecimal digits per byte, such as")
+    discard(page)
     edit(page, "61 0d", "fe 0d")
     save(page)
-    assert client.get(b"\xff\0").value == b"\xfe\r\n"
+    assert client.get(b"\xff\0").value == b"\xfe\r\n\0"
     named(page, "button", "New key").click()
     named(page, "textbox", "Key").fill(r"é\x01")
     named(page, "textbox", "Value").fill("ü")
@@ -218,3 +233,245 @@ def test_a_draft_is_not_discarded_without_asking(page: Page, client: Client, url
     assert client.get("k").value == b'{"a":1,"b":3}'
     page.get_by_role("button", name="version 2").click()
     expect(page.locator("del, ins")).to_have_text(['- "b": 2', '+ "b": 3'])
+
+
+@one_server
+def test_delete_never_removes_a_version_that_is_not_shown(page: Page, client: Client, url: str) -> None:
+    client.put("k", "first")
+    client.put("k", "second")
+    page.goto(url + "#keys?key=k")
+    page.get_by_role("button", name="version 2").click()
+    expect(changed_lines(page)).to_have_text(["-first", "+second"])
+    revision = client.put("k", "unseen")
+    expect(page.get_by_text("not the current value")).to_be_visible()
+    named(page, "button", "Delete").click()
+    refused(page, "unseen", "Delete")
+    assert client.get("k").value == b"unseen"
+    save(page, f"Delete revision {revision:,}")
+    assert client.get("k") is None
+
+
+@one_server
+def test_bytes_that_are_not_edited_stay(page: Page, client: Client, url: str) -> None:
+    metadata = '"metadata": {"name": "w", "uid": "1", "creationTimestamp": "2026-01-01T00:00:00Z"}'
+    manifest = f'{{\n  "kind": "Widget",\n  "apiVersion": "example.com/v1",\n  {metadata},\n  "v": 1.10, "a": "old"\n}}'
+    numbers = '"long":0.1234567890123456789012,"short":1.10,"wide":123456789012345678901234567890'
+    values = {
+        "/backup/example.com/widgets/w": manifest,
+        "/app/w": manifest.replace('"uid": "1", ', ""),
+        "/crlf": "a\r\nold\r\n",
+        "/mixed": "\ufeff\na\r\nb\rold\n\x1b[31mred\x1b[0m\x7f\r\n\r\n",
+        "/registry/example.com/widgets/w": '{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"},'
+        f'"spec":{{"a":"old",{numbers}}}}}\n',
+    }
+    for key, value in values.items():
+        client.put(key, value)
+        page.goto(f"{url}#keys?key={key}")
+        expect(named(page, "heading", key)).to_be_visible()
+        edit(page, "old", "new")
+        save(page)
+        assert client.get(key).value == value.replace("old", "new").encode()
+    page.goto(url + "#keys?key=/mixed")
+    expect(page.locator(r'[data-escape="\\x1b"]')).to_have_count(2)
+    # Its carriage returns do not make the text count as changed.
+    named(page, "button", "Edit").click()
+    named(page, "button", "Cancel").click()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+@one_server
+def test_every_conflict_shows_the_other_change(page: Page, client: Client, url: str) -> None:
+    client.put("k", "a\r\nb\nc")
+    page.goto(url + "#keys?key=k")
+    edit(page, "a", "mine")
+    client.admin.compact(client.put("k", "a\r\nb\ntheirs"))
+    refused(page, "Merge this change")
+    expect(changed_lines(page)).to_have_text(["-c", "+theirs"])
+    label = page.get_by_role("button", name="Replace revision").inner_text()
+    revision = client.put("k", b"\xff")
+    refused(page, "ff", label)
+    client.delete("k")
+    refused(page, "The key was deleted", f"Replace revision {revision:,}")
+    save(page, "Create again")
+    assert client.get("k").value == b"mine\r\nb\nc"
+
+    named(page, "button", "New key").click()
+    named(page, "textbox", "Key").fill("k")
+    refused(page, "mine")
+    named(page, "textbox", "Key").fill("other")
+    save(page)
+    assert (client.get("k").version, client.get("other").version) == (1, 1)
+
+
+@one_server
+def test_a_new_key_is_what_was_typed_and_is_revealed(page: Page, client: Client, url: str) -> None:
+    put_all(client, [("a", b""), *((f"b/{number:03}", b"") for number in range(450)), ("b/z/1", b""), ("b/z/2", b"")])
+    page.goto(url + "#keys?key=b/z/2")
+    selected = page.get_by_role("treeitem", selected=True)
+    expect(selected).to_have_text("2")
+    expect(selected).to_be_in_viewport()
+    for typed, stored in ((r"new/C:\x64\dir", r"new/C:\x64\dir"), (r"C:\x5cx86", r"C:\x86")):
+        named(page, "button", "New key").click()
+        folder = named(page, "textbox", "Key").input_value()
+        page.keyboard.type(typed)
+        save(page)
+        assert client.get(folder + stored)
+        expect(selected).to_have_text(typed.removeprefix("new/"))
+        expect(selected).to_be_in_viewport()
+    assert folder == "b/z/new/"
+    named(page, "button", "New key").click()
+    page.keyboard.type(r"C:\x86")
+    expect(page.get_by_role("dialog")).to_contain_text(r"For that text itself, type \x5cx86.")
+
+
+@one_server
+def test_the_selected_key_is_followed_outside_the_filter(page: Page, client: Client, url: str) -> None:
+    put_all(client, [("a/1", b"old"), ("b/1", b"")])
+    page.goto(url + "#keys?key=a/1")
+    named(page, "textbox", "Prefix").fill("b/")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("treeitem")).to_have_text(["1"])
+    expect(named(page, "group", "Value")).to_have_text("old")
+    client.put("a/1", "new")
+    expect(named(page, "group", "Value")).to_have_text("new")
+    named(page, "button", "New key").click()
+    named(page, "textbox", "Key").fill("c/outside")
+    save(page)
+    expect(page.get_by_role("treeitem", selected=True)).to_have_text("outside")
+
+
+@both_servers
+def test_the_history_and_its_diffs_are_those_of_raftctl(page: Page, client: Client, url: str) -> None:
+    client.admin.compact(client.put("other", ""))
+    for value in (*map(str, range(11)), '{"a":1}', "x\r\n\x1b[1m", None, b"\xff", None, "again"):
+        client.put("life", value) if value else client.delete("life")
+    printed = raftctl("--endpoints", client.endpoints[0], *LONG_TIMEOUTS, "history", "life").stdout.decode()
+    changes = re.findall(r"^\+\+\+ .*\trevision (\d+)\n((?:[-+@ ](?!-- ).*\n)*)", printed, re.MULTILINE)
+    assert len(changes) == 17
+    page.goto(url + "#keys?key=life")
+    entries = named(page, "navigation", "History").get_by_role("button", name="Revision")
+    expect(entries).to_have_count(15)
+    named(page, "button", "Earlier…").click()
+    expect(entries).to_contain_text([f"Revision {int(revision):,}" for revision, _ in changes])
+    expect(page.get_by_text("Earlier versions were compacted.")).to_be_visible()
+    expect(entries.filter(has_text="deleted")).to_have_count(2)
+    for index, (_, lines) in enumerate(changes[:6]):
+        entries.nth(index).click()
+        expect(named(page, "group", "Difference")).to_have_text(lines)
+
+
+@one_server
+def test_managed_fields_are_folded_and_kept_in_a_narrow_window(page: Page, client: Client, url: str) -> None:
+    client.put(DEPLOYMENT, OBJECTS[DEPLOYMENT], lease=client.lease(3600, lease_id=0xABC))
+    page.set_viewport_size({"width": 700, "height": 800})
+    page.goto(f"{url}#keys?key={DEPLOYMENT}")
+    expect(page.get_by_text("lease 0000000000000abc")).to_be_visible()
+    assert "managedFields" not in named(page, "group", "Value").inner_text()
+    expect(named(page, "group", "managedFields")).to_be_hidden()
+    named(page, "checkbox", "Show managedFields").check()
+    edit(page, "replicas: ", "replicas: 7")
+    check_usable(page)
+    save(page)
+    expect(named(page, "group", "Value")).to_contain_text("replicas: 7")
+    expect(named(page, "group", "managedFields")).to_contain_text("manager: ")
+    before, after = (decode(value)["metadata"] for value in (OBJECTS[DEPLOYMENT], client.get(DEPLOYMENT).value))
+    assert after["managedFields"] == before["managedFields"]
+    expect(named(page, "button", "Delete")).to_be_in_viewport(ratio=1)
+
+
+@one_server
+def test_a_search_finds_what_grep_finds_and_opens_a_hit(page: Page, client: Client, url: str) -> None:
+    put_all(client, [*OBJECTS.items(), ("z/replicas: ", b""), *((f"many/{number}", b"") for number in range(1100))])
+    grep = raftctl("--endpoints", client.endpoints[0], *LONG_TIMEOUTS, "get", "--grep", "replicas: ", "--keys-only")
+    expected = list(filter(None, grep.stdout.decode().splitlines()))
+    hits = named(page, "group", "Hits").get_by_role("button")
+    page.goto(url + "#keys")
+    search(page, "replicas: ", f"^{len(expected)} hits in {len(OBJECTS) + 1101:,} keys")
+    expect(hits).to_have_text(expected)
+    named(page, "button", DEPLOYMENT).click()
+    expect(page.get_by_role("treeitem", selected=True)).to_have_text("d")
+    expect(named(page, "group", "Value")).to_contain_text("kind: Deployment")
+    check_usable(page)
+    named(page, "textbox", "Prefix").fill("many/")
+    page.keyboard.press("Enter")
+    search(page, "many", "^1,000 hits in 1,000 of 1,100 keys below many/.*The search stopped here")
+
+
+@one_server
+def test_a_search_shows_its_progress_and_can_be_cancelled(page: Page, client: Client, url: str) -> None:
+    def first_message_only(socket: Any) -> None:
+        def forward(message: str) -> None:
+            received.append(json.loads(message))
+            if len(received) == 1:
+                socket.send(message)
+
+        server = socket.connect_to_server()
+        server.on_message(forward)
+        server.on_close(lambda *_: None)
+        socket.on_close(lambda *_: closed.append(True))
+
+    received, closed = [], []
+    put_all(client, ((f"k{number:04}", b"") for number in range(2000)))
+    page.route_web_socket(re.compile("api/search"), first_message_only)
+    page.goto(url + "#keys")
+    search(page, "k0000", r"^1 hit in [\d,]+ of 2,000 keys")
+    expect(page.get_by_role("progressbar")).to_have_attribute("value", str(received[0]["done"]))
+    named(page, "button", "Cancel").click()
+    expect(page.get_by_role("search").get_by_role("status")).to_contain_text("Cancelled.")
+    until(lambda: page.wait_for_timeout(20) or closed)
+    expect(named(page, "group", "Hits")).to_have_text("k0000")
+
+
+def test_the_page_outlasts_a_member_that_hangs_or_stops(page: Page, tmp_path: Path) -> None:
+    with cluster(tmp_path, 1) as running, running.client() as client, console(running.endpoints) as url:
+        (member,) = running.members
+        put_all(client, [("a/1", b""), ("k", b"first"), ("other", b"value")])
+        page.goto(url + "#keys?key=k")
+        edit(page, "first", "second")
+        page.on("dialog", lambda question: question.accept())
+        with member.paused():
+            named(page, "button", "Save").click()
+            named(page, "button", "Cancel").click()
+            page.keyboard.press("Escape")
+            expect(page.get_by_role("dialog")).to_contain_text("The write is under way")
+            expect(named(page, "textbox", "Value")).not_to_be_editable()
+        expect(page.get_by_role("dialog")).to_have_count(0)
+        expect(named(page, "group", "Value")).to_have_text("second")
+
+        member.kill()
+        expect(page.get_by_role("alert")).to_contain_text("This page shows the state of")
+        named(page, "treeitem", "a/, 1 key").click()
+        named(page, "treeitem", "other").click()
+        running.start()
+        expect(named(page, "group", "Value")).to_have_text("value")
+        expect(named(page, "treeitem", "1")).to_be_visible()
+        expect(page.get_by_role("alert")).to_be_empty()
+
+        # The console's own connection can break too.
+        for call in ("children", "value", "history"):
+            page.route(f"**/api/{call}", lambda route: route.abort(), times=1)
+        page.reload()
+        expect(named(page, "group", "Value")).to_have_text("value")
+        expect(named(page, "treeitem", "other")).to_be_visible()
+        expect(page.get_by_text("No earlier versions.")).to_be_visible()
+        expect(page.get_by_role("alert")).to_be_empty()
+
+
+def test_a_draft_survives_a_failover_and_is_written_once(page: Page, tmp_path: Path) -> None:
+    with cluster(tmp_path, 3) as running, running.client() as client:
+        client.put("k", "first")
+        leader = running.leader()
+        endpoints = [leader.endpoint, *(member.endpoint for member in running.serving_members(leader))]
+        with console(",".join(endpoints)) as url:
+            page.goto(url + "#keys?key=k")
+            edit(page, "first", "second")
+            leader.kill()
+            running.leader(other_than=leader)
+            # The write succeeds, but its response is lost.
+            page.route("**/api/save", lambda route: (route.fetch(), route.abort()), times=1)
+            refused(page, "may still take effect")
+            refused(page, "The key already has your text")
+            discard(page)
+            expect(named(page, "group", "Value")).to_have_text("second")
+            expect(page.get_by_role("alert")).to_be_empty()
+        assert (client.get("k").value, client.get("k").version) == (b"second", 2)

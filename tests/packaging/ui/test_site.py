@@ -18,6 +18,7 @@ from raftkv.admin.browse import tree
 from raftkv.admin.browse.json_text import formatted_json
 from raftkv.admin.console import console_pages
 from raftkv.admin.console.keys import KeyBrowser
+from raftkv.admin.console.rights import Rights
 from raftkv.admin.console.site import MAX_BODY_BYTES, SiteError, bind
 from raftkv.admin.console.site import serve as serve_site
 from raftkv.client import AsyncClient, Client
@@ -101,7 +102,8 @@ def test_an_unusable_address_is_reported(endpoint: str) -> None:
 async def test_one_of_concurrent_edits_succeeds(endpoint: str) -> None:
     async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
         revision = await client.put("contested", "")
-        edits = [KeyBrowser(client, None).save("contested", str(number), revision) for number in range(10)]
+        keys = KeyBrowser(client, None, Rights(client, ""))
+        edits = [keys.save("contested", str(number), revision) for number in range(10)]
         results = await asyncio.gather(*edits, return_exceptions=True)
         assert sum(isinstance(result, SiteError) for result in results) == 9
         assert (await client.get("contested")).value == b"%d" % results.index(None)
@@ -151,7 +153,8 @@ async def test_json_is_formatted_for_a_diff_that_hides_no_change(
     endpoint: str, old: str, new: str, changed: list[str]
 ) -> None:
     async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
-        diff = await KeyBrowser(client, None).diff("j", await client.put("j", old), await client.put("j", new))
+        keys = KeyBrowser(client, None, Rights(client, ""))
+        diff = await keys.diff("j", await client.put("j", old), await client.put("j", new))
     assert [line for line in diff if line[0] in "+-"] == changed
 
 

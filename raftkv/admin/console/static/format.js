@@ -25,19 +25,22 @@ export function duration(seconds) {
 const encode = (text) => String.fromCharCode(...new TextEncoder().encode(text));
 const escapeBytes = (bytes) => bytes.replace(/./gs, (byte) => `\\x${byte.charCodeAt().toString(16).padStart(2, "0")}`);
 
-/** Return a key as text. Backslashes, invisible characters and invalid UTF-8 become escapes such as \x00. */
+/** An escape in a key. Printable ASCII has none, except for the backslash, so C:\x64 is ordinary text. */
+export const ESCAPE = /\\x([0189a-fA-F][\da-fA-F]|5[cC]|7[fF])/g;
+
+/** Return a key as text. Invisible characters, invalid UTF-8 and a backslash that could be misread become escapes. */
 export function showKey(key) {
+  const bytes = key.replace(ESCAPE, "\\x5cx$1");
   try {
-    const text = utf8.decode(Uint8Array.from(key, (byte) => byte.charCodeAt()));
-    return text.replace(/[\p{C}\\]/gu, (character) => escapeBytes(encode(character)));
+    const text = utf8.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt()));
+    return text.replace(/\p{C}/gu, (character) => escapeBytes(encode(character)));
   } catch {
-    return key.replace(/[^ -~]|\\/g, escapeBytes);
+    return bytes.replace(/[^ -~]/g, escapeBytes);
   }
 }
 
 /** The inverse of showKey. */
-export const parseKey = (text) =>
-  encode(text).replace(/\\x([\da-f]{2})/gi, (_, hex) => String.fromCharCode(`0x${hex}`));
+export const parseKey = (text) => encode(text).replace(ESCAPE, (_, hex) => String.fromCharCode(`0x${hex}`));
 
 /** A link that opens a key, among the other keys of its folder. */
 export function keyLink(key, { text = showKey(key), ...query } = {}) {

@@ -1,43 +1,43 @@
-// The tree of keys, next to the selected key.
+// The tree of keys and their search, next to the selected key.
 
-import { poll } from "./api.js";
 import { KeyDetail } from "./detail.js";
 import { button, html } from "./dom.js";
 import { openEditor } from "./editor.js";
+import { keyLink } from "./format.js";
 import { prefixField, remember } from "./prefix.js";
+import { KeySearch } from "./search.js";
 import { KeyTree } from "./tree.js";
 
 export function keysPage(page) {
-  const { query, report } = page;
+  const { query, signal, report } = page;
   const pane = html("div.card.pane", html("p.empty", "Select a key to see its value and its history."));
-  const tree = new KeyTree({ onSelect: select, report });
-  let detail;
+  const tree = new KeyTree(page, select);
+  const search = new KeySearch(page, open);
+  let selection;
 
   function select(key, revision = 0) {
-    tree.selected = key;
     remember(query, "key", key);
-    detail = new KeyDetail(key, revision, report);
+    selection?.abort();
+    selection = new AbortController();
+    const detail = new KeyDetail(key, revision, { signal: AbortSignal.any([signal, selection.signal]), report });
     pane.replaceChildren(detail.element);
+    tree.select(key);
   }
 
-  function restart(prefix) {
-    tree.reset(prefix);
-    if (detail) detail.stale = true;
+  /** Select a key, and change the filter if that excludes it. */
+  function open(key) {
+    if (key.startsWith(query.get("prefix") ?? "")) select(key);
+    else location.hash = keyLink(key).hash;
   }
 
-  function apply(changes) {
-    tree.apply(changes);
-    if (changes.some(({ key }) => key === detail?.key)) detail.stale = true;
-  }
-
-  // A busy key is read a few times per second, not after each change.
-  poll(0.3, { signal: page.signal, report() {} }, async () => detail?.stale && detail.load());
-  if (query.get("key")) select(query.get("key"), Number(query.get("revision")));
+  const revision = Number(query.get("revision"));
   query.delete("revision");
-  const create = button("New key", () => openEditor(tree.cursor?.parent.path ?? "", null, select), { class: "writes" });
-  return html(
-    "div.keys",
-    html("div.card.pane", html("header", prefixField(page, restart, apply), create), tree.element),
-    pane,
+  if (query.get("key")) select(query.get("key"), revision);
+  const filter = prefixField(
+    page,
+    (prefix) => tree.reset(prefix),
+    (changes) => tree.apply(changes),
   );
+  const create = button("New key", () => openEditor(tree.folder, null, open), { class: "writes" });
+  return html("div.keys", html("div.card.pane", html("header", filter, create), search.element, tree.element), pane);
 }

@@ -1,7 +1,7 @@
 // The keys as a tree. Folders load page by page while the user scrolls, and changes keep them up to date.
 // The keyboard works as in the tree view pattern of WAI-ARIA.
 
-import { call } from "./api.js";
+import { call, load } from "./api.js";
 import { html, update } from "./dom.js";
 import { number, plural, showKey } from "./format.js";
 
@@ -12,13 +12,17 @@ class TreeNode {
   children = [];
   /** The revision of each loaded page, and the key at which the `next` one starts. */
   pages = [];
-  open = false;
 
-  constructor(parent, name, count) {
-    Object.assign(this, { parent, name, count });
+  /** `opened` has the paths of all open folders. It outlives the nodes, which a new watch replaces. */
+  constructor(parent, name, count, opened = parent.opened) {
+    Object.assign(this, { parent, name, count, opened });
     this.path = (parent?.path ?? "") + name;
     this.level = parent ? parent.level + 1 : 0;
     this.isFolder = name.endsWith("/");
+  }
+
+  get open() {
+    return this.isFolder && this.opened.has(this.path);
   }
 
   get complete() {
@@ -30,21 +34,42 @@ class TreeNode {
     this.children.push(...children.map(([name, count]) => new TreeNode(this, name, count)));
     this.pages.push(page);
     const [first, second] = this.children;
-    if (this.complete && first?.isFolder && !second) first.open = true;
+    if (this.complete && first?.isFolder && !second) this.opened.add(first.path);
     if (inner) first.add(inner);
   }
 
   /** Count a key that was created (version 1) or deleted (version 0), unless its page already reflects that. */
   apply(change) {
-    const page = this.pages.find(({ next }) => next === "" || change.key < next);
+    const page = this.pageOf(change.key);
     if (!page || change.revision <= page.revision) return;
-    const [name] = change.key.slice(this.path.length).match(/^[^/]*\/?/);
+    const name = this.nameOf(change.key);
     const index = this.position(name);
     if (this.children[index]?.name !== name) this.children.splice(index, 0, new TreeNode(this, name, 0));
     const child = this.children[index];
     child.count += change.version ? 1 : -1;
     if (child.count === 0) this.children.splice(index, 1);
     else child.apply(change);
+  }
+
+  pageOf(key) {
+    return this.pages.find(({ next }) => next === "" || key < next);
+  }
+
+  /** Return the name of the child that contains a key. */
+  nameOf(key) {
+    return key.slice(this.path.length).match(/^[^/]*\/?/)[0];
+  }
+
+  /** Open the folders above a key. Return its `node`, the folder whose page with it is `missing`, or neither. */
+  reveal(key) {
+    if (!key.startsWith(this.path)) return {};
+    if (!this.pageOf(key)) return { missing: this };
+    const name = this.nameOf(key);
+    const child = this.children[this.position(name)];
+    if (child?.name !== name) return {};
+    if (!child.isFolder) return { node: child };
+    this.opened.add(child.path);
+    return child.reveal(key);
   }
 
   /** Return the index of the first child that does not sort before `name`. */
@@ -72,10 +97,12 @@ class TreeNode {
 export class KeyTree {
   rows = [];
   pending = [];
-  loading = false;
+  opened = new Set();
+  /** Whether the tree has yet to scroll to the selected key. */
+  revealing = false;
 
-  constructor({ selected, onSelect, report }) {
-    Object.assign(this, { selected, onSelect, report });
+  constructor(page, onSelect) {
+    Object.assign(this, { page, onSelect });
     this.list = html("div");
     const attributes = { role: "tree", tabindex: 0, "aria-label": "Keys", onkeydown: (event) => this.press(event) };
     this.element = html("div.tree", attributes, this.list);
@@ -83,10 +110,21 @@ export class KeyTree {
     new ResizeObserver(() => this.render()).observe(this.element);
   }
 
+  /** The path of the folder that contains the cursor. */
+  get folder() {
+    return (this.cursor?.parent ?? this.root)?.path ?? "";
+  }
+
   /** Show the keys with a prefix. The caller must already watch it, and pass all changes to `apply`. */
   reset(prefix) {
-    this.root = new TreeNode(null, prefix, 0);
+    this.root = new TreeNode(null, prefix, 0, this.opened);
     this.pending = [];
+    this.select(this.selected);
+  }
+
+  /** Mark a key, and scroll to it as soon as it exists. */
+  select(key) {
+    Object.assign(this, { selected: key, revealing: Boolean(key) });
     this.refresh();
   }
 
@@ -95,25 +133,36 @@ export class KeyTree {
     if (this.pending.length) this.refresh();
   }
 
+  /** Load the next page of `folder`, and give up on any other. */
   async load(folder) {
-    this.loading = true;
-    try {
-      folder.add(await call("children", { prefix: folder.path, start: folder.pages.at(-1)?.next }));
-    } catch (error) {
-      folder.failed = true;
-      this.report(error);
-    }
-    this.loading = false;
+    if (folder === this.loading?.folder) return;
+    this.loading?.request.abort();
+    this.loading = folder && { folder, request: new AbortController() };
+    if (!folder) return this.refresh();
+    const signal = AbortSignal.any([this.page.signal, this.loading.request.signal]);
+    // The pages on the way to a key double in size, because the key may be the last of many.
+    const size = folder === this.sought ? folder.children.length : 0;
+    const parameters = { prefix: folder.path, start: folder.pages.at(-1)?.next, size };
+    // Each attempt reads at a new revision, so `load` may retry after a compaction too.
+    const read = () => call("children", parameters).catch(({ message }) => Promise.reject(new Error(message)));
+    const page = await load({ signal, report: this.page.report }, read);
+    if (signal.aborted) return;
+    folder.add(page);
+    this.loading = undefined;
     this.refresh();
   }
 
   refresh() {
+    if (!this.root) return;
     // A page that is still loading may be older than these changes, so they wait for it.
     if (!this.loading) for (const change of this.pending.splice(0)) this.root.apply(change);
+    const { node, missing } = this.revealing ? this.root.reveal(this.selected) : {};
+    this.sought = missing;
     this.rows = this.root.flatten([]);
     if (!this.rows.includes(this.cursor)) this.cursor = this.rows.find((row) => !row.missing);
     this.element.classList.toggle("no-keys", this.rows.length === 0);
     this.render();
+    if (node) this.moveTo(node);
   }
 
   /** Create elements only for the rows in view, and load the first page that is missing among them. */
@@ -127,12 +176,11 @@ export class KeyTree {
     update(this.list, items);
     shown.forEach((row, index) => this.list.children[index].style.setProperty("--level", row.level));
     this.element.setAttribute("aria-activedescendant", this.list.querySelector(".cursor")?.id ?? "");
-    const gap = shown.find(({ missing }) => missing && !missing.failed);
-    if (gap && !this.loading && this.element.isConnected) this.load(gap.missing);
+    if (this.element.isConnected) this.load(this.sought ?? shown.find(({ missing }) => missing)?.missing);
   }
 
-  placeholder({ missing, level }) {
-    return html("div.muted", { role: "treeitem", "aria-level": level }, missing.failed ? "Not loaded" : "Loading…");
+  placeholder({ level }) {
+    return html("div.muted", { role: "treeitem", "aria-level": level }, "Loading…");
   }
 
   item(node, index) {
@@ -156,9 +204,9 @@ export class KeyTree {
 
   activate(node) {
     this.cursor = node;
-    node.failed = false;
-    if (node.isFolder) node.open = !node.open;
-    else this.onSelect(node.path);
+    this.revealing = false;
+    if (!node.isFolder) this.onSelect(node.path);
+    else if (!this.opened.delete(node.path)) this.opened.add(node.path);
     this.refresh();
   }
 
@@ -166,6 +214,7 @@ export class KeyTree {
     const index = this.rows.indexOf(node);
     if (index < 0 || node.missing) return;
     this.cursor = node;
+    this.revealing = false;
     const { scrollTop, clientHeight } = this.element;
     this.element.scrollTop = Math.min(index * ROW_HEIGHT, Math.max(scrollTop, (index + 2) * ROW_HEIGHT - clientHeight));
     this.render();

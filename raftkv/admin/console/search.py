@@ -1,0 +1,58 @@
+"""The stream that finds text in keys and their decoded values."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+
+from raftkv.admin.console.rights import Rights
+from raftkv.admin.console.site import Json, SiteError
+from raftkv.admin.console.values import Matcher, key_text
+from raftkv.client import ClientError, rpcs
+from raftkv.client._core.paging import Pages
+from raftkv.client._core.scope import key_range
+from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.pb.rpc_pb2 import RangeRequest
+
+MAX_HITS = 1000
+"""Number of hits at which a search ends."""
+
+
+async def find(rights: Rights, prefix: bytes, matcher: Matcher) -> AsyncIterator[Json]:
+    """Yield the new hits and the progress after each page of the keys with a prefix, all at one revision.
+
+    The last result has an `ending`, which says why hits may be missing, or else is empty.
+    """
+    first, end = key_range(None, prefix=prefix)
+    pages = Pages(RangeRequest(key=first, range_end=end))
+    state, room, ending = {"done": 0, "total": 0, "revision": 0}, MAX_HITS, ""
+    try:
+        spans, _ = await rights.readable(prefix)
+        if spans != [(first, end)]:
+            ending = f"User {rights.user} may not read the other keys. "
+        while True:
+            page = await rights.call(rpcs.RANGE, pages.request)
+            state["revision"], state["total"] = state["revision"] or page.header.revision, state["total"] or page.count
+            hits, searched = await asyncio.to_thread(_hits, page.kvs, matcher, room)
+            state["done"] += searched
+            room -= len(hits)
+            yield state | {"hits": hits}
+            if not room and state["done"] < state["total"]:
+                ending += "The search stopped here. Enter a longer text or a prefix. "
+                break
+            if not pages.take(page):
+                break
+    except (ClientError, SiteError) as error:
+        ending = f"The search failed: {error}\n"
+    yield state | {"hits": [], "ending": ending + matcher.summary()}
+
+
+def _hits(kvs: Iterable[KeyValue], matcher: Matcher, limit: int) -> tuple[list[str], int]:
+    """Return up to `limit` keys that match, and the number of keys that were searched."""
+    hits: list[str] = []
+    searched = 0
+    for kv in kvs:
+        if len(hits) == limit:
+            break
+        searched += 1
+        if matcher.matches(kv.key, kv.value):
+            hits.append(key_text(kv.key))
+    return hits, searched
