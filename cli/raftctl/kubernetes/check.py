@@ -12,7 +12,7 @@ from typing import NamedTuple
 from raftctl.failure import Failure, warn
 from raftctl.golang import name, raw
 from raftctl.kubernetes import rules
-from raftctl.kubernetes.encryption import Keyring, Provider, is_bound, key_id, label
+from raftctl.kubernetes.encryption import ENCRYPTED, Keyring, Provider, is_bound, key_id, label
 from raftctl.kubernetes.objects import PROTOBUF, Damaged, Json, outline
 from raftctl.kubernetes.places import Place, group, is_built_in, is_prerelease, locate, resource, storage_key
 from raftctl.kubernetes.resources import Resource, scan
@@ -70,9 +70,9 @@ class Check:
         if value is None:
             self._planned[key] = None
             return
-        plain = self._keyring.decrypt(key, value)
-        if not any(label(one) or rules.may_be_stored_by_kubernetes(key, one) for one in (value, present)):
+        if not (_may_have_rules(key, value) or (present and _may_have_rules(key, present))):
             return
+        plain = self._keyring.decrypt(key, value)
         self._apply(key, self._contents(key, plain, self._keyring.decrypt(key, present)))
         self._apply(key, self._writing(key, value, plain, present))
         if label(plain) and origin and origin != key:
@@ -314,6 +314,10 @@ class Check:
             return None
         shown = outline(plain := self._keyring.decrypt(key, item.value))
         return _Facts(encryption=label(plain)) if shown is None else _facts(shown)
+
+
+def _may_have_rules(key: bytes, value: bytes) -> bool:
+    return value.startswith(ENCRYPTED) or rules.may_be_stored_by_kubernetes(key, value)
 
 
 def _moving(origin: bytes, key: bytes, value: bytes) -> Broken:

@@ -12,6 +12,8 @@ from raftctl.kubernetes.places import ROOT, group, is_built_in, locate, resource
 from raftkv.system import quoting
 from raftkv.system.quoting import Operand
 
+_ROOT_FOLDER = f"{ROOT}/".encode()
+
 
 class Rule(enum.Enum):
     """A rule, and the remedy for breaking it."""
@@ -80,8 +82,13 @@ def read_object(plain: bytes) -> Json | None:
 
 def may_be_stored_by_kubernetes(key: bytes, plain: bytes) -> bool:
     """Return False for the JSON and CBOR of other programs, which may look like objects, such as a saved manifest."""
-    if key.startswith(f"{ROOT}/".encode()) or plain.startswith((PROTOBUF, FRAME)) or locate(key).has_group:
+    if key.startswith(_ROOT_FOLDER) or plain.startswith((PROTOBUF, FRAME)):
         return True
+    # The searches spare most keys of other programs the parsing.
+    if b"." in key and locate(key).has_group:
+        return True
+    if b"creationTimestamp" not in plain:
+        return False
     metadata = (outline(plain) or {}).get("metadata", {})
     return bool(metadata.get("uid") and metadata.get("creationTimestamp"))
 

@@ -14,6 +14,13 @@ def hunks(old: Sequence[str], new: Sequence[str]) -> Iterator[str]:
     >>> list(hunks(["a", "b"], ["a", "c"]))
     ['@@ -1,2 +1,2 @@', ' a', '-b', '+c']
     """
+    # A new or deleted text and a single line need no search, and they are the most common.
+    if not old or not new or len(old) == len(new) == 1:
+        if list(old) != list(new):
+            yield f"@@ -{_span(0, len(old))} +{_span(0, len(new))} @@"
+            yield from map("-".__add__, old)
+            yield from map("+".__add__, new)
+        return
     for group in _Matcher(old, new).get_grouped_opcodes():
         first, last = group[0], group[-1]
         yield f"@@ -{_span(first[1], last[2])} +{_span(first[3], last[4])} @@"
