@@ -164,6 +164,22 @@ class Session:
         flags = quoting.command(*(f"--{name}={self._given[name]}" for name in names if name in self._given))
         return line.replace("raftctl", f"raftctl {flags}", 1) if flags and words[0] == "raftctl" else line
 
+    def cluster_flags(self) -> list[str]:
+        """Return the flags with which a later command reaches this cluster as this user, without any secret.
+
+        Unlike `command`, this also replaces variables and relative paths, which may have changed by then.
+        """
+        flags = {} if self["discovery-srv"] or self.is_set("endpoints") else {"endpoints": self["endpoints"]}
+        for name in (*_ROUTE, *_TRUST, "encryption-config", "command-timeout"):
+            text, source = self._find(name)
+            # What a folder stands for is left to --credentials.
+            if text and self.is_set(name) and source == self._find_own(name).source:
+                flags[name] = os.path.abspath(text) if SETTINGS[name].metavar in ("FILE", "DIR") else text
+        # The flag would hide the password of a variable that has both.
+        if self.user and not (":" in self["user"] and self._find("user").is_variable):
+            flags["user"] = self.user.partition(":")[0]
+        return [f"--{name}={text}" for name, text in flags.items()]
+
     def _find(self, name: str) -> _Found:
         """Return the text of a setting, and the flag or variable that it comes from."""
         found = self._find_own(name)

@@ -228,7 +228,7 @@ _REQUESTS: dict[str, tuple[Line, Callable[..., rpc_pb2.RequestOp]]] = {
         lambda *words, **flags: rpc_pb2.RequestOp(request_range=kv.range_request(*words, **flags)),
     ),
     "del": (
-        Line(deleting.delete),
+        Line(deleting.delete, without=("dry_run",)),
         lambda *words, **flags: rpc_pb2.RequestOp(request_delete_range=deleting.delete_request(*words, **flags)),
     ),
 }
