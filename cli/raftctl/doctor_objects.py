@@ -6,8 +6,7 @@ from raftctl.golang import name
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.encryption import key_id, label
 from raftctl.kubernetes.rules import Rule
-from raftctl.revert.plan import Selection
-from raftctl.revert.sources import from_cluster
+from raftctl.revert.sources import Selection, from_cluster
 from raftctl.session import session
 from raftkv.admin.doctor.remedies import Advice
 from raftkv.admin.doctor.report import Finding, Report, Severity
@@ -35,7 +34,7 @@ def examine_objects(prefix: bytes) -> Report:
     with (
         session().client() as client,
         progress_bars(transient=True) as bars,
-        from_cluster(client, Selection(prefix, prefix=True), 0, bars) as found,
+        from_cluster(Selection(prefix, prefix=True), 0, bars) as found,
     ):
         check, show = Check(client, keyring), bars.counter("checking")
         plugins: dict[bytes, dict[str, list[bytes]]] = defaultdict(lambda: defaultdict(list))

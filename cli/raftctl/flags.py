@@ -69,6 +69,12 @@ skip_hash_check = switch("--skip-hash-check", help="Accept a file without a hash
 match = click.option(
     "--match", "globs", multiple=True, metavar="GLOB", help="Only keys that match a GLOB; * also matches slashes."
 )
+identity_option = click.option(
+    "--identity",
+    type=click.Path(readable=False),
+    metavar="FILE",
+    help="Private keys of an encrypted archive, as age-keygen writes them.",
+)
 force = switch("--force", help="Write Kubernetes objects even if they break the rules of Kubernetes.")
 
 

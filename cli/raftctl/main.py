@@ -43,7 +43,7 @@ PLACES = {
     "get": CommandEntry("kv", "get", "Print a key or a range of keys."),
     "hashkv": CommandEntry("snapshot", "hashkv", "Print the hash of the history in a snapshot or a data directory."),
     "history": CommandEntry("history", "history", "Print the retained changes of a key as diffs, the newest first."),
-    "import": CommandEntry("importing", "import_keys", "Write the keys of a file that `export` has printed."),
+    "import": CommandEntry("importing", "import_keys", "Write the keys of an export, or the files of a folder."),
     "lease": CommandEntry("lease", "lease", "Grant, renew, revoke and list leases."),
     "lock": CommandEntry("concurrency", "lock", "Acquire a lock, and hold it until interrupted or while COMMAND runs."),
     "ls": CommandEntry("ls", "ls", "List the folders and keys directly below a prefix, with counts."),

@@ -12,7 +12,7 @@ import click
 
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, INCOMPLETE, Failure
-from raftctl.flags import UINT, CommandGroup, GoType, switch
+from raftctl.flags import UINT, CommandGroup, GoType, identity_option, switch
 from raftctl.progress import waiting
 from raftctl.reading.archives import byte_progress, make_decoder, opened_archive, print_notes
 from raftctl.session import session
@@ -51,13 +51,6 @@ backup = CommandGroup(
     Example:
       raftctl backup list s3://backups/production
     """,
-)
-
-identity_option = click.option(
-    "--identity",
-    type=click.Path(readable=False),
-    metavar="FILE",
-    help="Private keys of an encrypted archive, as age-keygen writes them.",
 )
 
 

@@ -2,8 +2,8 @@
 
 import contextlib
 import sys
-from collections.abc import Callable, Iterable
-from functools import cache, partial
+from collections.abc import Callable, Iterator
+from functools import partial
 
 import click
 
@@ -11,10 +11,10 @@ from raftctl.flags import INT, Command, from_file
 from raftctl.golang import raw
 from raftctl.printers import write
 from raftctl.revert import sources
-from raftctl.revert.plan import Selection
 from raftctl.session import session
-from raftctl.transfer.lines import Record, encode
-from raftkv.client import Client
+from raftctl.transfer import leases
+from raftctl.transfer.lines import encode
+from raftkv.pb.rpc_pb2 import RangeResponse
 from raftkv.system.progress_bars import ProgressBars, progress_bars
 
 
@@ -36,35 +36,33 @@ def export(prefix: str, *, rev: int, source: str | None, skip_hash_check: bool) 
       raftctl export /app/ | raftctl --endpoints 10.0.0.1:2379 import
     """
     session().printer("simple", "json")
-    selection, rev = Selection(raw(prefix), prefix=True), max(rev, 0)
+    selection, rev = sources.Selection(raw(prefix), prefix=True), max(rev, 0)
     with contextlib.ExitStack() as stack:
         remaining: Callable[[int], int]
         if source is None:
-            client = stack.enter_context(session().client())
-            remaining = cache(partial(_remaining, client))
+            remaining = partial(leases.remaining, stack.enter_context(session().connections()))
             with progress_bars(transient=True) as bars:
-                found = stack.enter_context(
-                    sources.from_cluster(client, selection, rev, bars, remedy="use a later --rev")
-                )
+                found = stack.enter_context(sources.from_cluster(selection, rev, bars, remedy="use a later --rev"))
         else:
             # Imported here because it is slow, and a cluster does not need it.
             from raftctl.reading.files import opened
 
             file = stack.enter_context(opened(source, skip_hash_check=skip_hash_check))
             found, remaining = sources.from_file(file.read, selection, rev), file.remaining
-        lines = encode((Record(kv, remaining(kv.lease)) for kv in found), found.revision, selection.key)
-        _print(lines, found.count)
+        _print(found, selection.key, remaining)
 
 
-def _remaining(client: Client, lease: int) -> int:
-    info = client.lease_info(lease) if lease else None
-    return info.remaining if info else 0
+def _print(found: sources.Fetched, prefix: bytes, remaining: Callable[[int], int]) -> None:
+    ttls = {0: 0}
 
+    def pages(show: Callable[[int, int], None]) -> Iterator[RangeResponse]:
+        done = 0
+        for page in found.pages:
+            ttls.update(leases.for_each(remaining, (one for one in {kv.lease for kv in page.kvs} if one not in ttls)))
+            yield page
+            show(done := done + len(page.kvs), found.count)
 
-def _print(lines: Iterable[bytes], keys: int) -> None:
     # A bar would garble the lines on a terminal.
     with contextlib.nullcontext(ProgressBars(None)) if sys.stdout.isatty() else progress_bars(transient=True) as bars:
-        show = bars.counter("writing")
-        for done, line in enumerate(lines):
-            write(line)
-            show(done, keys)
+        for lines in encode(pages(bars.counter("writing")), ttls, found.revision, prefix):
+            write(lines)

@@ -3,39 +3,37 @@
 import contextlib
 import os
 import sys
-from collections.abc import Callable, Iterator
-from itertools import islice
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import click
 
-from raftctl.commands.backup import identity_option
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.flags import INT, Command, GoType, force, match, skip_hash_check, switch
+from raftctl.flags import INT, Command, GoType, identity_option, skip_hash_check, switch
 from raftctl.golang import name, raw
 from raftctl.kubernetes.check import Check
 from raftctl.printers import write_line, write_lines
-from raftctl.reading.changes import ClusterChanges
-from raftctl.reading.files import Snapshot, opened
 from raftctl.reading.ranges import Spool
 from raftctl.revert import sources
 from raftctl.revert.deleted import OTHER_KEYS, Deletion, find_key, find_namespace
-from raftctl.revert.diff import describe
-from raftctl.revert.plan import Change, Plan, Selection, make_plan, pairs, split
-from raftctl.revert.writing import Writer, encrypted, max_txn_bytes_option, max_txn_ops_option
+from raftctl.revert.diff import describe, print_diff, transactions_note
+from raftctl.revert.options import Options, shared_flags
+from raftctl.revert.plan import Change, Plan, make_plan, pairs
+from raftctl.revert.sources import Selection
+from raftctl.revert.transactions import Transactions
+from raftctl.revert.writing import Writer
 from raftctl.session import session
 from raftkv.admin.wording import plural
-from raftkv.client import Client
 from raftkv.protocol.times import parse_time
 from raftkv.system import files, quoting
 from raftkv.system.progress_bars import progress_bars
 
-_ANSWER_CHARACTERS = 1024
-"""Length from which the answer to a question is not read further, and counts as no."""
+if TYPE_CHECKING:
+    from raftctl.reading.files import Snapshot
 
 
 @click.command("revert", cls=Command, arguments="KEY")
 @switch("--prefix", help="Revert all keys with the prefix KEY.")
-@match
 @click.option("--rev", type=INT, metavar="N", help="Revision to go back to.  [default: that of a snapshot file]")
 @click.option(
     "--time",
@@ -54,17 +52,11 @@ _ANSWER_CHARACTERS = 1024
 @skip_hash_check
 @click.option("--timeline", metavar="ID", help="Timeline of the archive to read.  [default: the cluster's own history]")
 @identity_option
-@switch("--delete-new", help="Also delete keys that were created since.")
-@switch("--dry-run", help="Print the diff, and change nothing.")
-@switch("--yes", "-y", help="Do not ask.")
-@force
-@max_txn_ops_option
-@max_txn_bytes_option
+@shared_flags
 def revert(
     key: str,
     *,
     prefix: bool,
-    globs: tuple[str, ...],
     rev: int | None,
     time: int | None,
     deleted: bool,
@@ -72,12 +64,7 @@ def revert(
     skip_hash_check: bool,
     timeline: str | None,
     identity: str | None,
-    delete_new: bool,
-    dry_run: bool,
-    yes: bool,
-    force: bool,
-    max_txn_ops: int,
-    max_txn_bytes: int,
+    options: Options,
 ) -> None:
     """Put keys back as they were at an earlier revision or time.
 
@@ -95,19 +82,18 @@ def revert(
       raftctl revert /app/config --rev 1200
       raftctl revert /registry/secrets/shop/login --deleted
       raftctl revert /registry/ --prefix --match /registry/namespaces/shop --deleted
-      raftctl revert /app/ --prefix --match '*.json' --rev 1200 --dry-run
+      raftctl revert /app/ --prefix --match '*.json' --rev 1200 --dry-run --exit-code
       raftctl revert /app/ --prefix --from backup.db --delete-new --yes
       raftctl revert /app/ --prefix --time "10m ago" --from s3://backups/production --identity backup.key
       raftctl revert /app/config --rev 1200 --from file:///mnt/backup --timeline 69a446e0e4d17386
     """
     if deleted:
-        _check_deleted(rev=rev is not None, delete_new=delete_new, needs_match=prefix and not globs)
+        _check_deleted(rev=rev is not None, delete_new=options.delete_new, needs_match=prefix and not options.globs)
     else:
         _check_restore_point(rev, time, has_default=source is not None and "://" not in source)
     url = _archive_url(source, time=time, timeline=timeline, identity=identity)
-    if not (dry_run or yes or sys.stdin.isatty()):
-        raise Failure("cannot ask, because standard input is not a terminal: use --dry-run or --yes", BAD_ARGUMENTS)
-    selection = Selection(raw(key), prefix, [raw(glob) for glob in globs])
+    options.check_can_ask()
+    selection, force = Selection(raw(key), prefix, options.globs), options.force
     repeat, warning = "run the command again", None
     with session().client() as client, contextlib.ExitStack() as stack:
         view = session().view
@@ -125,70 +111,62 @@ def revert(
                 # Suggest the exact revision, because "10m ago" would select a different restore point in the next run.
                 repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
         elif source is not None:
+            from raftctl.reading.files import opened
+
             file = stack.enter_context(opened(source, skip_hash_check=skip_hash_check))
         target: Deletion | None = Deletion(selection, rev or 0)
-        cluster = stack.enter_context(ClusterChanges())
+        history = stack.enter_context(contextlib.ExitStack())
         if deleted:
+            from raftctl.reading.changes import ClusterChanges
+
+            cluster = history.enter_context(ClusterChanges())
             target = (find_namespace if prefix else find_key)(client, file or cluster, selection, view, force=force)
         if target is None:
             write_lines((f"{name(selection.key)} exists, and is not being deleted.", "Nothing to revert."))
             return
-        spool = stack.enter_context(contextlib.closing(Spool()))
-        plan, rev = _plan(client, file, target, spool, delete_new=delete_new, force=force)
-
-        def batches() -> Iterator[list[Change]]:
-            return split(encrypted(plan.writes, view.keyring), max_ops=max_txn_ops, max_bytes=max_txn_bytes)
-
-        for line in describe(plan, rev, sum(1 for _ in batches()), view):
-            write_line(line)
+        for_plan, for_writes = (stack.enter_context(contextlib.closing(Spool())) for _ in range(2))
+        plan, rev = _plan(file, target, for_plan, options)
+        check = Check(client, view.keyring, is_revert=True)
+        writes = Transactions(for_writes, view.keyring, max_ops=options.max_txn_ops, max_bytes=options.max_txn_bytes)
+        print_diff(describe(plan, _staged(plan, check, writes), rev, view))
+        write_lines(transactions_note(len(writes)))
         # Warnings follow the diff, which would otherwise push them off the screen. Closing the history may print one.
         sys.stdout.flush()
-        cluster.close()
+        history.close()
         if warning is not None:
             print(f"Warning: {warning}", file=sys.stderr)
-        check = Check(client, view.keyring, is_revert=True)
-        for written, past, present in plan.writes:
-            check.add(written, None if past is None else past.value, b"" if present is None else present.value)
         check.enforce(force=force)
-        keys = plural(len(plan.writes), "key")
-        if not plan.writes:
+        keys = plural(writes.keys, "key")
+        if not writes.keys:
             write_line("Nothing to revert.")
-        elif not dry_run:
-            if not yes:
-                _confirm(f"Revert {keys}?")
-            write_line(f"Reverted {keys} at revision {_write(client, batches, len(plan.writes), repeat)}.")
+        elif not options.dry_run:
+            options.confirm(f"Revert {keys}?")
+            writer = Writer(client, writes, verb="reverted", plan="diff", repeat=repeat)
+            writer.write_all(compare_first=not options.yes)
+            write_line(f"Reverted {keys} at revision {writer.revision}.")
+        options.exit_if(different=bool(writes.keys or plan.leased))
 
 
-def _plan(
-    client: Client, file: Snapshot | None, target: Deletion, spool: Spool, *, delete_new: bool, force: bool
-) -> tuple[Plan, int]:
+def _plan(file: "Snapshot | None", target: Deletion, spool: Spool, options: Options) -> tuple[Plan, int]:
     """Compare the keys of the file, or of the cluster's history, with the current ones. Also return their revision."""
     view, selection = session().view, target.selection
     with contextlib.ExitStack() as stack:
         past = None if file is None else sources.from_file(file.read, selection, target.revision)
         with progress_bars(transient=True) as bars:
-            past = past or stack.enter_context(sources.from_cluster(client, selection, target.revision, bars))
-            present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
-        changes = target.missing(pairs(past, present), view, force=force)
-        return make_plan(changes, spool, view.keyring, delete_new=delete_new), past.revision
+            past = past or stack.enter_context(sources.from_cluster(selection, target.revision, bars))
+            present = stack.enter_context(sources.from_cluster(selection, 0, bars))
+        changes = target.missing(pairs(past, present), view, force=options.force)
+        return make_plan(changes, spool, view.keyring, delete_new=options.delete_new), past.revision
 
 
-def _write(client: Client, batches: Callable[[], Iterator[list[Change]]], total: int, repeat: str) -> int:
-    """Write the batches, which have `total` keys, and return the last revision."""
-    writer = Writer(client, total, verb="reverted", plan="diff", repeat=repeat)
-    with writer.reporting(), progress_bars(transient=True) as bars:
-        # Check the later batches before writing the first. The confirmation prompt may have been open for minutes,
-        # and a key that changed meanwhile should not leave the revert half done.
-        compared = 0
-        for batch in islice(batches(), 1, None):
-            bars.show("comparing", compared, total)
-            writer.compare(batch)
-            compared += len(batch)
-        show = bars.counter("writing")
-        for batch in batches():
-            show(writer.written, total)
-            writer.write(batch)
-    return writer.revision
+def _staged(plan: Plan, check: Check, writes: Transactions) -> Iterator[Change]:
+    """Yield the writes of a plan, and add each to the check and the transactions. One pass thus serves all three."""
+    for change in plan.writes:
+        key, past, present = change
+        check.add(key, None if past is None else past.value, b"" if present is None else present.value)
+        writes.add(change)
+        yield change
+    writes.finish()
 
 
 def _check_deleted(*, rev: bool, delete_new: bool, needs_match: bool) -> None:
@@ -217,10 +195,3 @@ def _archive_url(source: str | None, **archive_flags: object) -> str | None:
         if value is not None:
             raise Failure(f"--{flag} needs an archive: give --from with the cluster's --backup-url", BAD_ARGUMENTS)
     return None
-
-
-def _confirm(question: str) -> None:
-    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
-    answer = sys.stdin.readline(_ANSWER_CHARACTERS)
-    if len(answer) == _ANSWER_CHARACTERS or answer.strip().lower() not in ("y", "yes"):
-        raise Failure("not confirmed: nothing was changed")

@@ -5,7 +5,7 @@ Kubernetes first marks an object with a deletionTimestamp, and would delete a ve
 
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from raftctl.failure import Failure, warn
 from raftctl.golang import name
@@ -15,12 +15,15 @@ from raftctl.kubernetes.places import locate
 from raftctl.printers import write_line
 from raftctl.printers.messages import key_value
 from raftctl.printers.view import View
-from raftctl.reading.changes import Changes
-from raftctl.revert.plan import Change, Selection
+from raftctl.revert.plan import Change
+from raftctl.revert.sources import Selection
 from raftkv.client import Client
 from raftkv.pb.kv_pb2 import Event, KeyValue
 from raftkv.system import quoting
 from raftkv.system.quoting import Operand
+
+if TYPE_CHECKING:
+    from raftctl.reading.changes import Changes
 
 _OLDER_SOURCE = "use --from with an archive or an older snapshot"
 OTHER_KEYS = (
@@ -61,7 +64,7 @@ class Deletion(NamedTuple):
         return kv.key == self.namespace or (place.root + b"namespaces", place.namespace) == (folder, namespace)
 
 
-def find_key(client: Client, changes: Changes, selection: Selection, view: View, *, force: bool) -> Deletion | None:
+def find_key(client: Client, changes: "Changes", selection: Selection, view: View, *, force: bool) -> Deletion | None:
     """Return the deletion of one key, or None if it exists and is not being deleted.
 
     Args:
@@ -94,7 +97,7 @@ def find_key(client: Client, changes: Changes, selection: Selection, view: View,
     return Deletion(selection, revision)
 
 
-def find_namespace(client: Client, changes: Changes, selection: Selection, view: View, *, force: bool) -> Deletion:
+def find_namespace(client: Client, changes: "Changes", selection: Selection, view: View, *, force: bool) -> Deletion:
     """Return the deletion of the one Namespace that the globs select.
 
     It may exist again, because an earlier run was interrupted or someone has created it anew.

@@ -1,21 +1,49 @@
 """Reads the selected keys from a cluster or a snapshot file, sorted by key."""
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
+from itertools import chain
+from typing import TYPE_CHECKING, NamedTuple
 
 from raftctl.failure import Failure
 from raftctl.reading.ranges import Range, read
-from raftctl.revert.plan import Selection
+from raftctl.session import session
 from raftkv import errors
-from raftkv.client import Client, WatchCompacted
+from raftkv.client.errors import WatchCompacted
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.prefix import prefix_end
 from raftkv.system.progress_bars import ProgressBars
 
+if TYPE_CHECKING:
+    # An export does not need the whole client, whose import is slow.
+    from raftkv.client import Client
 
-def current_revision(client: Client, selection: Selection) -> int:
+
+class Selection(NamedTuple):
+    """One key, or all with a prefix. With globs, the whole key must also match one of them."""
+
+    key: bytes
+    prefix: bool = False
+    globs: Sequence[bytes] = ()
+
+    def contains(self, key: bytes) -> bool:
+        """Return whether a key is selected.
+
+        >>> [Selection(b"a/", True, [b"*/x"]).contains(key) for key in (b"a/b/c/x", b"a/xy", b"b/x")]
+        [True, False, False]
+        """
+        in_range = key.startswith(self.key) if self.prefix else key == self.key
+        return in_range and (not self.globs or any(fnmatchcase(key, glob) for glob in self.globs))
+
+    def among(self, kvs: Iterable[KeyValue]) -> Iterable[KeyValue]:
+        """Return those keys of the selected range that match the globs."""
+        return (kv for kv in kvs if self.contains(kv.key)) if self.globs else kvs
+
+
+def current_revision(client: "Client", selection: Selection) -> int:
     """Return the revision of the cluster.
 
     Raises:
@@ -24,7 +52,7 @@ def current_revision(client: Client, selection: Selection) -> int:
     return _probe(client, selection, 0).header.revision
 
 
-def _probe(client: Client, selection: Selection, revision: int) -> RangeResponse:
+def _probe(client: "Client", selection: Selection, revision: int) -> RangeResponse:
     return client.call(RANGE, RangeRequest(key=_first(selection), revision=revision, count_only=True))
 
 
@@ -41,19 +69,19 @@ class Fetched:
     """The selected keys at one revision. They can be iterated repeatedly."""
 
     def __init__(self, found: Range, selection: Selection, revision: int) -> None:
-        self._pages = found.pages
+        self.pages = found.pages
+        """The whole range, including the keys that the globs leave out."""
         self._selection = selection
         self.revision = revision or found.summary.header.revision
         self.count = found.summary.count
         """Number of keys, including those that the globs leave out."""
 
     def __iter__(self) -> Iterator[KeyValue]:
-        return (kv for page in self._pages for kv in page.kvs if self._selection.contains(kv.key))
+        return iter(self._selection.among(chain.from_iterable(page.kvs for page in self.pages)))
 
 
 @contextlib.contextmanager
 def from_cluster(
-    client: Client,
     selection: Selection,
     revision: int,
     bars: ProgressBars,
@@ -63,7 +91,6 @@ def from_cluster(
     """Fetch keys from the cluster, and keep them until the block ends.
 
     Args:
-        client: client of the cluster.
         selection: the keys to read.
         revision: revision to read at; 0: the current one.
         bars: shows the progress.
@@ -78,16 +105,16 @@ def from_cluster(
         try:
             found = stack.enter_context(read(_request(selection, revision), show))
         except errors.FutureRev as error:
-            newest = current_revision(client, selection)
+            newest = current_revision(stack.enter_context(session().client()), selection)
             raise Failure(f"--rev {revision} is in the future: the cluster is at revision {newest}") from error
         except errors.Compacted as error:
-            if revision >= (oldest := _oldest_revision(client, selection)):
+            if revision >= (oldest := _oldest_revision(stack.enter_context(session().client()), selection)):
                 raise Failure(f"a restore or a forced start has skipped revision {revision}: {remedy}") from error
             raise Failure(f"revision {revision} is compacted, and the oldest one left is {oldest}: {remedy}") from error
         yield Fetched(found, selection, revision)
 
 
-def _oldest_revision(client: Client, selection: Selection) -> int:
+def _oldest_revision(client: "Client", selection: Selection) -> int:
     """Return the oldest revision that can be read. Range does not report it, but a watch that starts too early does."""
     try:
         _probe(client, selection, 1)

@@ -2,49 +2,19 @@
 
 import contextlib
 import sys
-from collections.abc import Iterable, Iterator, Sequence
-
-import click
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 
 from raftctl.client_errors import failure
 from raftctl.failure import Failure
-from raftctl.flags import POSITIVE
 from raftctl.golang import name
-from raftctl.kubernetes.encryption import Keyring
-from raftctl.kubernetes.rules import stored_form
-from raftctl.revert.plan import Change, check, transaction
+from raftctl.revert.transactions import Transactions
 from raftkv import errors
 from raftkv.admin.wording import plural
 from raftkv.client import Client, ClientError, NotConnected, Refused
 from raftkv.client.rpcs import TXN
-from raftkv.pb.rpc_pb2 import TxnRequest
-
-MAX_TXN_OPS = 128
-MAX_TXN_BYTES = 1_500_000
-"""Default size limit of a transaction. Members accept 1.5 MiB by default, including a header that they add."""
-
-max_txn_ops_option = click.option(
-    "--max-txn-ops",
-    type=POSITIVE,
-    default=MAX_TXN_OPS,
-    metavar="N",
-    help=f"Maximum keys per transaction.  [default: {MAX_TXN_OPS}]",
-)
-max_txn_bytes_option = click.option(
-    "--max-txn-bytes",
-    type=POSITIVE,
-    default=MAX_TXN_BYTES,
-    metavar="N",
-    help=f"Maximum size of a transaction with several keys.  [default: {MAX_TXN_BYTES}]",
-)
-
-
-def encrypted(changes: Iterable[Change], keyring: Keyring) -> Iterator[Change]:
-    """Yield changes whose values have the form in which the API server would store them."""
-    for change in changes:
-        if change.past is not None and keyring.path:
-            change.past.value = stored_form(keyring, change.key, change.past.value)
-        yield change
+from raftkv.pb.rpc_pb2 import Compare, TxnRequest
+from raftkv.system.progress_bars import progress_bars
 
 
 class _Conflict(Exception):
@@ -52,51 +22,78 @@ class _Conflict(Exception):
 
 
 class Writer:
-    """Writes batches of keys, each in one transaction, unless one of the keys has changed since the plan was made.
+    """Sends transactions, unless one of their keys has changed since the plan was made.
 
     Args:
         client: client of the cluster.
-        total: number of keys in all batches.
+        transactions: the writes.
         verb: what has happened to a written key, such as "reverted".
         plan: what the user knows the plan as, such as "diff".
         repeat: how to repeat the command.
     """
 
-    def __init__(self, client: Client, total: int, *, verb: str, plan: str, repeat: str) -> None:
+    def __init__(self, client: Client, transactions: Transactions, *, verb: str, plan: str, repeat: str) -> None:
         self._client = client
-        self._total = total
+        self._transactions = transactions
         self._verb, self._plan, self._repeat = verb, plan, repeat
-        self._pending: Sequence[Change] = ()
+        self._pending: Sequence[Compare] = ()
+        """The keys of the transaction in flight."""
+        self._is_trial = False
         self.written = 0
         """Number of keys written."""
         self.revision = 0
         """Revision of the last transaction."""
 
-    def compare(self, batch: Sequence[Change]) -> None:
-        """Check that no key of a batch has changed, and write nothing. Call this inside `reporting`."""
-        _send(self._client, check(batch), batch)
+    def write_all(self, *, compare_first: bool, write: Callable[[TxnRequest], None] | None = None) -> None:
+        """Send all transactions. After an error or an interruption, say how many keys were written.
 
-    def write(self, batch: Sequence[Change]) -> None:
-        """Write a batch. Call this inside `reporting`.
-
-        Raises:
-            ClientError: the transaction failed.
-        """
-        self._pending = batch
-        try:
-            self.revision = _send(self._client, transaction(batch), batch)
-        except errors.LeaseNotFound:
-            self._pending = ()
-            raise
-        self.written, self._pending = self.written + len(batch), ()
-
-    @contextlib.contextmanager
-    def reporting(self) -> Iterator[None]:
-        """Say how many keys were written, and how to continue, if the block fails or is interrupted.
+        Args:
+            compare_first: check all keys before the first write. A question may have been open for minutes, and a key
+                that changed meanwhile should not leave the work half done.
+            write: adapts a transaction, and passes it to `Writer.write`; None: it needs no changes.
 
         Raises:
             Failure: a key has changed since the plan was made, or a request failed.
         """
+        total = self._transactions.keys
+        with self._reporting(), progress_bars(transient=True) as bars:
+            if (oversized := self._transactions.oversized()) is not None:
+                self._try_size(oversized)
+            compared = 0
+            for request in islice(self._transactions, 1, None) if compare_first else ():
+                bars.show("comparing", compared, total)
+                request.ClearField("success")
+                _send(self._client, request)
+                compared += len(request.compare)
+            show = bars.counter("writing")
+            for request in self._transactions:
+                (write or self.write)(request)
+                show(self.written, total)
+
+    def write(self, request: TxnRequest) -> None:
+        """Send one transaction, during `write_all`.
+
+        Raises:
+            ClientError: it failed.
+        """
+        self._pending = request.compare
+        try:
+            self.revision = _send(self._client, request)
+        except errors.LeaseNotFound:
+            self._pending = ()
+            raise
+        self.written, self._pending = self.written + len(request.compare), ()
+
+    def _try_size(self, request: TxnRequest) -> None:
+        """Send a write under a condition that never holds. Only the members know whether it is too large."""
+        request.compare[0].result, request.compare[0].mod_revision = Compare.LESS, 0
+        request.ClearField("failure")
+        self._pending, self._is_trial = request.compare, True
+        self._client.call(TXN, request)
+        self._pending, self._is_trial = (), False
+
+    @contextlib.contextmanager
+    def _reporting(self) -> Iterator[None]:
         try:
             yield
         except _Conflict as conflict:
@@ -115,23 +112,24 @@ class Writer:
             raise
 
     def _state(self, *, unknown: bool = False) -> str:
+        unknown = unknown and not self._is_trial
         doubt = f"; the outcome for the next {len(self._pending):,} is unknown" if unknown and self._pending else ""
-        return f"{self.written:,} of {plural(self._total, 'key')} {self._verb}{doubt}"
+        return f"{self.written:,} of {plural(self._transactions.keys, 'key')} {self._verb}{doubt}"
 
 
-def _send(client: Client, request: TxnRequest, batch: Sequence[Change]) -> int:
+def _send(client: Client, request: TxnRequest) -> int:
     response = client.call(TXN, request)
     if response.succeeded:
         return response.header.revision
     changed = []
-    for change, result in zip(batch, response.responses, strict=True):
+    for compare, result in zip(request.compare, response.responses, strict=True):
         revision = max((kv.mod_revision for kv in result.response_range.kvs), default=0)
-        if revision != change.mod_revision:
-            changed.append(f"{name(change.key)} was {f'written at revision {revision}' if revision else 'deleted'}")
+        if revision != compare.mod_revision:
+            changed.append(f"{name(compare.key)} was {f'written at revision {revision}' if revision else 'deleted'}")
     raise _Conflict(*changed)
 
 
-def _remedy(error: ClientError, batch: Sequence[Change]) -> str:
+def _remedy(error: ClientError, batch: Sequence[Compare]) -> str:
     if isinstance(error, errors.TooManyOps):
         return "with the --max-txn-ops of the members"
     # gRPC refuses a request that is far too large before the server sees it.

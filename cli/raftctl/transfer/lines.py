@@ -7,26 +7,34 @@ import base64
 import hashlib
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import starmap
 from typing import Any, NamedTuple
 
 from raftctl.failure import Failure
 from raftctl.golang import name
 from raftkv.admin.wording import plural
-from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.pb.rpc_pb2 import RangeResponse
 from raftkv.system.text import InputError, decode
 
 MAX_TTL = 9_000_000_000
 """Longest TTL in seconds that etcd grants."""
 _REMEDY = "give a file that `raftctl export` has printed"
+_ONE_AT_A_TIME = "import one export at a time"
 _CONTROL_BYTE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
+_PLAIN_BYTES = bytes(range(0x20, 0x7F)).translate(None, b'"\\')
+"""The bytes that stand for themselves in a string of JSON."""
+_PLAIN_LINE = re.compile(rb'\{"key":"([%b]+)","value":"([%b]*)"\}\n' % ((re.escape(_PLAIN_BYTES),) * 2))
+"""The most common line, as `encode` writes it. Parsing it as JSON would take several times as long."""
 _LEASE_ID = re.compile(r"-?[0-9a-f]{1,16}")
 
 
 class Record(NamedTuple):
     """A key with its value and the ID of its lease at the source."""
 
-    kv: KeyValue
+    key: bytes
+    value: bytes
+    lease: int = 0
     ttl: int = 0
     """Seconds that the lease had left; 0: the key has no lease, or the lease has expired."""
 
@@ -39,32 +47,42 @@ class Summary(NamedTuple):
     prefix: bytes
 
 
-def encode(records: Iterable[Record], revision: int, prefix: bytes) -> Iterator[bytes]:
-    """Yield the lines of an export, with their line feeds. `records` are sorted by key."""
+def encode(pages: Iterable[RangeResponse], ttls: Mapping[int, int], revision: int, prefix: bytes) -> Iterator[bytes]:
+    """Yield the lines of an export, those of each page at once.
+
+    Args:
+        pages: the keys, sorted.
+        ttls: the seconds that each lease has left. It needs the leases of a page only when that is encoded.
+        revision, prefix: what was read.
+    """
     count, digest = 0, hashlib.sha256()
-    for kv, ttl in records:
-        lease = {"lease": f"{kv.lease:016x}", "ttl": ttl} if kv.lease else {}
-        yield _line(_field("key", kv.key) | _field("value", kv.value) | lease)
-        digest.update(_hashed(kv))
-        count += 1
-    yield _line({"revision": revision, "count": count, **_field("prefix", prefix), "sha256": digest.hexdigest()})
+    for page in pages:
+        lines = []
+        for kv in page.kvs:
+            key, value, lease = kv.key, kv.value, kv.lease
+            rest = b',"lease":"%016x","ttl":%d' % (lease, ttls[lease]) if lease else b""
+            lines.append(b'{"key%b,"value%b%b}\n' % (_field(key), _field(value), rest))
+            digest.update(_hashed(key, value))
+        count += len(lines)
+        yield b"".join(lines)
+    fields = (revision, count, _field(prefix), digest.hexdigest().encode())
+    yield b'{"revision":%d,"count":%d,"prefix%b,"sha256":"%b"}\n' % fields
 
 
-def _line(fields: dict[str, Any]) -> bytes:
-    return json.dumps(fields, separators=(",", ":")).encode() + b"\n"
-
-
-def _field(field: str, data: bytes) -> dict[str, Any]:
+def _field(data: bytes) -> bytes:
+    """Return a field from the end of its name on, where `_base64` may follow. Encoding an object is much slower."""
+    if not (special := data.translate(None, _PLAIN_BYTES)):
+        return b'":"%b"' % data
     try:
-        if not _CONTROL_BYTE.search(data):
-            return {field: data.decode()}
+        if not _CONTROL_BYTE.search(special):
+            return b'":%b' % _ENCODER.encode(data.decode()).encode()
     except UnicodeDecodeError:
         pass
-    return {f"{field}_base64": base64.b64encode(data).decode()}
+    return b'_base64":"%b"' % base64.b64encode(data)
 
 
-def _hashed(kv: KeyValue) -> bytes:
-    return b"".join(len(data).to_bytes(8) + data for data in (kv.key, kv.value))
+def _hashed(key: bytes, value: bytes) -> bytes:
+    return b"%b%b%b%b" % (len(key).to_bytes(8), key, len(value).to_bytes(8), value)
 
 
 class Reader:
@@ -82,39 +100,42 @@ class Reader:
         Raises:
             Failure: a line is invalid, or the last line is missing or does not describe the others.
         """
-        lines = self._texts()
+        lines = enumerate(self._lines(), 1)
         first = last = b""
         count, digest = 0, hashlib.sha256()
         for number, line in lines:
-            try:
-                fields = _parse(line)
-                if "count" in fields:
-                    self.summary = _summary(fields, count, (first, last), digest.hexdigest())
-                    if any(lines):
-                        raise ValueError("more lines follow the last line of the export: import one export at a time")
-                    return
-                record = _record(fields, last)
-            except ValueError as error:
-                if not count and not line.lstrip().startswith("{"):
-                    raise Failure(f"{self._label} is not an export: {_REMEDY}") from error
-                raise Failure(f"{self._label}, line {number}: {error}") from error
-            first, last, count = first or record.kv.key, record.kv.key, count + 1
-            digest.update(_hashed(record.kv))
+            if (plain := _PLAIN_LINE.fullmatch(line)) and plain[1] > last:
+                record = Record(plain[1], plain[2])
+            elif not (text := self._text(number, line)):
+                continue
+            else:
+                try:
+                    fields = _parse(text)
+                    if "count" in fields:
+                        self.summary = _summary(fields, count, (first, last), digest.hexdigest())
+                        if any(starmap(self._text, lines)):
+                            raise ValueError(f"more lines follow the last line of the export: {_ONE_AT_A_TIME}")
+                        return
+                    record = _record(fields, last)
+                except ValueError as error:
+                    if not count and not text.lstrip().startswith("{"):
+                        raise Failure(f"{self._label} is not an export: {_REMEDY}") from error
+                    raise Failure(f"{self._label}, line {number}: {error}") from error
+            first, last, count = first or record.key, record.key, count + 1
+            digest.update(_hashed(last, record.value))
             yield record
         raise Failure(
             f"{self._label} is incomplete: it ends after {plural(count, 'key')}, without the line that has their "
             "count. Export the keys again"
         )
 
-    def _texts(self) -> Iterator[tuple[int, str]]:
-        """Yield the lines that are not blank, each after its number."""
-        for number, line in enumerate(self._lines(), 1):
-            try:
-                text = decode(line, f"{self._label}, line {number},")
-            except InputError as error:
-                raise Failure(f"{error}, or {_REMEDY}") from error
-            if text and not text.isspace():
-                yield number, text
+    def _text(self, number: int, line: bytes) -> str:
+        """Return a decoded line; empty if it is blank."""
+        try:
+            text = decode(line, f"{self._label}, line {number},")
+        except InputError as error:
+            raise Failure(f"{error}, or {_REMEDY}") from error
+        return "" if text.isspace() else text
 
 
 def _parse(line: str) -> dict[str, Any]:
@@ -136,23 +157,26 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any] | None:
     return fields if len(fields) == len(pairs) else None
 
 
+_ENCODER = json.JSONEncoder()
 _DECODER = json.JSONDecoder(object_pairs_hook=_unique)
 
 
 def _record(fields: dict[str, Any], previous_key: bytes) -> Record:
-    kv = KeyValue(key=_take_bytes(fields, "key"), value=_take_bytes(fields, "value"))
-    ttl = 0
+    key, value = _take_bytes(fields, "key"), _take_bytes(fields, "value")
+    lease = ttl = 0
     if "lease" in fields:
-        lease = fields.pop("lease")
-        if not (isinstance(lease, str) and _LEASE_ID.fullmatch(lease) and int(lease, 16)):
+        text = fields.pop("lease")
+        if not (isinstance(text, str) and _LEASE_ID.fullmatch(text) and (lease := int(text, 16))):
             raise ValueError('"lease" must be a hexadecimal ID other than 0')
-        kv.lease, ttl = int(lease, 16), _take_number(fields, "ttl", MAX_TTL)
+        if not -(2**63) <= lease < 2**63:
+            raise ValueError('"lease" does not fit in 64 bits')
+        ttl = _take_number(fields, "ttl", MAX_TTL)
     _refuse_rest(fields)
-    if not kv.key:
+    if not key:
         raise ValueError("the key is empty")
-    if kv.key <= previous_key:
-        raise ValueError(f"{name(kv.key)} follows {name(previous_key)}: keys must be unique, and sorted by their bytes")
-    return Record(kv, ttl)
+    if key <= previous_key:
+        raise ValueError(f"{name(key)} follows {name(previous_key)}: keys must be unique, and sorted by their bytes")
+    return Record(key, value, lease, ttl)
 
 
 def _summary(fields: dict[str, Any], count: int, bounds: tuple[bytes, bytes], digest: str) -> Summary:

@@ -6,6 +6,7 @@ import json
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import pytest
 from raftctl.failure import Failure
 from raftctl.transfer.lines import Reader
 from raftkv.client import Put
+from raftkv.client.rpcs import LEASE_GRANT, LEASE_TIME_TO_LIVE
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
 from tests.support.faults.interceptor import Interceptor, Send
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
@@ -80,7 +82,8 @@ def test_nothing_is_overwritten_unless_asked(keys: Keys) -> None:
     assert refused.stderr.startswith(f"{keys.prefix}edited exists, and differs from the export\nError: nothing was")
     assert keys.run("import", "--dry-run", stdin=exported)[::2] == refused[::2]
     assert keys.lines(keys.run("import", "--dry-run", "--overwrite", stdin=exported)) == [
-        *("overwrite edited", "@@ -1 +1 @@", "-new", "+old", "create gone"),
+        *(f"--- edited\tmod revision {now - 1}", "+++ edited\tas in the export", "@@ -1 +1 @@", "-new", "+old"),
+        *("--- gone\tmissing", "+++ gone\tas in the export", "@@ -0,0 +1 @@", "+1"),
         "Dry run: 1 to create, 1 to overwrite, 1 unchanged.",
     ]
     assert keys.run("import", "-w", "json", stdin=exported).stderr.endswith("by this command: use simple\n")
@@ -171,6 +174,22 @@ def test_leases_are_new_shared_and_have_the_remaining_time(keys: Keys) -> None:
     keys.client.put(keys.prefix + "a", "", lease=single)
     keys.lines(keys.run("import", stdin=exported))
     assert keys.client.lease_info(leases(keys)["c"]).ttl == ttls[0]
+
+
+@ONLY_RAFTKV
+def test_calls_for_leases_do_not_wait_for_each_other(keys: Keys) -> None:
+    for name in "abc":
+        keys.client.put(keys.prefix + name, "", lease=keys.client.lease(1000))
+    exported = b""
+    for rpc, words in ((LEASE_TIME_TO_LIVE, ("export", keys.prefix)), (LEASE_GRANT, ("import",))):
+        together = threading.Barrier(3, timeout=30)
+        with Interceptor(keys.endpoint, rpc.path) as proxy:
+            for _ in range(3):
+                proxy.before(b"", together.wait)
+            result = keys.run(*words, stdin=exported, endpoint=proxy.endpoint)
+        assert (result.status, together.broken, len(set(leases(keys).values()))) == (0, False, 3)
+        exported = result.stdout
+        keys.delete()
 
 
 def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(keys: Keys) -> None:

@@ -1,14 +1,12 @@
 """`raftctl revert` with real members of raftkv and etcd."""
 
 import contextlib
-import os
-import pty
 import re
 import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,7 +25,7 @@ from tests.support.programs import zygote
 from tests.support.programs.processes import CALL_SECONDS, Cluster
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
 from tests.support.programs.servers import serve
-from tests.support.terminal import run_on_terminal
+from tests.support.terminal import asking, run_on_terminal
 from tests.support.users import CHEAP, PASSWORD, set_up
 
 
@@ -45,34 +43,6 @@ class Keys(shared.Keys):
 @pytest.fixture
 def keys(keys: shared.Keys) -> Keys:
     return Keys(keys.endpoint, keys.client, keys.prefix)
-
-
-@contextlib.contextmanager
-def asking(arguments: list[str]) -> Iterator[Callable[[str], tuple[int, str]]]:
-    """Run raftctl until it asks. Yield a function that answers, and returns the exit status and the rest of stderr."""
-    ours, theirs = pty.openpty()
-    command = [sys.executable, "-m", "raftctl", *arguments]
-    with (
-        open(ours, "wb", buffering=0) as keyboard,
-        open(theirs, "rb") as terminal,
-        subprocess.Popen(
-            command, stdin=terminal, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, env=environment()
-        ) as process,
-    ):
-
-        def answer(text: str) -> tuple[int, str]:
-            keyboard.write(f"{text}\n".encode())
-            return process.wait(BOUND_SECONDS), process.stderr.read().decode()
-
-        try:
-            shown = b""
-            while not shown.endswith(b"? [y/N] "):
-                data = os.read(process.stderr.fileno(), 4096)
-                assert data, shown
-                shown += data
-            yield answer
-        finally:
-            process.kill()
 
 
 def test_keys_come_back_in_one_new_revision_after_a_diff(keys: Keys) -> None:
@@ -93,6 +63,21 @@ def test_keys_come_back_in_one_new_revision_after_a_diff(keys: Keys) -> None:
     assert keys.lines(keys.revert(then, "--yes"))[-1] == "Nothing to revert."
     assert keys.lines(keys.revert(then, "--yes", "--delete-new"))[1:4] == ["+++ new\tdeleted", "@@ -1 +0,0 @@", "-3"]
     assert (sorted(keys.values()), keys.revision()) == (["edited", "gone", "same"], now + 3)
+
+
+def test_the_exit_code_tells_whether_keys_differ(keys: Keys) -> None:
+    def status(*flags: str) -> int:
+        result = keys.revert(then, "--dry-run", "--exit-code", *flags)
+        assert result.stderr == ""
+        return result.status
+
+    then = keys.put(a="old")
+    keys.put(new="")
+    assert (status(), status("--delete-new")) == (0, 1)
+    now = keys.put(a="changed")
+    assert (status(), keys.revert(then, "--exit-code", "--yes").status, keys.revision()) == (1, 128, now)
+    keys.client.put(keys.prefix + "a", "old", lease=keys.client.lease(600))
+    assert status() == 1
 
 
 def test_one_key_and_globs_select_what_is_written_and_deleted(keys: Keys) -> None:
