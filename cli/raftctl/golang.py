@@ -13,7 +13,7 @@ _QUOTED = {code: b"\\x%02x" % code for code in (*range(0x20), 0x7F)} | {
 """The escapes of ASCII characters, except that of the backslash."""
 _OTHER_BYTES = bytes(code for code in range(256) if code not in _QUOTED)
 # These are compiled on first use, which most starts of raftctl do not reach.
-_NOT_ASCII = r"[^\0-\x7f]"
+_NOT_ASCII = r"[^\0-\x7f\udc80-\udcff]"
 _PLAIN = r'[^"\\]+'
 _DIGITS = {0: r"\w+", 10: "[0-9]+", 16: "[0-9a-fA-F]+"}
 _NUMERIC = r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})"
@@ -104,10 +104,22 @@ def quote(data: bytes) -> str:
     """
     # One replacement for each distinct byte is many times faster than a loop over the characters.
     data = data.replace(b"\\", b"\\\\")
-    for code in set(data.translate(None, _OTHER_BYTES)):
-        data = data.replace(code.to_bytes(), _QUOTED[code])
-    text = data.decode("utf-8", "backslashreplace")
-    return f'"{text if text.isascii() or text.isprintable() else re.sub(_NOT_ASCII, _quoted_character, text)}"'
+    if special := data.translate(None, _OTHER_BYTES):
+        for code in set(special):
+            data = data.replace(code.to_bytes(), _QUOTED[code])
+    if data.isascii():
+        return f'"{data.decode()}"'
+    return '"' + "\\udc".join(map(_beyond_ascii, data.split(b"\\udc"))) + '"'
+
+
+def _beyond_ascii(data: bytes) -> str:
+    """Escape the invalid bytes and the unprintable characters of data that does not contain `\\udc`."""
+    text = data.decode("utf-8", "surrogateescape")
+    if text.isprintable():
+        return text
+    # Python escapes an invalid byte several times faster while it encodes than while it decodes.
+    escaped = re.sub(_NOT_ASCII, _quoted_character, text).encode("utf-8", "backslashreplace")
+    return escaped.replace(b"\\udc", b"\\x").decode()
 
 
 def name(key: bytes) -> str:

@@ -16,8 +16,8 @@ from raftctl.commands.kv import refuse_surplus
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INVALID_INPUT, WATCH_CANCELED, Failure, UsageFailure
 from raftctl.flags import INT, Command, Line, switch
 from raftctl.golang import raw
-from raftctl.printers import Printer
-from raftctl.printers.messages import compacted_response, watch_response
+from raftctl.printers import Printer, event_type
+from raftctl.printers.messages import compacted_response
 from raftctl.reading.read_ahead import read_ahead
 from raftctl.script import about, numbered, split_words, text_of
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
@@ -27,7 +27,6 @@ from raftctl.supervisor import Supervisor, supervising
 from raftkv.client import Client, ClientError, Closed, Refused, Watch, WatchCompacted
 from raftkv.errors import NotSupportedForLearner
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.protocol.enum_names import enum_name
 from raftkv.system.signals import exit_now
 from raftkv.system.text import TooLong, read_line
 
@@ -145,7 +144,7 @@ def _show(
 ) -> None:
     """Print changes, and run the command for each, until the server cancels the watch or it is closed."""
     try:
-        for record in read_ahead(lambda: watch_response(watching.next_batch()).SerializeToString()):
+        for record in read_ahead(lambda: watching.next_response().SerializeToString()):
             response = rpc_pb2.WatchResponse.FromString(record)
             with lock:
                 if not response.events:
@@ -170,7 +169,7 @@ def _run(supervisor: Supervisor, command: Sequence[str], stdin: int | None, even
     variables = {
         # etcdctl gives the header's revision, which can be later. A script that resumed from it would skip changes.
         "ETCD_WATCH_REVISION": str(event.kv.mod_revision),
-        "ETCD_WATCH_EVENT_TYPE": golang.quote(enum_name(kv_pb2.Event.EventType.DESCRIPTOR, event.type).encode()),
+        "ETCD_WATCH_EVENT_TYPE": golang.quote(event_type(event.type).encode()),
         "ETCD_WATCH_KEY": golang.quote(event.kv.key),
         "ETCD_WATCH_VALUE": golang.quote(event.kv.value),
     }

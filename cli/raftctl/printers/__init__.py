@@ -5,13 +5,15 @@
 values, and `view` decrypts and compares them. `messages` and `backup_listing` prepare results for the formats.
 """
 
+import functools
 import sys
 from collections.abc import Callable, Iterable, Sequence
 
 from google.protobuf.message import Message
 
 from raftctl.golang import raw
-from raftkv.pb import rpc_pb2
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.enum_names import enum_name
 from raftkv.system.terminal import one_line
 
 Row = tuple[str, ...]
@@ -65,6 +67,12 @@ class Printer:
         The other formats print `records`, which are a message, a dictionary or a list of dictionaries.
         """
         raise NotImplementedError
+
+
+@functools.cache
+def event_type(number: int) -> str:
+    """Return the name of the type of an event."""
+    return enum_name(kv_pb2.Event.EventType.DESCRIPTOR, number)
 
 
 def shown(data: bytes) -> str:

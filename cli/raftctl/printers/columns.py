@@ -12,6 +12,7 @@ def columns(rows: Sequence[Row], alignments: str) -> list[str]:
     >>> columns([("KEYS", "PREFIX"), ("7", "a/")], "><")
     ['KEYS  PREFIX', '   7  a/']
     """
-    rows = [tuple(map(one_line, row)) for row in rows]
+    rows = [row if "".join(row).isprintable() else tuple(map(one_line, row)) for row in rows]
     formats = [f"{side}{max(map(len, cells))}" for side, cells in zip(alignments, zip(*rows, strict=True), strict=True)]
-    return ["  ".join(map(format, row, formats)).rstrip() for row in rows]
+    template = "  ".join(f"{{:{one}}}" for one in formats)
+    return [template.format(*row).rstrip() for row in rows]

@@ -10,13 +10,14 @@ from google.protobuf.message import Message
 from raftctl.kubernetes.documents import UNKNOWN_FIELDS, text_or_bytes
 from raftctl.kubernetes.encryption import ENCRYPTED
 from raftctl.kubernetes.objects import PROTOBUF, NotAnObject, decode, has_unknown_fields
-from raftctl.printers import write, write_all
+from raftctl.printers import event_type, write, write_all
 from raftctl.printers.view import ViewPrinter
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.protocol.enum_names import enum_name
 
 T = TypeVar("T")
 Record = dict[str, Any]
+_ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False)
+"""Escapes all but ASCII, which keeps control characters and halves of surrogate pairs out of the output."""
 
 
 class DecodedPrinter(ViewPrinter):
@@ -29,6 +30,8 @@ class DecodedPrinter(ViewPrinter):
             write_all(_safe_line(_event, self._plain(event)) for event in response.events)
 
     def _plain(self, event: kv_pb2.Event) -> kv_pb2.Event:
+        if not self.view.keyring.path:
+            return event
         previous = self.view.plain(event.prev_kv) if event.HasField("prev_kv") else None
         return kv_pb2.Event(type=event.type, kv=self.view.plain(event.kv), prev_kv=previous)
 
@@ -40,8 +43,7 @@ class DecodedPrinter(ViewPrinter):
 
 
 def _line(record: Record) -> bytes:
-    # Escape all but ASCII, which keeps control characters and halves of surrogate pairs out of the output.
-    return json.dumps(record, separators=(",", ":"), allow_nan=False).encode() + b"\n"
+    return _ENCODER.encode(record).encode() + b"\n"
 
 
 def _safe_line(describe: Callable[[T, bool], Record], item: T) -> bytes:
@@ -53,7 +55,7 @@ def _safe_line(describe: Callable[[T, bool], Record], item: T) -> bytes:
 
 
 def _event(event: kv_pb2.Event, decodes: bool) -> Record:
-    record = {"type": enum_name(kv_pb2.Event.EventType.DESCRIPTOR, event.type)}
+    record = {"type": event_type(event.type)}
     record |= _record(event.kv, decodes) if event.type == kv_pb2.Event.PUT else _key(event.kv)
     return {**record, "prev_kv": _record(event.prev_kv, decodes)} if event.HasField("prev_kv") else record
 

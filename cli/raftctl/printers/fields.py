@@ -1,13 +1,15 @@
 """-w fields: a quoted field name and its value on each line."""
 
-from collections.abc import Iterable, Iterator
+import functools
+from collections.abc import Callable, Iterable, Iterator
+from itertools import repeat
 from typing import Any
 
-from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from raftctl import golang
-from raftctl.printers import Printer, write_all, write_line, write_lines
+from raftctl.printers import Printer, event_type, write_all, write_line, write_lines
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.pb.descriptors import is_repeated
 from raftkv.protocol.enum_names import enum_name
@@ -47,12 +49,17 @@ _PREFIXES = {"downgradeInfo": "Downgrade", "prev_kv": "Prev", "prev_kvs": "Prev"
 class FieldsPrinter(Printer):
     """Prints fields with their names in Go."""
 
+    def __init__(self, *, hexadecimal: bool, value_only: bool = False) -> None:
+        super().__init__(hexadecimal=hexadecimal, value_only=value_only)
+        self.shortcuts: dict[str, Callable[[Any, str], str]] = {"Event": self._event, "KeyValue": self._key_value}
+        """Functions that return the joined `_lines` of the frequent messages many times faster, by message type."""
+
     def answer(self, response: Message, *lines: str) -> None:
-        write_lines(self._lines(response))
+        write_all(f"{lines}\n".encode() for lines in self._lines(response))
 
     def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
         self.answer(summary.header)
-        write_all(self._key_value(kv).encode() for page in pages for kv in page.kvs)
+        write_all(f"{self._key_value(kv)}\n".encode() for page in pages for kv in page.kvs)
         write_lines((f'"More" : {_text(summary.more)}', f'"Count" : {summary.count}'))
 
     def table(self, headings: object, rows: object, records: Any) -> None:
@@ -61,24 +68,27 @@ class FieldsPrinter(Printer):
             return
         for record in [records] if isinstance(records, dict) else records:
             if response := record.get("Status", record.get("HashKV")):
-                for line in self._lines(response, endpoint=record["Endpoint"]):
-                    write_line(line)
+                write_lines(self._lines(response, endpoint=record["Endpoint"]))
             else:
                 for name, value in record.items():
                     write_line(f'"{_label(name)}" : {value if name in _UNQUOTED else _text(value)}')
             if record is not records:
                 write_line("")
 
-    def _key_value(self, kv: kv_pb2.KeyValue) -> str:
-        """Return the `_lines` of a key of a range, many times faster."""
+    def _key_value(self, kv: kv_pb2.KeyValue, prefix: str = "") -> str:
         return (
-            f'"Key" : {golang.quote(kv.key)}\n"CreateRevision" : {kv.create_revision}\n'
-            f'"ModRevision" : {kv.mod_revision}\n"Version" : {kv.version}\n"Value" : {golang.quote(kv.value)}\n'
-            f'"Lease" : {kv.lease:{"016x" if self.hexadecimal else "d"}}\n'
+            f'"{prefix}Key" : {golang.quote(kv.key)}\n"{prefix}CreateRevision" : {kv.create_revision}\n'
+            f'"{prefix}ModRevision" : {kv.mod_revision}\n"{prefix}Version" : {kv.version}\n'
+            f'"{prefix}Value" : {golang.quote(kv.value)}\n'
+            f'"{prefix}Lease" : {kv.lease:{"016x" if self.hexadecimal else ""}}'
         )
 
+    def _event(self, event: kv_pb2.Event, prefix: str) -> str:
+        previous = self._key_value(event.prev_kv, "Prev") + "\n" if event.HasField("prev_kv") else ""
+        return f'"{prefix}Type" : {event_type(event.type)}\n{previous}{self._key_value(event.kv, prefix)}'
+
     def _lines(self, message: Message, prefix: str = "", endpoint: str = "") -> Iterator[str]:
-        for name in _ORDER.get(message.DESCRIPTOR.name, " ".join(message.DESCRIPTOR.fields_by_name)).split():
+        for name in _names(message.DESCRIPTOR):
             if name == "endpoint":
                 yield f'"Endpoint" : {_text(endpoint)}'
                 continue
@@ -86,6 +96,9 @@ class FieldsPrinter(Printer):
             values = getattr(message, name) if is_repeated(field) else [getattr(message, name)]
             if field.message_type is not None:
                 if (name == "prev_kv" or field.containing_oneof) and not message.HasField(name):
+                    continue
+                if shortcut := self.shortcuts.get(field.message_type.name):
+                    yield from map(shortcut, values, repeat(_PREFIXES.get(name, prefix)))
                     continue
                 for value in values:
                     yield from self._lines(value, _PREFIXES.get(name, prefix))
@@ -97,8 +110,8 @@ class FieldsPrinter(Printer):
                 yield " ".join(['"Roles" :', *map(_text, values)])
             # Omit a revision of 0, as in the header of a response about members.
             elif name != "revision" or values[0]:
-                for value in values:
-                    yield f'"{prefix}{_label(name)}" : {self._value(field, value)}'
+                label = f'"{prefix}{_label(name)}" : '
+                yield from (label + self._value(field, value) for value in values)
 
     def _value(self, field: Any, value: Any) -> str:
         if field.enum_type is not None:
@@ -109,6 +122,12 @@ class FieldsPrinter(Printer):
         return _text(value)
 
 
+@functools.cache
+def _names(message: Descriptor) -> list[str]:
+    return _ORDER.get(message.name, " ".join(message.fields_by_name)).split()
+
+
+@functools.cache
 def _label(name: str) -> str:
     return _NAMES.get(name) or "".join(part[0].upper() + part[1:] for part in name.split("_"))
 

@@ -1,7 +1,7 @@
 """Converts results of the client back to etcd's messages, whose fields the output formats print."""
 
 from raftctl.golang import raw
-from raftkv.client import Batch, Event, Header, Item, WatchCompacted
+from raftkv.client import Event, Header, Item, WatchCompacted
 from raftkv.pb import kv_pb2, rpc_pb2
 
 
@@ -15,11 +15,6 @@ def key_value(item: Item[bytes]) -> kv_pb2.KeyValue:
         version=item.version,
         lease=item.lease,
     )
-
-
-def watch_response(batch: Batch[bytes]) -> rpc_pb2.WatchResponse:
-    """Return the message of a batch of events, or of a report of progress."""
-    return rpc_pb2.WatchResponse(header=_header(batch.header), events=map(event_message, batch.events))
 
 
 def compacted_response(error: WatchCompacted) -> rpc_pb2.WatchResponse:

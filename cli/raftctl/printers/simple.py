@@ -1,13 +1,14 @@
 """-w simple: plain text."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from google.protobuf.message import Message
 
 from raftctl import golang
-from raftctl.printers import Printer, Row, in_line, write, write_line, write_lines
+from raftctl.printers import Printer, Row, event_type, in_line, write_all, write_lines
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.protocol.enum_names import enum_name
+
+Encode = Callable[[kv_pb2.KeyValue], bytes]
 
 
 class SimplePrinter(Printer):
@@ -20,30 +21,36 @@ class SimplePrinter(Printer):
         write_lines(map(", ".join, rows))
 
     def keys(self, response: Message) -> None:
+        write_all(self._pieces(response, self._encoder()))
+
+    def _pieces(self, response: Message, encode: Encode) -> Iterator[bytes]:
         if isinstance(response, rpc_pb2.PutResponse):
-            write_line("OK")
-            self._kvs([response.prev_kv] if response.HasField("prev_kv") else [])
+            yield b"OK\n"
+            if response.HasField("prev_kv"):
+                yield encode(response.prev_kv)
         elif isinstance(response, rpc_pb2.RangeResponse):
-            self._kvs(response.kvs)
+            yield from map(encode, response.kvs)
         elif isinstance(response, rpc_pb2.DeleteRangeResponse):
-            write_line(str(response.deleted))
-            self._kvs(response.prev_kvs)
+            yield b"%d\n" % response.deleted
+            yield from map(encode, response.prev_kvs)
         elif isinstance(response, rpc_pb2.TxnResponse):
-            write_line("SUCCESS" if response.succeeded else "FAILURE")
+            yield b"SUCCESS\n" if response.succeeded else b"FAILURE\n"
             for op in response.responses:
-                write_line("")
-                self.keys(getattr(op, op.WhichOneof("response") or ""))
+                yield b"\n"
+                yield from self._pieces(getattr(op, op.WhichOneof("response") or ""), encode)
         elif isinstance(response, rpc_pb2.WatchResponse):
             for event in response.events:
-                write_line(enum_name(kv_pb2.Event.EventType.DESCRIPTOR, event.type))
-                self._kvs([*([event.prev_kv] if event.HasField("prev_kv") else []), event.kv])
+                yield f"{event_type(event.type)}\n".encode()
+                if event.HasField("prev_kv"):
+                    yield encode(event.prev_kv)
+                yield encode(event.kv)
 
-    def _kvs(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
+    def _encoder(self) -> Encode:
+        """Return the function that gives the lines of a key and its value."""
         encode = golang.hexadecimal if self.hexadecimal else bytes
+        if self.value_only:
+            return lambda kv: encode(kv.value) + b"\n"
         encode_key = encode if self.hexadecimal else in_line()
-        lines = []
-        for kv in kvs:
-            if not self.value_only:
-                lines += [encode_key(kv.key), b"\n"]
-            lines += [encode(kv.value), b"\n"]
-        write(b"".join(lines))
+        if encode_key is bytes:
+            return lambda kv: b"%b\n%b\n" % (kv.key, kv.value)
+        return lambda kv: b"%b\n%b\n" % (encode_key(kv.key), encode(kv.value))

@@ -1,5 +1,7 @@
-"""The fast ways to print a range give the same bytes as the plain ones."""
+"""The fast ways to print keys give the same bytes as the plain ones."""
 
+import contextlib
+import io
 import tracemalloc
 
 import pytest
@@ -9,11 +11,25 @@ from hypothesis import strategies as st
 from raftctl import golang
 from raftctl.kubernetes import yaml
 from raftctl.printers.formats import make_printer
-from raftkv.pb.kv_pb2 import KeyValue
-from raftkv.pb.rpc_pb2 import RangeResponse
+from raftkv.pb.kv_pb2 import Event, KeyValue
+from raftkv.pb.rpc_pb2 import DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse, WatchResponse
 
 NAMED = dict(zip('\a\b\t\n\v\f\r\\"', 'abtnvfr\\"', strict=True))
-TRICKY = (b"\\", b"'", b'"', b"x07", b"x8", b"udc", b"\0", b"\x07", b"\xff", b"\xc2\x85", b"\xc2\xad", b"\xed\xb2\x80")
+TRICKY = (
+    b"\\",
+    b"'",
+    b'"',
+    b"x07",
+    b"x8",
+    b"\\udc",
+    b"\0",
+    b"\x07",
+    b"\xff",
+    b"\xc2\x85",
+    b"\xc2\xad",
+    b"\xed\xb2\x80",
+)
+TRICKY += (b"udc", "é".encode())
 
 
 def quote_slowly(data: bytes) -> str:
@@ -44,6 +60,66 @@ def test_every_byte_and_every_pair_of_escapes_is_quoted_as_in_go() -> None:
         assert golang.quote(data) == quote_slowly(data)
 
 
+def plain_printer(form: str, hexadecimal: bool):
+    """Return a printer whose `answer` walks the descriptor of every message."""
+    printer = make_printer(form, hexadecimal=hexadecimal)
+    getattr(printer, "shortcuts", {}).clear()
+    return printer
+
+
+def printed(method, response) -> bytes:
+    with io.TextIOWrapper(io.BytesIO()) as stdout, contextlib.redirect_stdout(stdout):
+        method(response)
+        return stdout.buffer.getvalue()
+
+
+def some(**fields: st.SearchStrategy) -> st.SearchStrategy[dict]:
+    return st.fixed_dictionaries({}, optional=fields)
+
+
+NUMBERS, DATA = st.integers(-(2**63), 2**63 - 1), st.binary(max_size=6)
+FULL = {name: DATA if name in ("key", "value") else NUMBERS for name in KeyValue.DESCRIPTOR.fields_by_name}
+KV = some(**FULL) | st.fixed_dictionaries(FULL) | st.fixed_dictionaries({"key": DATA, "mod_revision": NUMBERS})
+KVS = st.lists(KV, max_size=3)
+HEADER = some(cluster_id=st.integers(0, 2**64 - 1), member_id=st.just(7), revision=NUMBERS, raft_term=st.just(2))
+PUT = some(header=HEADER, prev_kv=KV)
+RANGE = some(header=HEADER, kvs=KVS, more=st.booleans(), count=NUMBERS)
+DELETE = some(header=HEADER, deleted=NUMBERS, prev_kvs=KVS)
+
+
+def transactions(**more: st.SearchStrategy) -> st.SearchStrategy[dict]:
+    kinds = {"response_put": PUT, "response_range": RANGE, "response_delete_range": DELETE} | more
+    operations = st.one_of(st.fixed_dictionaries({name: kind}) for name, kind in kinds.items())
+    return some(header=HEADER, succeeded=st.booleans(), responses=st.lists(operations, max_size=3))
+
+
+EVENT = st.fixed_dictionaries({"kv": KV}, optional={"type": st.integers(0, 2), "prev_kv": KV})
+WATCH = st.fixed_dictionaries(
+    {"header": HEADER, "events": st.lists(EVENT, max_size=3)},
+    optional={"watch_id": NUMBERS, "canceled": st.booleans(), "compact_revision": NUMBERS},
+)
+
+
+@pytest.mark.parametrize("form", ["json", "fields"])
+@pytest.mark.parametrize(
+    ("kind", "contents"),
+    [
+        (PutResponse, PUT),
+        (RangeResponse, RANGE),
+        (DeleteRangeResponse, DELETE),
+        (TxnResponse, transactions(response_txn=transactions())),
+        (WatchResponse, WATCH),
+    ],
+    ids=["put", "get", "del", "txn", "watch"],
+)
+@given(data=st.data(), hexadecimal=st.booleans())
+def test_responses_with_keys_are_printed_like_any_message(form, kind, contents, data, hexadecimal) -> None:
+    assert set(Event.DESCRIPTOR.fields_by_name) == {"type", "kv", "prev_kv"}
+    response = kind(**data.draw(contents))
+    fast = make_printer(form, hexadecimal=hexadecimal)
+    assert printed(fast.keys, response) == printed(plain_printer(form, hexadecimal).answer, response)
+
+
 @pytest.mark.parametrize("hexadecimal", [False, True])
 @pytest.mark.parametrize("form", ["json", "fields"])
 def test_pages_are_printed_like_a_message(
@@ -53,10 +129,10 @@ def test_pages_are_printed_like_a_message(
     assert set(usual) == set(KeyValue.DESCRIPTOR.fields_by_name)
     kvs = [usual, usual | {"lease": -1}, *({**usual, name: None} for name in usual)]
     response = RangeResponse(header={"revision": 5}, kvs=kvs, count=len(kvs))
-    printer = make_printer(form, hexadecimal=hexadecimal)
-    printer.keys(response)
+    printer = plain_printer(form, hexadecimal)
+    printer.answer(response)
     expected = capsysbinary.readouterr().out
-    printer.pages(response, [response], one_key=False)
+    make_printer(form, hexadecimal=hexadecimal).pages(response, [response], one_key=False)
     assert capsysbinary.readouterr().out == expected
 
 
