@@ -5,7 +5,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable, Sequence
-from functools import partial, wraps
+from functools import lru_cache, partial, wraps
 from typing import Any, TypeVar
 
 import click
@@ -258,8 +258,12 @@ class Line(Command):
 
     def __init__(self, command: click.Command, *, without: Sequence[str] = ()) -> None:
         """Take the arguments and flags of `command`, except for the parameters named in `without`."""
-        params = [one for one in command.params if one.name not in without]
-        super().__init__(command.name, arguments=None, params=params, add_help_option=False)
+        self._options = [one for one in command.params if isinstance(one, click.Option) and one.name not in without]
+        (self._argument,) = (one for one in command.params if isinstance(one, click.Argument))
+        super().__init__(command.name, arguments=None, params=self._options, add_help_option=False)
+        self._context = click.Context(self)
+        # click is slow, and most lines of a long input have the same flags.
+        self._values = lru_cache(lambda flags: self.make_context(self.name, list(flags)).params)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         return self.params
@@ -270,8 +274,13 @@ class Line(Command):
         Raises:
             Failure: a flag or an argument is invalid.
         """
-        flags = self.make_context(self.name, words).params
-        return flags.pop("words"), flags
+        rewritten = _rewrite(words, self._options, interspersed=True)
+        end = rewritten.index("--") if "--" in rewritten else len(rewritten)
+        flags = tuple(word for word in rewritten[:end] if word.startswith("--"))
+        arguments = (*(word for word in rewritten[:end] if not word.startswith("--")), *rewritten[end + 1 :])
+        values = dict(self._values(flags))
+        assert self._argument.callback is not None
+        return self._argument.callback(self._context, self._argument, arguments), values
 
 
 class CommandGroup(click.Group, Command):

@@ -17,6 +17,7 @@ _SHOWN_CHARACTERS = 100
 """Number of characters that remain of each end of a long error message."""
 # The repetitions are possessive, because the others need memory for each character.
 _WORD = re.compile(rf""""(?:[^"\\]++|\\.)*+"|'[^']*+'|[^{SEPARATORS}]++""")
+_QUOTE = re.compile("[\"'`]")
 _SINGLE_QUOTE = re.compile(r"\B'|'\B")
 """Matches a ' that is not an apostrophe between letters, as in o'brien."""
 
@@ -56,6 +57,8 @@ def split_words(line: str) -> list[str]:
         Failure: a quote is not closed or does not enclose a whole word, an escape is invalid, or the line has more than
             `MAX_WORDS` words.
     """
+    if not _QUOTE.search(line) and len(line) <= 2 * MAX_WORDS:
+        return _WORD.findall(line)
     words: list[str] = []
     quotes = "\"`'" if "'" in line and _SINGLE_QUOTE.search(line) else '"`'
     open_quotes: set[str] = set()
