@@ -70,11 +70,12 @@ def _opened(path: str | None, *, skip_hash_check: bool) -> contextlib.AbstractCo
 
 def _print_changes(changes: Changes, key: bytes, limit: int, tell: Callable[[str], None], printer: Printer) -> None:
     count, oldest = 0, None
+    view = None if session().form in ("json", "decoded") else session().view
     for oldest in islice(changes.history(key), limit or None):
-        if session().form in ("json", "decoded"):
+        if view is None:
             printer.keys(WatchResponse(header=ResponseHeader(revision=oldest.kv.mod_revision), events=[oldest]))
         else:
-            write_lines(session().view.change(oldest))
+            write_lines(view.change(oldest))
         count += 1
     if limit and count == limit:
         tell(f"{plural(count, 'change')}. Any earlier ones are omitted because of --limit.")
@@ -108,11 +109,12 @@ class _Activity:
     deleted_at: int = 0
     """Revision of the last deletion; 0: there is none."""
     exists: bool = True
-    managers: Counter[str] = field(default_factory=Counter)
+    managers: dict[str, int] = field(default_factory=dict)
 
     def row(self) -> Row:
         deletion = f"{self.deleted_at}{', recreated' * self.exists}" if self.deleted_at else "-"
-        managers = ", ".join(f"{manager} ({count})" for manager, count in self.managers.most_common())
+        busiest = Counter(self.managers).most_common() if self.managers else ()
+        managers = ", ".join([f"{manager} ({count})" for manager, count in busiest])
         return f"{self.changes:,}", size(self.written_bytes), deletion, name(self.key), managers
 
     def record(self) -> dict[str, object]:
@@ -122,20 +124,23 @@ class _Activity:
 
 def _summarize(changes: Changes, key: bytes, limit: int, tell: Callable[[str], None], *, prefix: bool) -> None:
     found: dict[bytes, _Activity] = {}
+    view = session().view
     for event in changes.replay(key, prefix=prefix):
-        activity = found.setdefault(event.kv.key, _Activity(event.kv.key))
+        kv = event.kv
+        if (activity := found.get(kv.key)) is None:
+            activity = found[kv.key] = _Activity(kv.key)
         activity.changes += 1
-        activity.written_bytes += len(event.kv.value)
+        activity.written_bytes += len(kv.value)
         activity.exists = event.type == Event.PUT
         if not activity.exists:
-            activity.deleted_at = event.kv.mod_revision
-        elif author := session().view.author(event):
+            activity.deleted_at = kv.mod_revision
+        elif author := view.author(event):
             manager, _ = author
-            activity.managers[manager] += 1
+            activity.managers[manager] = activity.managers.get(manager, 0) + 1
     busiest = sorted(found.values(), key=lambda one: (-one.changes, -one.written_bytes, one.key))[: limit or None]
     if session().form == "json":
-        for activity in busiest:
-            write_line(json.dumps(activity.record(), separators=(",", ":")))
+        encode = json.JSONEncoder(separators=(",", ":")).encode
+        write_lines(encode(activity.record()) for activity in busiest)
     elif busiest:
         headings = ("CHANGES", "BYTES", "DELETED AT", "KEY", "MANAGERS")
         write_lines(columns([headings, *(activity.row() for activity in busiest)], ">><<<"))

@@ -243,6 +243,9 @@ class Spool:
     def __iter__(self) -> Iterator[RangeResponse]:
         return map(RangeResponse.FromString, self.stored())
 
+    def __len__(self) -> int:
+        return len(self._pages)
+
     def stored(self) -> Iterator[bytes]:
         """Yield the pages as they were added, without decoding them."""
         return map(self.page, range(len(self._pages)))

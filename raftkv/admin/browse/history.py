@@ -2,7 +2,7 @@
 
 A read just below the revision of a version returns the version before it. That chain ends where the key was created,
 and no read shows whether it existed earlier. A watch that reports only deletions finds the ends of the earlier chains.
-A watch of the puts would be simpler, but etcd sends up to 1,000 values in one response. The changes of
+A watch of the puts needs no call for each version, but etcd sends up to 1,000 values in one response. The changes of
 a whole prefix can only be found that way.
 """
 
@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.client import AsyncClient, AsyncWatch, Event, Item, Unavailable, WatchCompacted
+from raftkv.pb.rpc_pb2 import WatchResponse
 from raftkv.protocol.status import Code
 
 PROGRESS_SECONDS = 0.05
@@ -97,14 +98,19 @@ class History:
 
     async def _deletions(self, last: int) -> list[int]:
         """Return the retained revisions up to `last` that deleted the key, ascending. Set the attributes."""
-        found = [event.revision async for batch in self.replay(last, puts=False) for event in batch]
+        found = [event.kv.mod_revision async for batch in self.replay(last, puts=False) for event in batch.events]
         return [revision for revision in found if revision >= self.compacted_revision]
 
-    async def replay(self, last: int, *, prefix: bool = False, puts: bool) -> AsyncGenerator[list[Event[bytes]], None]:
+    async def replay(
+        self, last: int, *, prefix: bool = False, puts: bool = True, previous: bool = False
+    ) -> AsyncGenerator[WatchResponse, None]:
         """Yield the retained events up to revision `last` in batches, oldest first.
 
-        With `prefix`, they include all keys that begin with the key. With `puts`, they have the previous versions, and
-        without it they are only the deletions.
+        Args:
+            last: the last revision.
+            prefix: whether to include all keys that begin with the key.
+            puts: False for only the deletions.
+            previous: whether to include the previous versions.
 
         Raises:
             ClientError: a request fails.
@@ -113,7 +119,7 @@ class History:
         while (first := self.compacted_revision or 1) <= last:
             try:
                 async with self._client.watch(
-                    key, prefix=keys, start_revision=first, puts=puts, previous=puts
+                    key, prefix=keys, start_revision=first, puts=puts, previous=previous
                 ) as watch:
                     async for batch in self._batches(watch, last):
                         yield batch
@@ -121,17 +127,21 @@ class History:
             except WatchCompacted as error:
                 self.compacted_revision = error.compact_revision
 
-    async def _batches(self, watch: AsyncWatch[bytes], last: int) -> AsyncGenerator[list[Event[bytes]], None]:
+    async def _batches(self, watch: AsyncWatch[bytes], last: int) -> AsyncGenerator[WatchResponse, None]:
         has_responded, deadline = False, time.monotonic() + self._timeout
         while time.monotonic() < deadline:
             if not await watch.wait(PROGRESS_SECONDS):
                 watch.request_progress()
                 continue
-            batch = await watch.next_batch()
-            yield [event for event in batch.events if event.revision <= last]
-            if batch.revision >= last:
+            batch = await watch.next_response()
+            events = batch.events
+            reached = events[-1].kv.mod_revision if events else batch.header.revision
+            while events and events[-1].kv.mod_revision > last:
+                del events[-1]
+            yield batch
+            if reached >= last:
                 return
-            if batch.events:
+            if events:
                 deadline = time.monotonic() + self._timeout
             else:
                 has_responded = True

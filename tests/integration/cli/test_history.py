@@ -2,13 +2,16 @@
 
 import json
 import random
+import re
 import signal
 import subprocess
 import sys
+import urllib.request
 from pathlib import Path
 
 import pytest
 
+from raftctl.reading.changes import SINGLE_READS
 from raftkv.admin.browse.history import History
 from raftkv.client import AsyncClient, Client
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
@@ -105,6 +108,40 @@ async def test_random_histories_are_found_after_any_compaction(keys: Keys) -> No
             assert [(event.revision, event.item and event.item.value) for event in found] == retained[::-1]
             assert [event.previous for event in found] == [*(event.item for event in found[1:]), None]
             assert (history.compacted_revision, history.confirmed) == (compacted, True)
+
+
+async def test_a_long_history_needs_few_reads_and_omits_nothing(keys: Keys) -> None:
+    rng, key = random.Random(2), keys.prefix + "k"
+    revisions = [keys.put(k="first")]
+    for number in range(4 * SINGLE_READS):
+        keys.put(other="")
+        deleted = rng.random() < 0.1 and keys.client.delete(key)
+        revisions.append(keys.revision() if deleted else keys.put(k=str(number)))
+
+    async def singly() -> list[tuple]:
+        async with AsyncClient(keys.endpoint, timeout=CALL_SECONDS) as client:
+            return [
+                (event.revision, event.deleted, event.previous and event.previous.revision)
+                async for event in History(client, key.encode(), CALL_SECONDS).changes()
+            ]
+
+    def reads() -> float:
+        with urllib.request.urlopen(f"http://{keys.endpoint}/metrics", timeout=CALL_SECONDS) as page:
+            counts = re.findall(r'^grpc_server_started_total\{.*"Range".*\} (\S+)', page.read().decode(), re.M)
+        return sum(map(float, counts))
+
+    for compacted in (0, *(revision + beyond for revision in revisions[5:170:80] for beyond in (0, 1))):
+        if compacted:
+            keys.client.admin.compact(compacted)
+        before = reads()
+        lines = keys.run("history", key, "-w", "json").stdout.splitlines()
+        assert SINGLE_READS / 2 < reads() - before < 2 * SINGLE_READS
+        events = (json.loads(line)["Events"][0] for line in lines)
+        found = [
+            (one["kv"]["mod_revision"], "type" in one, one.get("prev_kv", {}).get("mod_revision")) for one in events
+        ]
+        assert found == await singly()
+        assert compacted or [revision for revision, _, _ in found] == revisions[::-1]
 
 
 async def test_a_compaction_during_the_history_is_reported(keys: Keys) -> None:
