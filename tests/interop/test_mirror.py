@@ -65,6 +65,32 @@ def test_all_keys_and_every_change_are_copied(source: str, destination: str, tmp
         assert len(changes(ours, first, ours.admin.status().revision)) > 400
 
 
+@pytest.mark.parametrize(("source", "destination"), PAIRS)
+def test_a_backlog_is_copied_in_few_transactions_with_every_change(
+    source: str, destination: str, tmp_path: Path
+) -> None:
+    with (
+        serve(source, tmp_path / "source") as here,
+        serve(destination, tmp_path / "destination") as there,
+        Client(here, timeout=SECONDS) as ours,
+        Client(there, timeout=SECONDS) as theirs,
+    ):
+        for number in range(200):
+            ours.put(f"/{number % 50}", str(number))
+        ours.delete("/49")
+        last = ours.put("/done", "1")
+        with mirror(here, there, "--rev", "2", "--max-txn-ops", "30"):
+            wait_for(theirs, b"/done", b"1")
+        reached = theirs.admin.status().revision
+        assert 202 / 30 < reached < 202 / 2
+
+        def history(client: Client) -> list[tuple[str, bytes | None]]:
+            with client.watch(prefix="/", start_revision=2) as watch:
+                return [(event.key, event.value) for event in (watch.next(SECONDS) for _ in range(last - 1))]
+
+        assert history(theirs) == history(ours)
+
+
 @pytest.mark.parametrize("victim", ["source", "destination"])
 @pytest.mark.parametrize(("source", "destination"), PAIRS)
 def test_a_mirror_continues_after_a_restart_of_either_side(

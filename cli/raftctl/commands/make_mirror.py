@@ -9,7 +9,7 @@ import contextlib
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count, groupby
 from typing import NamedTuple, TypeVar
@@ -24,7 +24,7 @@ from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
 from raftctl.transfer.mirror_leases import ROUND_SECONDS, MirrorLeases
-from raftkv.client import Client, ClientError, Delete, Event, Put, Watch
+from raftkv.client import Client, ClientError, Delete, Put, Watch
 from raftkv.client.errors import concerns_member
 from raftkv.client.rpcs import RANGE
 from raftkv.errors import LeaseNotFound, PermissionDenied
@@ -36,7 +36,9 @@ from raftkv.system.stdio import StreamError
 
 REPORT_SECONDS = 30.0
 BATCH_BYTES = 1 << 20
-"""Maximum size of a transaction of the initial copy, except for a single larger key."""
+"""Maximum size of a transaction, except for a single larger key or revision."""
+BEHIND_REVISIONS = 64
+"""Span of one response of the watch from which a transaction takes several revisions, unless they share a key."""
 PAUSE_SECONDS = 0.5
 _PROGRESS_ROUNDS = 20
 """Number of idle rounds between two requests for progress."""
@@ -136,6 +138,31 @@ class _Change(NamedTuple):
     lease: int
 
 
+def _batches(events: Sequence[kv_pb2.Event], max_ops: int) -> Iterator[tuple[int, list[_Change]]]:
+    """Yield the changes of whole revisions, and the last of these. A mirror that is far behind joins revisions."""
+    is_behind = bool(events) and events[-1].kv.mod_revision - events[0].kv.mod_revision >= BEHIND_REVISIONS
+    batch: dict[bytes, _Change] = {}
+    last = size = 0
+    for revision, group in groupby(events, key=lambda event: event.kv.mod_revision):
+        # Keep only the last change of each key: a revision can delete a key and put it again, but a transaction may
+        # change each key only once.
+        changes = {change.key: change for change in map(_change, group)}
+        cost = sum(len(key) + len(value or b"") for key, value, _ in changes.values())
+        is_full = len(batch) + len(changes) > max_ops or size + cost > BATCH_BYTES
+        if batch and (not is_behind or is_full or not batch.keys().isdisjoint(changes)):
+            yield last, list(batch.values())
+            batch, size = {}, 0
+        batch |= changes
+        last, size = revision, size + cost
+    if batch:
+        yield last, list(batch.values())
+
+
+def _change(event: kv_pb2.Event) -> _Change:
+    kv = event.kv
+    return _Change(kv.key, kv.value, kv.lease) if event.type == kv_pb2.Event.PUT else _Change(kv.key, None, 0)
+
+
 class Mirror:
     """Copies the keys with a prefix from one cluster to another, and then follows their changes.
 
@@ -188,11 +215,12 @@ class Mirror:
                     if number % _PROGRESS_ROUNDS == 0:
                         watch.request_progress()
                     continue
-                batch = watch.next_batch()
-                for revision, events in groupby(batch.events, key=lambda event: event.revision):
-                    self._follow(events)
+                response = watch.next_response()
+                for revision, changes in _batches(response.events, self._max_ops):
+                    self._follow(changes)
                     self._next_revision = revision + 1
-                self._next_revision = batch.revision + 1
+                if not response.events:
+                    self._next_revision = response.header.revision + 1
                 show(self._position())
 
     def _keep_leases(self) -> None:
@@ -209,14 +237,7 @@ class Mirror:
         watch = self._source.watch(keys.key, keys.range_end, start_revision=revision, progress_notify=True)
         return stack.enter_context(watch)
 
-    def _follow(self, events: Iterable[Event[bytes]]) -> None:
-        """Write the changes of one revision."""
-        # Keep only the last change of each key: a revision can delete a key and put it again, but a transaction may
-        # change each key only once.
-        last = {raw(event.key): event.item for event in events}
-        changes = [
-            _Change(key, item.value, item.lease) if item else _Change(key, None, 0) for key, item in last.items()
-        ]
+    def _follow(self, changes: list[_Change]) -> None:
         for start in range(0, len(changes), self._max_ops):
             # Restore lost keys first: whoever sees this change at the destination may stop the mirror.
             self._keep_leases()
