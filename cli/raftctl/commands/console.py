@@ -18,9 +18,6 @@ from raftkv.admin.doctor.gather import may_pass
 from raftkv.admin.relays import list_members
 from raftkv.client import ClientError
 
-START_SECONDS = 5.0
-"""Maximum time for which the start waits for a member."""
-
 
 @click.command("console", cls=Command)
 @click.option("--listen", default="0", metavar="[HOST:]PORT", help="Address of the page; default: a port on loopback.")
@@ -52,7 +49,7 @@ def console(*, listen: str, no_browser: bool, read_only: bool) -> None:
         async with client:
             # Report a wrong endpoint or password in the terminal, where it can be corrected.
             try:
-                await list_members(client, min(client.timeout, START_SECONDS))
+                await list_members(client)
             except ClientError as error:
                 if not may_pass(error):
                     raise

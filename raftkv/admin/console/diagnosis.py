@@ -30,7 +30,12 @@ class Diagnosis:
         complete: Callable[[str], str],
         describe: Callable[[ClientError], str],
     ) -> None:
-        """The arguments are those of `connect`."""
+        """Prepare the analyses.
+
+        Args:
+            client, tls, complete, describe: as for `connect`.
+            rights: narrows a measurement to the keys that the user may read.
+        """
         self._client = client
         self._rights = rights
         self._describe = describe

@@ -1,6 +1,7 @@
 """`raftctl console` in a browser, with raftkv and with etcd."""
 
 import contextlib
+import datetime
 import re
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from playwright.sync_api import Page, expect
 
 from raftkv import __version__
 from raftkv.client import Client
-from tests.packaging.ui.browser import check_usable, console, figure, named, put_all
+from tests.packaging.ui.browser import check_usable, console, figure, named, put_all, relay_requests
 from tests.packaging.ui.keys_page import edit, save
 from tests.support.builders.restoring import restored
 from tests.support.certificates import Authority
@@ -23,7 +24,7 @@ both_servers = pytest.mark.parametrize("kind", KINDS)
 
 
 @both_servers
-def test_the_overview_shows_health_rates_and_alarms(page: Page, client: Client, url: str) -> None:
+def test_the_overview_shows_health_and_rates(page: Page, client: Client, url: str) -> None:
     client.put("a", "1")
     status = client.admin.status()
     page.goto(url)
@@ -35,11 +36,6 @@ def test_the_overview_shows_health_rates_and_alarms(page: Page, client: Client, 
     while figure(page, "Put").inner_text() == "0":
         client.put("a", "2")
     check_usable(page)
-    client.admin.raise_alarm(status.member_id, "NOSPACE")
-    try:
-        expect(figure(page, "Alarms")).to_have_text("NOSPACE")
-    finally:
-        client.admin.disarm()
 
 
 @one_server
@@ -57,16 +53,78 @@ def test_keys_and_values_are_never_html(page: Page, client: Client, url: str) ->
 
 
 @both_servers
-def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> None:
-    client.put("not a lock/1f", "", ttl=600)
-    with client.lock("jobs/nightly", ttl=600, owner="billing"):
-        (holder,) = client.range(prefix="jobs/").items
-        client.put("jobs/nightly/1", "", lease=client.lease(900, lease_id=1).id)
-        page.goto(url + "#leases")
-        cells = named(page, "region", "Locks and elections").get_by_role("cell")
-        expect(cells).to_have_text(["jobs/nightly", "billing", f"{holder.create_revision:,}", "0000000000000001"])
-        expect(page.get_by_role("row", name="of 900 s jobs/nightly/1")).to_be_visible()
-        check_usable(page)
+def test_overview_and_doctor_rate_an_alarm_alike(page: Page, client: Client, url: str) -> None:
+    doctor = page.context.new_page()
+    relay_requests(doctor)
+    for alarm, summary in (("NOSPACE", "the whole cluster"), ("CORRUPT", "The data of m0 differs")):
+        client.admin.raise_alarm(client.admin.status().member_id, alarm)
+        try:
+            for tab, name in ((page, "overview"), (doctor, "doctor")):
+                tab.goto("about:blank")
+                tab.goto(f"{url}#{name}")
+            expect(figure(page, "Alarms")).to_have_text(alarm)
+            for tab, label in ((page, "Health"), (doctor, "Diagnosis")):
+                expect(figure(tab, label)).to_have_text("Critical")
+                expect(tab.get_by_role("main")).to_contain_text(summary)
+        finally:
+            client.admin.disarm()
+    expect(figure(page, "Health")).to_have_text("Healthy")
+
+
+@one_server
+def test_changes_go_on_after_a_pause_and_after_a_visit_to_a_key(page: Page, client: Client, url: str) -> None:
+    links = page.locator(".changes a")
+    page.goto(url + "#changes?prefix=k")
+    expect(figure(page, "Received")).to_have_text("0")
+    client.put("k", "")
+    expect(links).to_have_text(["k"])
+    named(page, "button", "Pause").click()
+    keys = [f"k{number:02}" for number in range(40)]
+    put_all(client, [(key, b"") for key in keys])
+    expect(figure(page, "Received")).to_have_text("41")
+    expect(links).to_have_text(["k"])
+    named(page, "button", "Resume").click()
+    expect(links).to_have_text([*reversed(keys), "k"])
+
+    named(page, "link", "k").click()
+    expect(page.get_by_role("tree")).to_be_visible()
+    put_all(client, [("k meanwhile", b""), ("other", b"")])
+    named(page, "link", "Changes").click()
+    expect(links).to_have_text(["k meanwhile", *reversed(keys), "k"])
+
+    named(page, "link", "Top").click()
+    expect(links).to_have_count(0)
+    client.put("k compacted", "")
+    client.admin.compact(client.put("other", ""))
+    page.go_back()
+    expect(page.get_by_text("Some earlier changes may be missing")).to_be_visible()
+    client.put("k later", "")
+    expect(links).to_have_text(["k later", "k meanwhile", *reversed(keys), "k"])
+
+
+@one_server
+def test_every_page_fits_a_narrow_window(page: Page, client: Client, url: str) -> None:
+    key = "/" + "long" * 40
+    scrolls = "all => all.filter(box => box.scrollWidth > box.clientWidth).map(box => box.textContent)"
+    page.set_viewport_size({"width": 700, "height": 800})
+    client.admin.raise_alarm(client.admin.status().member_id, "NOSPACE")
+    try:
+        for name in ("overview", "doctor"):
+            page.goto(f"{url}#{name}")
+            expect(named(page, "region", "Members")).to_be_visible()
+            check_usable(page)
+            assert page.locator(".card, nav").evaluate_all(scrolls) == []
+    finally:
+        client.admin.disarm()
+    client.auth.add_user(key, None)
+    page.goto(url + "#changes")
+    expect(figure(page, "Received")).to_have_text("0")
+    with client.lock(key, ttl=600, owner="owner" * 16) as held, client.watch(key):
+        for name in ("changes", f"keys?key={held.key}", "space?prefix=/", "leases", f"access?key={key}", "top"):
+            page.goto(f"{url}#{name}")
+            expect(page.get_by_role("main")).to_contain_text("Measure" if name == "top" else key)
+            check_usable(page)
+            assert page.locator(".card, nav").evaluate_all(scrolls) == []
 
 
 @one_server
@@ -84,6 +142,7 @@ def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
     with serve_tls(tmp_path / "server", authority) as endpoint:
         for command in (
             "put app/a 1",
+            "put secret 1",
             "user add root:s3cret",
             "user add ann:s3cret",
             "role add reader",
@@ -99,6 +158,16 @@ def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
             expect(page.get_by_text("Authentication is enabled")).to_be_visible()
             expect(named(page, "row", "ann reader")).to_be_visible()
             expect(named(page, "row", "reader read prefix app/")).to_be_visible()
+        # Without --user, the certificate names the user.
+        certificate, key = authority.issue("ann", left=datetime.timedelta(minutes=30))
+        with console(endpoint, *tls[:2], "--cert", str(certificate), "--key", str(key)) as url:
+            page.goto(url + "#keys")
+            expect(named(page, "group", "Session")).to_contain_text("User ann")
+            expect(page.get_by_role("treeitem")).to_have_text(["app/1", "a"])
+            for name, label in (("Overview", "Health"), ("Doctor", "Diagnosis")):
+                named(page, "link", name).click()
+                expect(figure(page, label)).to_have_text("Degraded")
+                expect(page.get_by_role("main")).to_contain_text("The certificate of this client expires in")
 
 
 @one_server

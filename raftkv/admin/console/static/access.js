@@ -28,7 +28,7 @@ export function accessPage({ query, signal, report }) {
   }
 
   ask(query.get("key") ?? "");
-  return html("div.stack", lists, card("Access to a key", keyField(query, "key", "Key", "Key", ask), answer));
+  return html("div.stack.access", lists, card("Access to a key", keyField(query, "key", "Key", "Key", ask), answer));
 }
 
 function accounts({ enabled, users, roles, partial }) {

@@ -3,6 +3,7 @@
 import { call, poll, subscribe } from "./api.js";
 import { button, card, html, table, update } from "./dom.js";
 import { clock, keyLink, number, plural, showKey } from "./format.js";
+import { verdict } from "./freshness.js";
 import { partialNote } from "./prefix.js";
 
 export const leasesPage = (page) => html("div.stack", lockCard(page), leaseCard(page));
@@ -13,7 +14,7 @@ function lockCard(page) {
   show(null, html("p.empty", "Looking for locks…"));
   subscribe("locks", {}, page, ({ locks, partial }) => {
     const headings = ["Name", "Held by", "#Fencing token", "Waiting"];
-    show(partial && partialNote(), table(headings, locks.map(lockRow), "No lock is held."));
+    show(partial && partialNote(), table(headings, locks.map(lockRow), verdict("No lock is held.")));
   });
   return element;
 }

@@ -1,0 +1,122 @@
+"""The console with authentication: Users and roles, and what a restricted user sees."""
+
+import re
+import shlex
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from raftkv.client import Client
+from tests.packaging.ui.browser import check_usable, console, figure, named, put_all
+from tests.packaging.ui.keys_page import edit, save
+from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.servers import KINDS, serve
+from tests.support.programs.zygote import raftctl
+
+
+class Secured(NamedTuple):
+    endpoint: str
+    root: Client
+    ann: str
+    """The URL of a console of ann, who may read /app/ and /flag, and use /locks/."""
+
+
+@pytest.fixture(scope="module", params=KINDS)
+def secured(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
+    with serve(request.param, tmp_path_factory.mktemp("server"), flags=["--bcrypt-cost=4"]) as endpoint:
+        with Client(endpoint, timeout=CALL_SECONDS, dial_timeout=30) as client:
+            put_all(client, [(key, b"1") for key in ("/app/a", "/app/b", "/flag", "/secret/a", "top")])
+            auth = client.auth
+            for role in ("reader", "locker"):
+                auth.add_role(role)
+            auth.grant_permission("reader", "read", prefix="/app/")
+            auth.grant_permission("reader", "read", "/flag")
+            auth.grant_permission("locker", "readwrite", prefix="/locks/")
+            for user, roles in (("root", ["root"]), ("ann", ["reader", "locker"])):
+                auth.add_user(user, "s3cret")
+                for role in roles:
+                    auth.grant_role(user, role)
+            auth.enable()
+        with (
+            Client(endpoint, user="root", password="s3cret", timeout=CALL_SECONDS, dial_timeout=30) as root,
+            console(endpoint, "--user=ann:s3cret") as url,
+        ):
+            yield Secured(endpoint, root, url)
+
+
+def test_users_and_roles_follow_changes_and_say_who_may_use_a_key(page: Page, secured: Secured) -> None:
+    auth = secured.root.auth
+    auth.add_user("bob", "s3cret")
+    auth.grant_role("bob", "locker")
+    with console(secured.endpoint, "--user=root:s3cret") as url:
+        page.goto(url + "#access")
+        expect(named(page, "row", "bob locker")).to_be_visible()
+        assert "root" not in auth.roles()
+        expect(named(page, "row", "root everything")).to_be_visible()
+        rows = named(page, "region", "Access to a key").locator("tbody tr")
+        root = "rootyes as rootyes as root"
+        for key, ann, bob in (("/flag", "yes as readerno", "nono"), ("/locks/x", *["yes as locker" * 2] * 2)):
+            named(page, "textbox", "Key").fill(key)
+            page.keyboard.press("Enter")
+            expect(rows).to_have_text([f"ann{ann}", f"bob{bob}", root])
+        auth.revoke_role("bob", "locker")
+        expect(named(page, "row", "bob")).to_be_visible()
+        expect(rows.nth(1)).to_have_text("bobnono")
+        check_usable(page)
+
+
+def test_a_restricted_user_sees_what_she_may_read(page: Page, secured: Secured) -> None:
+    page.goto(secured.ann + "#keys")
+    expect(page.get_by_role("treeitem")).to_have_text(["/3", "app/2", "flag"])
+    expect(page.get_by_text("Only what your user may read")).to_be_visible()
+    page.goto(secured.ann + "#space?prefix=")
+    expect(figure(page, "Keys")).to_have_text("3")
+    named(page, "link", "Changes").click()
+    expect(figure(page, "Received")).to_have_text("0")
+    put_all(secured.root, [(key, b"1") for key in ("/app/a", "/secret/a", "/flag")])
+    expect(page.get_by_role("main").get_by_role("link")).to_have_text(["/flag", "/app/a"])
+    named(page, "link", "Users and roles").click()
+    expect(named(page, "row", "ann locker, reader")).to_be_visible()
+    expect(page.get_by_text("Listing the others needs a --user who has the role root.")).to_be_visible()
+    expect(page.get_by_role("alert")).to_be_empty()
+
+
+def test_a_restricted_user_follows_a_lock_whose_lease_has_a_key_of_root(page: Page, secured: Secured) -> None:
+    holder = named(page, "region", "Locks and elections").get_by_role("cell").nth(1)
+    with secured.root.lock("/locks/db", ttl=600, owner="first") as held:
+        page.goto(secured.ann + "#leases")
+        expect(holder).to_have_text("first")
+        other = secured.root.lease(600)
+        secured.root.put("/secret/attached", "", lease=other.id)
+        secured.root.put(f"/locks/db/{other.id:x}", "second", lease=other.id)
+        secured.root.put("/secret/more", "", lease=held.lease.id)
+    expect(holder).to_have_text("second")
+    expect(named(page, "region", "Leases")).to_contain_text("Start the console with a --user who has the role root.")
+    page.reload()
+    expect(holder).to_have_text("second")
+    expect(page.get_by_role("alert")).to_be_empty()
+    other.revoke()
+
+
+def test_a_refusal_names_the_right_and_a_command_that_grants_it(page: Page, secured: Secured) -> None:
+    def follow(text: str) -> None:
+        words = shlex.split(re.search(r"^raftctl (.*)$", text, re.MULTILINE)[1].replace("ROLE", "extra"))
+        assert raftctl(*words, "--user=root:s3cret", *LONG_TIMEOUTS).status == 0
+
+    secured.root.auth.add_role("extra")
+    secured.root.auth.grant_role("ann", "extra")
+    page.goto(secured.ann + "#keys?prefix=/secret/")
+    expect(page.get_by_role("alert")).to_contain_text("User ann may not read any key with the prefix /secret/.")
+    follow(page.get_by_role("alert").inner_text())
+    named(page, "treeitem", "a").click()
+    expect(page.get_by_role("alert")).to_be_empty()
+    edit(page, "1", "2")
+    named(page, "button", "Save").click()
+    refusal = page.get_by_text("User ann may not write the key /secret/a.")
+    follow(refusal.text_content())
+    save(page)
+    assert secured.root.get("/secret/a").value == b"2"
+    secured.root.auth.delete_role("extra")
