@@ -10,11 +10,10 @@ Costs are counted, not measured, so that tests and simulations are deterministic
 key, about a microsecond.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final, Generic, TypeVar
-
-from sortedcontainers import SortedList
 
 T = TypeVar("T")
 
@@ -33,6 +32,8 @@ SORT_COST: Final = 3
 """Cost of sorting one item."""
 BYTES_PER_UNIT: Final = 4096
 """Number of bytes that cost one unit to copy."""
+_PAGE_ITEMS: Final = 1024
+"""Number of items above which a page of a `Ranking` is split."""
 
 
 def reserve(size: int) -> int:
@@ -87,6 +88,9 @@ def batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
 class Ranking(Generic[T]):
     """Sorts items batch by batch. A single sort of a million items would block the event loop, also from a thread.
 
+    Items go to pages of adjacent ranks, and a page is sorted only when it is split or taken. All items must be added
+    before the first is taken.
+
     >>> ranking = Ranking[int](limit=3, descending=True)
     >>> ranking.add([2, 9, 4]), ranking.add([7, 1])
     (3, 0)
@@ -96,27 +100,62 @@ class Ranking(Generic[T]):
 
     def __init__(self, *, limit: int = 0, descending: bool = False) -> None:
         """Keep only the first `limit` items of the order; 0: all."""
-        self._items: SortedList[Any] = SortedList()
+        self._pages: list[list[Any]] = [[]]
+        self._bounds: list[Any] = []
+        """The lowest item that each page after the first may hold."""
+        self._count = 0
         self._limit = limit
         self._descending = descending
         self._first, self._last = (-1, 0) if descending else (0, -1)
+        self._next: list[Any] = []
+        """The next items to take, in order."""
 
     def add(self, items: Sequence[Any]) -> int:
         """Add a batch of items. Return by how many items the ranking has grown."""
-        kept, limit = self._items, self._limit
-        before = len(kept)
-        if limit and before == limit:
-            last = kept[self._last]
+        pages, bounds, before = self._pages, self._bounds, self._count
+        if self._limit and before == self._limit:
+            last = pages[self._last][self._last]
             items = [item for item in items if (item > last) == self._descending]
-        kept.update(sorted(items, reverse=self._descending)[: limit or None])
-        while limit and len(kept) > limit:
-            kept.pop(self._last)
-        return len(kept) - before
+        fullest = 0
+        for item in items:
+            at: int = bisect_right(bounds, item)
+            pages[at].append(item)
+            if len(pages[at]) > len(pages[fullest]):
+                fullest = at
+        # One split makes room for more than a batch, and keeps the step short even if all pages fill up together.
+        if len(pages[fullest]) > _PAGE_ITEMS:
+            self._split(fullest)
+        self._count += len(items)
+        if items and 0 < self._limit <= self._count:
+            self._trim()
+        return self._count - before
+
+    def _split(self, at: int) -> None:
+        page = self._pages[at]
+        page.sort()
+        half = len(page) // 2
+        self._pages[at : at + 1] = [page[:half], page[half:]]
+        self._bounds.insert(at, page[half])
+
+    def _trim(self) -> None:
+        """Drop the items beyond the limit, and leave the last page sorted."""
+        pages = self._pages
+        while self._count - len(pages[self._last]) >= self._limit:
+            self._count -= len(pages.pop(self._last))
+            self._bounds.pop(self._last)
+        page, excess = pages[self._last], self._count - self._limit
+        page.sort()
+        pages[self._last] = page[excess:] if self._descending else page[: len(page) - excess]
+        self._count = self._limit
 
     def take(self, max_items: int = BATCH_ITEMS) -> list[T]:
         """Remove and return the first batch of items; empty if none are left."""
-        kept = self._items
-        return [kept.pop(self._first) for _ in range(min(max_items, len(kept)))]
+        while len(self._next) < max_items and self._pages:
+            page = self._pages.pop(self._first)
+            page.sort(reverse=self._descending)
+            self._next += page
+        taken, self._next = self._next[:max_items], self._next[max_items:]
+        return taken
 
 
 def in_order(items: Collection[bytes], max_items: int) -> Iterator[tuple[list[bytes], int]]:
@@ -127,11 +166,10 @@ def in_order(items: Collection[bytes], max_items: int) -> Iterator[tuple[list[by
     if len(items) <= max_items:
         yield sorted(items), len(items)
         return
-    ordered: SortedList[bytes] = SortedList()
+    ranking: Ranking[bytes] = Ranking()
     unsorted = iter(items)
     while some := list(islice(unsorted, max_items)):
-        ordered.update(some)
+        ranking.add(some)
         yield [], SORT_COST * len(some)
-    rest = iter(ordered)
-    while some := list(islice(rest, max_items)):
+    while some := ranking.take(max_items):
         yield some, len(some)
