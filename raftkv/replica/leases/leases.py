@@ -19,7 +19,7 @@ from functools import partial
 from raftkv import errors
 from raftkv.load import tasks
 from raftkv.load.accounts import Account
-from raftkv.load.tasks import BATCH_ITEMS, Ranking, in_order
+from raftkv.load.tasks import Ranking, batches
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.raft import NodeId, Role
@@ -405,11 +405,11 @@ class LeaseManager:
 
 
 def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> tasks.Task[bytes]:
-    """Encode a response with the keys of its lease, in key order. The first step copies them."""
+    """Encode a response with the keys of its lease, which are unordered as in etcd. The first step copies them."""
     if not store.exists(response.ID):
         return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()
     chunks = [response.SerializeToString()]
-    for some, cost in in_order(list(store.keys_of(response.ID)), BATCH_ITEMS):
+    for some in batches(list(store.keys_of(response.ID))):
         chunks.append(rpc_pb2.LeaseTimeToLiveResponse(keys=some).SerializeToString())
-        yield cost + len(some)
+        yield 1 + len(some) // 4
     return b"".join(chunks)

@@ -612,7 +612,7 @@ async def test_a_follower_asks_the_leader_for_the_remaining_time() -> None:
 
     expected = rpc_pb2.LeaseTimeToLiveResponse(ID=7, TTL=7, grantedTTL=10)
     assert await ask(7, keys=False) == expected
-    expected.keys[:] = [b"a", b"b"]
+    expected.keys[:] = [b"b", b"a"]
     assert await ask(7, keys=True) == expected
     assert await ask(8, keys=True) == rpc_pb2.LeaseTimeToLiveResponse(ID=8, TTL=-1)
 
