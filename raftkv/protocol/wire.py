@@ -27,7 +27,7 @@ _WIRE_TYPES: Final[dict[int, int]] = {
 _SMALL: Final = [bytes([value]) if value < 128 else bytes([value & 127 | 128, value >> 7]) for value in range(1 << 14)]
 """Precomputed varints of one and two bytes: most lengths and versions."""
 _LOW: Final = [bytes([value & 127 | 128, value >> 7 | 128]) for value in range(1 << 14)]
-"""The first two bytes of longer varints."""
+"""Pairs of bytes before the end of longer varints."""
 
 
 def varint(value: int) -> bytes:
@@ -38,12 +38,11 @@ def varint(value: int) -> bytes:
         # The fast path for most revisions.
         return _LOW[value & 0x3FFF] + _SMALL[value >> 14]
     value &= (1 << 64) - 1
-    out = bytearray()
-    while value >= 128:
-        out.append(value & 127 | 128)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
+    low = b""
+    while value >= 1 << 14:
+        low += _LOW[value & 0x3FFF]
+        value >>= 14
+    return low + _SMALL[value]
 
 
 def decode_varint(data: bytes | memoryview, offset: int) -> tuple[int, int]:
@@ -60,6 +59,46 @@ def decode_varint(data: bytes | memoryview, offset: int) -> tuple[int, int]:
         value |= (byte & 127) << shift
         shift += 7
     return value, offset + 1
+
+
+def field_at(message: bytes, offset: int) -> tuple[int, int, int]:
+    """Return the number of the field at an offset, and the start and end of its value, which may be cut off.
+
+    Only varints and length-delimited values are handled, because etcd's API has no fixed-size fields.
+
+    >>> field_at(bytes_field(tag(20, LENGTH_DELIMITED), bytes(200)), 0)
+    (20, 4, 204)
+    """
+    decoded, start = _short_varint(message, offset)
+    number, wire_type = split_tag(decoded)
+    if wire_type != LENGTH_DELIMITED:
+        return number, start, varint_end(message, start)
+    size, start = _short_varint(message, start)
+    return number, start, start + size
+
+
+def _short_varint(data: bytes, offset: int) -> tuple[int, int]:
+    """Return the same as `decode_varint`. Compiled code indexes `bytes` much faster than any buffer."""
+    byte = data[offset]
+    return (byte, offset + 1) if byte < 128 else decode_varint(data, offset)
+
+
+def varint_end(data: bytes, offset: int) -> int:
+    """Return the offset after the varint at `offset`."""
+    while data[offset] > 127:
+        offset += 1
+    return offset + 1
+
+
+def run_end(message: bytes, max_bytes: int) -> int:
+    """Return the end of the first field of a message, and of its repetitions as far as they end within `max_bytes`."""
+    number, _, end = field_at(message, 0)
+    while end < min(len(message), max_bytes):
+        following, _, after = field_at(message, end)
+        if following != number or after > max_bytes:
+            break
+        end = after
+    return end
 
 
 def tag(number: int, wire_type: int) -> bytes:

@@ -1,15 +1,12 @@
-"""A fast JSON encoder for watch responses, which converts a response once for all clients that receive it.
-
-The general encoder takes longer for an event than the store takes for the write, so watchers would fall behind.
-"""
+"""Converts a watch response to JSON once for all clients that receive it."""
 
 import asyncio
-from binascii import b2a_base64
 from collections import OrderedDict
 
 from raftkv.load.scheduler import Group
-from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.server.gateway.json_messages import encode, transcode
+from raftkv.pb import rpc_pb2
+from raftkv.server.gateway.json_encoder import encode
+from raftkv.server.gateway.json_messages import transcode
 
 INLINE_BYTES = 6 << 20
 """Size of a watch response above which a thread converts it."""
@@ -67,7 +64,7 @@ class WatchLines:
         return result_line(await asyncio.to_thread(transcode, rpc_pb2.WatchResponse, message))
 
     def _encode(self, message: bytes, response: rpc_pb2.WatchResponse) -> bytes:
-        line = self._lines[message] = result_line(encode_watch_response(response))
+        line = self._lines[message] = result_line(encode(response))
         self._bytes += len(message) + len(line) + _ENTRY_BYTES
         while self._bytes > CACHE_BYTES:
             self._bytes -= sum(map(len, self._lines.popitem(last=False))) + _ENTRY_BYTES
@@ -81,37 +78,3 @@ def _cost(message: bytes, response: rpc_pb2.WatchResponse) -> int:
 def _cost_of_sending(message: bytes) -> int:
     # Sending a long line costs about a quarter as much as converting it.
     return _LINE_COST + len(message) // (4 * _BYTES_PER_UNIT)
-
-
-def encode_watch_response(response: rpc_pb2.WatchResponse) -> bytes:
-    """Return the same as `encode`."""
-    fields = []
-    for field, value in response.ListFields():
-        if field.name == "events":
-            fields.append(b'"events":[%b]' % b",".join(map(_event, value)))
-        elif field.name == "header":
-            fields.append(b'"header":' + _flat(value))
-        elif field.name == "watch_id":
-            fields.append(b'"watch_id":"%d"' % value)
-        else:
-            fields.append(encode(rpc_pb2.WatchResponse(**{field.name: value}))[1:-1])
-    return b"{%b}" % b",".join(fields)
-
-
-def _event(event: kv_pb2.Event) -> bytes:
-    fields = [b'"type":"DELETE"'] if event.type == kv_pb2.Event.DELETE else []
-    if event.HasField("kv"):
-        fields.append(b'"kv":' + _flat(event.kv))
-    if event.HasField("prev_kv"):
-        fields.append(b'"prev_kv":' + _flat(event.prev_kv))
-    return b"{%b}" % b",".join(fields)
-
-
-def _flat(message: kv_pb2.KeyValue | rpc_pb2.ResponseHeader) -> bytes:
-    """Encode a message whose fields are all bytes or 64-bit integers, which need no escaping."""
-    fields = [
-        b'"%b":"%b"'
-        % (field.name.encode(), b2a_base64(value, newline=False) if type(value) is bytes else b"%d" % value)
-        for field, value in message.ListFields()
-    ]
-    return b"{%b}" % b",".join(fields)

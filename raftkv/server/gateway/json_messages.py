@@ -19,13 +19,13 @@ from functools import cache
 from itertools import groupby
 from typing import Any, TypeVar, cast
 
-from google.protobuf import json_format
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.pb.descriptors import MAX_DEPTH, is_repeated
-from raftkv.protocol.wire import LENGTH_DELIMITED, decode_varint, split_tag
+from raftkv.protocol.wire import field_at, run_end
+from raftkv.server.gateway.json_encoder import encode
 from raftkv.server.gateway.json_text import TOO_DEEP, InvalidJson, JsonNumber, dumps, parse_first_value
 from raftkv.server.gateway.rope import Rope
 
@@ -51,11 +51,6 @@ _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
 _TO_STANDARD = str.maketrans("-_", "+/", "\r\n")
 
 
-def encode(message: Message) -> bytes:
-    """Encode a message as a JSON object."""
-    return dumps(json_format.MessageToDict(message, preserving_proto_field_name=True))
-
-
 def transcode(kind: type[Message], encoded: bytes | Rope) -> bytes:
     """Convert an encoded response to a JSON object.
 
@@ -79,7 +74,8 @@ def json_chunks(kind: type[Message], encoded: Rope) -> Iterator[bytes]:
         name = b'"%b":%b' % (field.name.encode(), b"[" if is_repeated(field) else b"")
         for index, (_, run) in enumerate(runs):
             if len(run) > CHUNK_BYTES and field.message_type is not None:
-                value = json_chunks(GetMessageClass(cast(Descriptor, field.message_type)), run[_field(run, 0)[1] :])
+                _, start, _ = field_at(run.read(0, _FIELD_HEAD_BYTES), 0)
+                value = json_chunks(GetMessageClass(cast(Descriptor, field.message_type)), run[start:])
             elif (whole := encode(kind.FromString(bytes(run)))) != b"{}":
                 value = iter([whole[1 + len(name) : -2 if is_repeated(field) else -1]])
             else:
@@ -98,27 +94,13 @@ def _runs(encoded: Rope) -> Iterator[tuple[int, Rope]]:
 
     Yield them with the number of the field.
     """
-    current = start = offset = 0
-    while offset < len(encoded):
-        number, _, end = _field(encoded, offset)
-        if offset > start and (number != current or end - start > CHUNK_BYTES):
-            yield current, encoded[start:offset]
-            start = offset
-        current, offset = number, end
-    yield current, encoded[start:]
-
-
-def _field(encoded: Rope, offset: int) -> tuple[int, int, int]:
-    """Return the number of the field at an offset, and start and end of its value.
-
-    Only varints and length-delimited values are handled, because etcd's API has no fixed-size fields.
-    """
-    head = encoded.read(offset, _FIELD_HEAD_BYTES)
-    tag, start = decode_varint(head, 0)
-    value, end = decode_varint(head, start)
-    start, end = offset + start, offset + end
-    number, wire_type = split_tag(tag)
-    return (number, end, end + value) if wire_type == LENGTH_DELIMITED else (number, start, end)
+    start = 0
+    while start < len(encoded):
+        block = encoded.read(start, CHUNK_BYTES + _FIELD_HEAD_BYTES)
+        number, _, _ = field_at(block, 0)
+        end = start + run_end(block, CHUNK_BYTES)
+        yield number, encoded[start:end]
+        start = end
 
 
 def decode(kind: type[M], body: bytes) -> M:

@@ -10,7 +10,8 @@ from typing import Any
 import hpack
 
 from raftkv.protocol.status import Code
-from raftkv.server.gateway.json_messages import decode, encode
+from raftkv.server.gateway.json_encoder import encode
+from raftkv.server.gateway.json_messages import decode
 from raftkv.server.gateway.json_paths import Route, json_routes
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.http import frames

@@ -359,8 +359,8 @@ async def test_json_watchers_share_a_conversion_and_need_no_task(
         gateway = port(member.app)
         clients = [JsonConnection(gateway, http2) for _ in range(20)]
         await run_iterations()
-        encode = Mock(wraps=json_events.encode_watch_response)
-        monkeypatch.setattr(json_events, "encode_watch_response", encode)
+        encode = Mock(wraps=json_events.encode)
+        monkeypatch.setattr(json_events, "encode", encode)
         monkeypatch.delattr(json_events.WatchLines, "convert")
         for _ in range(3):
             await member.iterate()

@@ -212,7 +212,7 @@ async def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.Monk
     for module, name in (
         (json_requests, "decode"),
         (json_responses, "transcode"),
-        (json_events, "encode_watch_response"),
+        (json_events, "encode"),
     ):
         monkeypatch.setattr(module, name, recording(getattr(module, name)))
     monkeypatch.setattr(Service, "limit", 1 << 20)

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.gateway import json_messages
 from raftkv.server.gateway import json_text as text_module
-from raftkv.server.gateway.json_messages import CHUNK_BYTES, decode, encode, transcode
+from raftkv.server.gateway.json_encoder import encode
+from raftkv.server.gateway.json_messages import CHUNK_BYTES, decode, transcode
 from raftkv.server.gateway.json_paths import json_routes
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
 

@@ -12,7 +12,8 @@ from raftkv.load.policy import Limits
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.shared import SharedBody, SharedMessage
 from raftkv.server.gateway import json_shared
-from raftkv.server.gateway.json_messages import encode, transcode
+from raftkv.server.gateway.json_encoder import encode
+from raftkv.server.gateway.json_messages import transcode
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.http.exchange import Application
 from tests.support.budgets import server_load
