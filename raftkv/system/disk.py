@@ -107,12 +107,14 @@ class Disk(Protocol):
 class OsFile:
     """A file of the operating system."""
 
-    __slots__ = ("_fd", "_purpose", "_times")
+    __slots__ = ("_fd", "_purpose", "_refuses_cached_reads", "_times")
 
     def __init__(self, fd: int, times: "DiskTimes", purpose: str) -> None:
         self._fd = fd
         self._times = times
         self._purpose = purpose
+        self._refuses_cached_reads: bool | None = None
+        """None until the first miss. On overlayfs, each further attempt would cost as much as the read itself."""
 
     def read(self, offset: int, length: int) -> bytes:
         if failpoints.SETTING:
@@ -124,9 +126,12 @@ class OsFile:
         return data
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
-        if failpoints.SETTING and failpoints.is_armed(f"{self._purpose}-read"):
+        if self._refuses_cached_reads or (failpoints.SETTING and failpoints.is_armed(f"{self._purpose}-read")):
             return None
-        return files.read_cached(self._fd, length, offset)
+        data = files.read_cached(self._fd, length, offset)
+        if data is None and self._refuses_cached_reads is None:
+            self._refuses_cached_reads = files.refuses_cached_reads(self._fd)
+        return data
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size

@@ -292,29 +292,49 @@ def read_cached(fd: int, length: int, offset: int) -> bytes | None:
     return data
 
 
-def _cached_reader() -> Callable[[int, int, int], bytes | None]:
-    """Return a `read_cached` with a buffer of its own.
+def refuses_cached_reads(fd: int) -> bool:
+    """Return whether `read_cached` fails for a file even if it is cached."""
+    if (preadv2 := _preadv2(use_errno=True)) is None:
+        return True
+    import ctypes
+
+    byte = ctypes.c_char()
+    vector = (ctypes.c_long * 2)(ctypes.addressof(byte), 1)
+    return preadv2(fd, vector, 1, ctypes.c_long(), _RWF_NOWAIT) < 0 and ctypes.get_errno() == errno.EOPNOTSUPP
+
+
+def _preadv2(*, use_errno: bool) -> Callable[..., int] | None:
+    """Return the C function, if the system has it.
 
     `os.preadv` would release the interpreter lock. While another thread runs Python code, getting it back takes a whole
     switch interval, a hundred times as long as the read. `ctypes.PyDLL` keeps the lock.
     """
     if sys.platform == "linux":
         import ctypes
-        import mmap
 
         # Where a C `long` has 64 bits, it also holds pointers and file offsets.
-        if ctypes.sizeof(ctypes.c_long) == 8 and (preadv2 := getattr(ctypes.PyDLL(None), "preadv2", None)):
-            buffer = mmap.mmap(-1, _CACHED_READ_BYTES, mmap.MAP_PRIVATE)
-            vector = (ctypes.c_long * 2)(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), 0)
-            position = ctypes.c_long()
+        if ctypes.sizeof(ctypes.c_long) == 8:
+            return getattr(ctypes.PyDLL(None, use_errno=use_errno), "preadv2", None)
+    return None
 
-            def read(fd: int, length: int, offset: int) -> bytes | None:
-                if length > _CACHED_READ_BYTES:
-                    return None
-                vector[1], position.value = length, offset
-                return buffer[:length] if preadv2(fd, vector, 1, position, _RWF_NOWAIT) == length else None
 
-            return read
+def _cached_reader() -> Callable[[int, int, int], bytes | None]:
+    """Return a `read_cached` with a buffer of its own."""
+    if sys.platform == "linux" and (preadv2 := _preadv2(use_errno=False)):
+        import ctypes
+        import mmap
+
+        buffer = mmap.mmap(-1, _CACHED_READ_BYTES, mmap.MAP_PRIVATE)
+        vector = (ctypes.c_long * 2)(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), 0)
+        position = ctypes.c_long()
+
+        def read(fd: int, length: int, offset: int) -> bytes | None:
+            if length > _CACHED_READ_BYTES:
+                return None
+            vector[1], position.value = length, offset
+            return buffer[:length] if preadv2(fd, vector, 1, position, _RWF_NOWAIT) == length else None
+
+        return read
     return lambda fd, length, offset: None
 
 

@@ -4,12 +4,15 @@ import ctypes
 import os
 import random
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv.system import files
+from raftkv.system.disk import DiskTimes, OsFile
 
 DATA = random.Random(0).randbytes(1 << 20)
 RWF_NOWAIT = getattr(os, "RWF_NOWAIT", 8)
@@ -60,3 +63,21 @@ def test_evicted_bytes_are_not_waited_for(fd: int) -> None:
         if None in found:
             break
     assert found - {DATA} == {None}
+
+
+def test_a_miss_is_no_refusal(fd: int) -> None:
+    file, supported = OsFile(fd, DiskTimes(), "store"), can_tell(fd)
+    assert file.read_cached(len(DATA), 1) is None
+    assert file.read_cached(0, 5) == (DATA[:5] if supported else None)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a file of tmpfs")
+def test_a_file_system_that_refuses_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    with tempfile.TemporaryFile(dir="/dev/shm", buffering=0) as temporary:
+        temporary.write(DATA[:5])
+        file, read_cached = OsFile(temporary.fileno(), DiskTimes(), "store"), Mock(wraps=files.read_cached)
+        monkeypatch.setattr(files, "read_cached", read_cached)
+        found = [file.read_cached(0, 5) for _ in range(3)]
+        assert (found, read_cached.call_count) == (
+            ([DATA[:5]] * 3, 3) if can_tell(temporary.fileno()) else ([None] * 3, 1)
+        )
