@@ -8,6 +8,7 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     grouping      finds the chains of a new segment
     key_table     the fields that versions of a key share across segments
     compression   shrinks the columns of a long history
+    extents       neighbouring values, which are read with one call
     history       all segments; appends, finds and reads records
     files         the directory and its open files
     segment_file  writes and loads a segment

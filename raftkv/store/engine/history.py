@@ -13,6 +13,7 @@ from typing import Final
 from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.compression import LOADED_SHARE, Compressor
+from raftkv.store.engine.extents import Extent, Extents
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.segment import COLUMNS, KEY_BYTES, QUOTA_RECORD_BYTES, RECORD_BYTES, Segment, inverted
 from raftkv.system.files import INODE_BYTES
@@ -25,8 +26,12 @@ DELETED_KEYS_BYTES: Final = INODE_BYTES
 copies its keys several times. Smaller segments would use more inodes than the checks of free space expect."""
 BATCH_BYTES: Final = 1 << 20
 """Size of values after which a step of reading ends."""
-READ_COST: Final = 4
-"""Cost of reading a small value from the kernel's cache."""
+READ_COST: Final = 3
+"""Cost of a read from the kernel's cache, without its values."""
+EXTENT_BYTES: Final = 64 << 10
+"""Maximum size of a read of several values."""
+GAP_BYTES: Final = 4 << 10
+"""Maximum distance between two values of one read. The disk reads whole pages anyway."""
 _UNSIGNED: Final = ("number", "sub_revision", "skip", "size", "checksum")
 """The columns that are unsigned until a flush, because Python appends to such an array in half the time."""
 
@@ -34,27 +39,20 @@ _UNSIGNED: Final = ("number", "sub_revision", "skip", "size", "checksum")
 class ColdRead:
     """Reads values that are not cached, as a job for a thread. After an `error`, it can be run again."""
 
-    def __init__(self, values: list[bytes]) -> None:
-        """Each value that is read replaces an element of `values`."""
-        self.wanted: list[tuple[int, Segment, int]] = []
+    def __init__(self, wanted: list[Extent]) -> None:
+        self.wanted = wanted
         self.error: StoreDamaged | None = None
-        self._values = values
 
     def __call__(self) -> None:
         self.error = None
         try:
-            # Try the page cache for all values first. Each miss makes the kernel start a read, so the disk works on all
-            # of them at once.
-            missed = []
-            for at, segment, row in self.wanted:
-                value = segment.cached(row)
-                if value is None:
-                    missed.append((at, segment, row))
-                else:
-                    self._values[at] = value
-            for at, segment, row in missed:
+            # Try the page cache for all extents first. Each miss makes the kernel start a read, so the disk works on
+            # all of them at once.
+            missed = [extent for extent in self.wanted if not extent.read_cached()]
+            for extent in missed:
                 # Try the cache again: `read` releases the GIL, and getting it back takes long on a busy member.
-                self._values[at] = segment.cached(row) or segment.read(row)
+                if not extent.read_cached():
+                    extent.read()
         except StoreDamaged as error:
             self.error = error
         else:
@@ -200,10 +198,23 @@ class RecordHistory:
     def column(self, name: str, numbers: Sequence[int]) -> list[int]:
         """Return one field of some records. `name` is one of `COLUMNS`."""
         found = []
+        current: Segment | None = None
+        column: Sequence[int] = ()
         for number in numbers:
             segment, row = self.find(number)
-            found.append(getattr(segment, name)[row])
+            if segment is not current:
+                current, column = segment, getattr(segment, name)
+            found.append(column[row])
         return found
+
+    def value_bytes(self, numbers: Sequence[int]) -> int:
+        """Return the total size of the values of some records."""
+        total = 0
+        for number in numbers:
+            segment, row = self.find(number)
+            size: int = segment.size[row]
+            total += size
+        return total
 
     def key_bytes(self, numbers: Sequence[int]) -> int:
         """Return the total size of the keys of some records."""
@@ -218,32 +229,31 @@ class RecordHistory:
     def read_some(self, numbers: Sequence[int], start: int = 0) -> Task[list[bytes]]:
         """Return the values of one batch of records, from `numbers[start]` on. None of them may be a deletion.
 
-        Values that are not cached are read by one job.
+        Ascending neighbours are read together. Values that are not cached are read by one job.
 
         Raises:
             StoreDamaged: a value cannot be read, or fails its checksum.
         """
-        values: list[bytes] = []
-        cold: ColdRead | None = None
-        size = 0
+        extents = Extents(EXTENT_BYTES, GAP_BYTES)
         for number in numbers[start : start + BATCH_ITEMS]:
             segment, row = self.find(number)
-            # After one cache miss, leave the remaining values to the job: misses are slow, and more are likely.
-            value = segment.cached(row) if cold is None else None
-            if value is None:
-                if cold is None:
-                    cold = ColdRead(values)
-                cold.wanted.append((len(values), segment, row))
-            values.append(value or b"")
-            size += segment.size[row]
-            if size >= BATCH_BYTES:
+            extents.add(segment, row)
+            if extents.values_bytes >= BATCH_BYTES:
                 break
-        if cold is not None:
+        parts, done = extents.parts, 0
+        while done < len(parts) and parts[done].read_cached():
+            done += 1
+        if done < len(parts):
+            # After one cache miss, leave the remaining values to the job: misses are slow, and more are likely.
+            cold = ColdRead(parts[done:])
             yield cold
             if cold.error is not None:
                 raise cold.error
             assert not cold.wanted, "the job was not run"
-        yield READ_COST * len(values) + size // BYTES_PER_UNIT
+        values: list[bytes] = []
+        for extent in parts:
+            values += extent.values
+        yield READ_COST * len(parts) + len(values) + extents.values_bytes // BYTES_PER_UNIT
         return values
 
     # Appending

@@ -9,7 +9,7 @@ and is not compiled, because compiled loops do not yield the interpreter to the 
 import sys
 from array import array
 from collections.abc import Iterable, Iterator, MutableSequence, Sequence
-from itertools import accumulate, chain, compress
+from itertools import chain, compress, islice
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -17,12 +17,15 @@ from google.protobuf.message import DecodeError
 from raftkv.pb import storage_pb2
 from raftkv.protocol.checksum import crc32c
 from raftkv.store.engine.columns import narrowest
-from raftkv.store.engine.files import Files, SegmentFile
+from raftkv.store.engine.extents import Extents
+from raftkv.store.engine.files import Files, SegmentFile, StoreDamaged
 from raftkv.store.engine.grouping import CHAIN_COLUMNS, SHARED_COLUMNS, grouped
 from raftkv.store.engine.segment import COLUMNS, Segment, unpack_flags
 
 CHUNK_BYTES = 1 << 20
 """Size of reads and writes. It is large because each call can lose the GIL for a whole switch interval."""
+_BATCH_ROWS = 2048
+"""Maximum number of values of one read. Compiled code verifies them, and keeps the GIL for about half a millisecond."""
 
 Source = tuple[Segment, bytes]
 """A segment, and a flag for each row: whether it is wanted."""
@@ -144,34 +147,29 @@ def read_index(file: SegmentFile) -> bytes:
 
 
 def read_values(segment: Segment, rows: Iterable[int]) -> Iterator[bytes]:
-    """Yield the values of ascending rows, with few large reads. That of a deletion is empty.
+    """Iterate over the values of ascending rows, with few large reads. That of a deletion is empty.
 
     Raises:
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
-    file = segment.file
-    if file is None:
-        yield from map(segment.values.__getitem__, rows)
-        return
-    offsets, verified = array("q", accumulate(segment.size, initial=0)), segment.verified
-    chunk, chunk_start, chunk_end = b"", 0, 0
-    for row in rows:
-        start, end = offsets[row], offsets[row + 1]
-        if start == end:
-            yield b""
-            continue
-        if end > chunk_end:
-            chunk_start, chunk_end = start, max(end, min(start + CHUNK_BYTES, file.values_bytes))
+    return chain.from_iterable(read_batches(segment, rows))
+
+
+def read_batches(segment: Segment, rows: Iterable[int]) -> Iterator[list[bytes]]:
+    """Yield the same as `read_values`, in one list for each read."""
+    unread = iter(rows)
+    while some := list(islice(unread, _BATCH_ROWS)):
+        extents = Extents(CHUNK_BYTES, CHUNK_BYTES)
+        extents.add_rows(segment, some)
+        while extents.parts:
+            # Removing the extent frees its values before the next ones are read.
+            extent = extents.parts.pop(0)
             try:
-                chunk = file.file.read(start, chunk_end - start)
-            except OSError:
-                chunk = b""
-        if end - chunk_start > len(chunk):
-            # The large read fell short, so read this value alone. That succeeds if the damage is elsewhere, perhaps
-            # only in dead values, and otherwise raises an error that names the key.
-            yield segment.read(row)
-        else:
-            yield verified(row, chunk[start - chunk_start : end - chunk_start])
+                extent.read()
+            except StoreDamaged:
+                yield extent.values
+                raise
+            yield extent.values
 
 
 def rows_of(flags: bytes) -> Iterator[int]:

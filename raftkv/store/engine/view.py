@@ -4,11 +4,11 @@ import hashlib
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import compress
+from itertools import compress, islice
 from typing import Any, Final
 
 from raftkv.store.engine.segment import Segment
-from raftkv.store.engine.segment_file import Source, little_endian, read_values, rows_of
+from raftkv.store.engine.segment_file import Source, little_endian, read_batches, rows_of
 
 META: Final = b"meta"
 LEASES: Final = b"leases"
@@ -17,6 +17,8 @@ TABLES: Final = (META, LEASES, AUTH)
 
 Record = tuple[int, int, bytes, bytes]
 """Main revision, sub revision, key and value. The value of a deletion is empty."""
+Batch = tuple[list[int], list[int], list[bytes], list[bytes]]
+"""Successive records, as one list for each field of `Record`."""
 
 _NO_END = 1 << 63
 
@@ -64,9 +66,16 @@ class View(Tables):
         Raises:
             StoreDamaged: a value cannot be read, or fails its checksum.
         """
+        for batch in self.batches(first, end):
+            yield from zip(*batch, strict=True)
+
+    def batches(self, first: int = 0, end: int = _NO_END) -> Iterator[Batch]:
+        """Iterate like `records`, but yield the columns of all records of one read together."""
         for segment, wanted in self._between(first, end):
             fields = _select(wanted, segment.mod_revision, segment.sub_revision, segment.keys)
-            yield from zip(*fields, read_values(segment, rows_of(wanted)), strict=True)
+            for values in read_batches(segment, rows_of(wanted)):
+                mains, subs, keys = [list(islice(field, len(values))) for field in fields]
+                yield mains, subs, keys, values
 
     def sizes(self, first: int = 0, end: int = _NO_END) -> Iterator[tuple[int, int, bytes, int]]:
         """Iterate like `records`, but yield each value's size in bytes instead of reading the value."""
@@ -82,7 +91,7 @@ class View(Tables):
         hashes = {name: hashlib.sha256() for name in ("mod_revision", "sub_revision", "size", "checksum")}
         for segment, wanted in self._between(0, end):
             for name, running in hashes.items():
-                running.update(little_endian(array("Q", compress(getattr(segment, name), wanted))))
+                running.update(_widened(getattr(segment, name), wanted))
         return hashlib.sha256(b"".join(running.digest() for running in hashes.values())).digest()
 
     def _between(self, first: int, end: int) -> Iterator[Source]:
@@ -94,3 +103,15 @@ class View(Tables):
 
 def _select(wanted: bytes, *columns: Iterable[Any]) -> list[Iterator[Any]]:
     return [compress(column, wanted) for column in columns]
+
+
+def _widened(column: Sequence[int], wanted: bytes) -> bytearray:
+    """Return the wanted elements of a column as 64-bit little-endian integers. None of them may be negative."""
+    selected = (
+        column[: len(wanted)] if isinstance(column, array) and 0 not in wanted else array("Q", compress(column, wanted))
+    )
+    narrow, wide = little_endian(selected).tobytes(), bytearray(8 * len(selected))
+    # Copying bytes is many times faster than converting each integer.
+    for byte in range(selected.itemsize):
+        wide[byte::8] = narrow[byte :: selected.itemsize]
+    return wide

@@ -5,10 +5,10 @@ It does not depend on Raft or on an event loop: the replica calls `Store` in log
 Modules, in reading order:
 - `store`: `Store`, with etcd's KV operations.
 - `keyspace`, `index`, `gaps`: revisions, compaction, the lookup of a key's versions, and skipped revisions.
-- `view`, `ranges`, `responses`: consistent reads and their responses.
+- `view`, `file_order`, `ranges`, `responses`: consistent reads and their responses.
 - `writer`, `txn`, `attachments`: writes, transactions, and the keys of each lease.
 - `validate`, `duplicates`, `estimate`: checks of requests before they are proposed.
-- `events`, `hashing`: the history as watch events, and its hashes.
+- `events`, `hashing`, `etcd_records`: the history as watch events, its hashes, and its form in etcd.
 - `loading`, `importer`: building the index at startup, and importing another store's history.
 - `interval`, `encoding`, `records`: key intervals, encoded KeyValues, and the revisions in the metadata.
 """

@@ -8,7 +8,7 @@ differs.
 from typing import Final
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.protocol.wire import bytes_field, field_tag, varint
+from raftkv.protocol.wire import bytes_field, field_at, field_tag, int_field, varint, varint_end
 
 RESPONSE_HEADER: Final = field_tag(rpc_pb2.RangeResponse, "header")
 """The tag of the header, which is the same in all responses."""
@@ -35,18 +35,16 @@ def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lea
         value: the value, which may be empty.
         lease: ID of the key's lease; 0: none.
     """
-    parts = [
+    # mypyc turns each `%` into one allocation, which is faster than `join`.
+    head = b"%b%b%b%b%b%b%b%b%b" % (
         KV_KEY, varint(len(key)), key,
         _KV_CREATE_REVISION, varint(create),
         _KV_MOD_REVISION, varint(mod),
         _KV_VERSION, varint(version),
-    ]  # fmt: skip
-    if value:
-        parts += (_KV_VALUE, varint(len(value)), value)
-    if lease:
-        parts += (_KV_LEASE, varint(lease))
-    body = b"".join(parts)
-    return b"".join((KV, varint(len(body)), body))
+    )  # fmt: skip
+    value_head, tail = int_field(_KV_VALUE, len(value)), int_field(_KV_LEASE, lease)
+    size = len(head) + len(value_head) + len(value) + len(tail)
+    return b"%b%b%b%b%b%b" % (KV, varint(size), head, value_head, value, tail)
 
 
 def encode_tombstone(key: bytes, mod: int) -> bytes:
@@ -59,14 +57,21 @@ def decode_kv(encoded_kv: bytes) -> kv_pb2.KeyValue:
     return kv_pb2.KeyValue.FromString(kv_body(encoded_kv))
 
 
-def decode_kvs(encoded_kvs: list[bytes]) -> list[kv_pb2.KeyValue]:
-    """Decode KeyValues together, which is several times faster than one by one."""
-    return rpc_pb2.RangeResponse.FromString(b"".join(encoded_kvs)).kvs[:]
+def values_of(encoded_kvs: list[bytes]) -> list[bytes]:
+    """Return the values of KeyValues, without decoding their other fields."""
+    return [_value_of(encoded_kv) for encoded_kv in encoded_kvs]
+
+
+def _value_of(encoded_kv: bytes) -> bytes:
+    offset = varint_end(encoded_kv, 1)
+    while offset < len(encoded_kv):
+        _, start, end = field_at(encoded_kv, offset)
+        if encoded_kv[offset] == _KV_VALUE[0]:
+            return encoded_kv[start:end]
+        offset = end
+    return b""
 
 
 def kv_body(encoded_kv: bytes) -> bytes:
     """Return an encoded KeyValue without its tag and length."""
-    last = 1
-    while encoded_kv[last] > 127:
-        last += 1
-    return encoded_kv[last + 1 :]
+    return encoded_kv[varint_end(encoded_kv, 1) :]

@@ -47,6 +47,11 @@ class Events:
         segment, low, high = self._view.history.run(first, min(end, first + 4 * BATCH_ITEMS))
         return segment.keys[low:high]
 
+    def describe_some(self, first: int, end: int) -> tuple[list[bytes], list[int], list[int]]:
+        """Return the keys, revisions and value sizes (bytes) of one batch of the changes from `first` to `end`."""
+        segment, low, high = self._view.history.run(first, min(end, first + BATCH_ITEMS))
+        return segment.keys[low:high], list(segment.mod_revision[low:high]), segment.size[low:high].tolist()
+
     def look_up(self, span: Interval, first: int, max_cost: int) -> Task[tuple[list[int] | None, int]]:
         """Find the changes of an interval from position `first` on through its keys, without visiting other changes.
 
@@ -91,31 +96,45 @@ class Events:
         """
         if self._encoded_bytes > SHARED_BYTES:
             self._encoded, self._encoded_bytes = {}, 0
-        known, sign, history = self._encoded, -1 if with_previous else 1, self._view.history
+        known, sign, keyspace = self._encoded, -1 if with_previous else 1, self._view.keyspace
         # For each uncached event: its record number, its body if it is a deletion, and whether it has a `prev_kv`.
         missing: list[tuple[int, bytes, bool]] = []
-        wanted: list[int] = []
+        puts: list[int] = []
+        replaced: list[int] = []
         for number in numbers:
             if sign * number not in known:
-                segment, row = history.find(number)
+                segment, row = keyspace.history.find(number)
                 deletion = b""
                 if segment.size[row]:
-                    wanted.append(number)
+                    puts.append(number)
                 else:
                     deletion = _EVENT_DELETE + enc.encode_tombstone(segment.keys[row], segment.mod_revision[row])
-                previous = self._view.keyspace.replaced_by(number, segment.previous[row]) if with_previous else 0
+                previous = keyspace.replaced_by(number, segment.previous[row]) if with_previous else 0
                 if previous > 0:
-                    wanted.append(previous)
+                    replaced.append(previous)
                 missing.append((number, deletion, previous > 0))
-        versions = yield from self._view.read(wanted)
-        versions.reverse()
+        # The puts are neighbours in the files, so nothing may come between them.
+        versions = yield from self._view.read(puts + replaced)
+        next_put, next_replaced = 0, len(puts)
+        encoded: list[bytes] = []
         for number, deletion, has_previous in missing:
-            body = deletion or versions.pop()
+            body = deletion
+            if not body:
+                body = versions[next_put]
+                next_put += 1
             if has_previous:
-                before = versions.pop()
-                event = b"".join((_WATCH_EVENTS, varint(len(body) + len(before)), body, _EVENT_PREV_KV, before[1:]))
+                before = versions[next_replaced]
+                next_replaced += 1
+                event = b"%b%b%b%b%b" % (
+                    _WATCH_EVENTS,
+                    varint(len(body) + len(before)),
+                    body,
+                    _EVENT_PREV_KV,
+                    before[1:],
+                )
             else:
-                event = b"".join((_WATCH_EVENTS, varint(len(body)), body))
+                event = b"%b%b%b" % (_WATCH_EVENTS, varint(len(body)), body)
             known[sign * number] = event
             self._encoded_bytes += len(event) + 100
-        return [known[sign * number] for number in numbers]
+            encoded.append(event)
+        return encoded if len(encoded) == len(numbers) else [known[sign * number] for number in numbers]

@@ -5,8 +5,7 @@ which reads none, because it hashes their checksums. Neither depends on flushes 
 a view in which no compaction is in progress, because the records that it has yet to remove would be included.
 """
 
-import struct
-from collections.abc import Callable, Iterable, Iterator, Sized
+from collections.abc import Iterator, Sized
 from heapq import merge
 from itertools import chain
 from typing import NamedTuple
@@ -15,12 +14,13 @@ from raftkv import errors
 from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import bytes_field, varint
 from raftkv.store.engine import Record, View
-from raftkv.store.mvcc.encoding import KV, KV_KEY, kv_body
+from raftkv.store.engine.view import Batch
+from raftkv.store.mvcc.encoding import KV
+from raftkv.store.mvcc.etcd_records import KeptByEtcd, etcd_checksum, etcd_item, etcd_key
 from raftkv.store.mvcc.gaps import stored_gaps
 from raftkv.store.mvcc.keyspace import KEPT_PREVIOUS_CHANGES
 from raftkv.store.mvcc.records import stored_bump, stored_compaction, stored_revision
 
-_ETCD_KEY = struct.Struct(">QcQ")
 _EMPTY_KV = bytes_field(KV, b"")
 
 
@@ -30,15 +30,15 @@ def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
     Raises:
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
-    kept = _kept_by_etcd(view)
+    kept = _kept_by_etcd(view).has
     records = ((main, sub, key, value) for main, sub, key, value in view.records() if not value or kept(main, sub, key))
-    return _etcd_items(merge(records, _bump(view), _open_gap(view)))
+    return map(etcd_item, merge(records, _bump(view), _open_gap(view)))
 
 
 def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
     """Iterate like `etcd_history` without reading the disk: each value is a placeholder of the right length."""
     empty = [(main, sub, key, len(value)) for main, sub, key, value in (*_bump(view), *_open_gap(view))]
-    kept = _kept_by_etcd(view)
+    kept = _kept_by_etcd(view).has
     sizes = ((main, sub, key, size) for main, sub, key, size in view.sizes() if not size or kept(main, sub, key))
     for main, sub, key, size in merge(sizes, empty):
         if size:
@@ -47,24 +47,19 @@ def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
             body = size - 2
             while 1 + len(varint(body)) + body > size:
                 body -= 1
-            yield _ETCD_KEY.pack(main, b"_", sub), range(body)
+            yield etcd_key(main, sub), range(body)
         else:
-            yield from _etcd_items([(main, sub, key, b"")])
+            yield etcd_item((main, sub, key, b""))
 
 
-def _kept_by_etcd(view: View) -> Callable[[int, int, bytes], bool]:
-    """Return a test of whether etcd would still have a version, given by its main and sub revision and its key.
-
-    etcd removes the versions that a change at the compacted revision has replaced. This store keeps them for watchers
-    (docs/decisions/0013).
-    """
+def _kept_by_etcd(view: View) -> KeptByEtcd:
     compacted = stored_compaction(view)
     last_sub: dict[bytes, int] = {}
     for count, (_, sub, key, size) in enumerate(view.sizes(compacted, compacted + 1)):
         # A large revision keeps no earlier versions, so its deletions, which may be millions, need no memory.
         if count < KEPT_PREVIOUS_CHANGES or size or key in last_sub:
             last_sub[key] = sub
-    return lambda main, sub, key: key not in last_sub or (main, sub) >= (compacted, last_sub[key])
+    return KeptByEtcd(compacted, last_sub)
 
 
 def _bump(view: View) -> list[Record]:
@@ -86,16 +81,6 @@ def _open_gap(view: View) -> list[Record]:
     revision = stored_revision(view)
     is_open = revision > stored_compaction(view) and any(revision == gap.after for gap in stored_gaps(view))
     return [(revision, 0, b"", _EMPTY_KV)] if is_open else []
-
-
-def _etcd_items(records: Iterable[Record]) -> Iterator[tuple[bytes, bytes]]:
-    """Convert records to keys and values of etcd's bucket `key`."""
-    for main, sub, key, value in records:
-        revision = _ETCD_KEY.pack(main, b"_", sub)
-        if value:
-            yield revision, kv_body(value)
-        else:
-            yield revision + b"t", bytes_field(KV_KEY, key)
 
 
 class EtcdHash(NamedTuple):
@@ -121,33 +106,26 @@ def hash_as_etcd(view: View, revision: int = 0) -> EtcdHash:
     if 0 < revision < compacted:
         raise errors.Compacted
     last = revision or stored_revision(view)
-    records: Iterator[Record] = iter(())
-    if last >= 0:
-        records = view.records(compacted + 1, last + 1)
-        if compacted > 0:
-            records = chain(_compacted_versions(view, compacted, last), records)
     crc = crc32c(b"key")
-    for key, value in _etcd_items(records):
-        crc = crc32c(value, crc32c(key, crc))
+    if last >= 0:
+        older = _compacted_versions(view, compacted, last) if compacted > 0 else ()
+        for batch in chain(older, view.batches(compacted + 1, last + 1)):
+            crc = etcd_checksum(batch, crc)
     return EtcdHash(crc, last, compacted)
 
 
-def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Record]:
-    """Return the versions up to the compacted revision that etcd's hash at revision `last` includes."""
-    is_current_then = _kept_by_etcd(view)
+def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Batch]:
+    """Yield the versions up to the compacted revision that etcd's hash at revision `last` includes."""
+    kept = _kept_by_etcd(view)
     exists = {key: size > 0 for _, _, key, size in view.sizes(compacted + 1, last + 1)}
     """Whether a key exists at `last`, for each key that has changed since the compacted revision."""
-    current_then = (
-        key for main, sub, key, size in view.sizes(0, compacted + 1) if size and is_current_then(main, sub, key)
-    )
-    if not stored_bump(view) and not any(exists.values()) and all(key in exists for key in current_then):
+    current_then = (key for main, sub, key, size in view.sizes(0, compacted + 1) if size and kept.has(main, sub, key))
+    bump = stored_bump(view)
+    if not bump and not any(exists.values()) and all(key in exists for key in current_then):
         exists.clear()
-    kept = (
-        (main, sub, key, value)
-        for main, sub, key, value in view.records(0, compacted + 1)
-        if value and key not in exists and is_current_then(main, sub, key)
-    )
-    return merge(kept, _bump(view))
+    bumps = [([main], [sub], [key], [value]) for main, sub, key, value in _bump(view)]
+    for batch in chain(view.batches(0, bump), bumps, view.batches(bump, compacted + 1)):
+        yield kept.versions(batch, exists)
 
 
 class HistoryHash(NamedTuple):

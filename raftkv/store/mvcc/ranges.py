@@ -4,21 +4,28 @@ Ranges are read by cooperative tasks (`raftkv.load.tasks`), whatever their size.
 sorted in memory. Only the values of the response are read, and those by which it is sorted.
 """
 
-import itertools
 from array import array
 from dataclasses import dataclass
 from typing import Any, Final
 
-from raftkv.load.tasks import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
+from raftkv.load.tasks import BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field
 from raftkv.store.engine import RecordHistory
-from raftkv.store.engine.history import BATCH_BYTES
 from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.file_order import WINDOW_VERSIONS, FileOrder
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace
-from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, LARGE_KEYS, allocate, append_versions, collect
+from raftkv.store.mvcc.responses import (
+    KEY_ONLY_BYTES,
+    LARGE_KEYS,
+    VERSION_BYTES,
+    allocate,
+    append_versions,
+    collect,
+    count_response,
+)
 from raftkv.store.mvcc.validate import has_revision_filter
 from raftkv.store.mvcc.view import ReadView
 
@@ -65,9 +72,9 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
         # Read only one key beyond the limit, to set `more`. Without a sort order, etcd does so even if there is a sort
         # target, and then sorts only those keys.
         unread = limit + 1
-    ranking: Ranking[tuple[Any, int, int]] | None = None
+    ranked: _Ranked | None = None
     if field is not None:
-        ranking = Ranking(limit=max(limit, 0), descending=descending)
+        ranked = _Ranked(view, request, field)
         if not filtered and min(unread, limit if limit > 0 else unread) > LARGE_KEYS:
             # Wait for a turn now, before the ranking holds memory.
             yield from collect(view, unread)
@@ -77,57 +84,91 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
     while unread and not (field is None and 0 < limit < found):
         if rest is None:
             raise RuntimeError(f"{unread} of {count} keys are missing before position {position}")
-        most = min(unread, values_per_step(view, rest, position)) if field == "value" else unread
-        numbers, rest, cost = view.keyspace.batch_at(rest, position, most, descending and field is None)
+        numbers, rest, cost = view.keyspace.batch_at(rest, position, unread, descending and field is None)
         unread -= len(numbers)
         if filtered:
             cost += len(numbers)
             numbers = _filter(view.history, numbers, request)
-        before, found = found, found + len(numbers)
-        kept = len(numbers)
-        if ranking is not None and field is not None:
-            values = yield from read_field(view, numbers, field)
-            cost += SORT_COST * len(numbers)
-            # Ties keep key order, in both directions.
-            sign = -1 if descending else 1
-            kept = ranking.add(list(zip(values, itertools.count(sign * before, sign), numbers, strict=False)))
-            value_bytes = kept * sum(map(len, values)) // max(1, len(values)) if field == "value" else 0
-            if marker := allocate(view, kept * _RANKED_BYTES + value_bytes):
-                yield marker
-            kept += value_bytes // BYTES_PER_UNIT
-        else:
-            selected.extend(numbers)
+        found += len(numbers)
         yield cost
-        yield from collect(view, kept)
-    while ranking is not None and (items := ranking.take(view.keyspace.batch_keys)):
-        selected.extend([number for _value, _order, number in items])
-        yield len(items)
-    if limit > 0:
-        del selected[limit:]
-    yield from append_versions(view, selected, response, keys_only=request.keys_only)
+        if ranked is None:
+            selected.fromlist(numbers)
+            yield from collect(view, len(numbers))
+        else:
+            yield from ranked.add(numbers)
+    if ranked is None:
+        if limit > 0:
+            del selected[limit:]
+        yield from append_versions(view, selected, response, keys_only=request.keys_only)
+    else:
+        yield from ranked.append_to(response)
     tail = _tail(count, more=0 < limit < found)
     response.add([tail], len(tail))
 
 
-def values_per_step(view: ReadView, span: Interval, position: int) -> int:
-    """Return how many values to pass to `read_field` next, so that a batch of large ones is not in memory at once."""
-    numbers, _rest, _cost = view.keyspace.batch_at(span, position, BATCH_ITEMS, False)
-    return max(1, BATCH_BYTES // max([1, *view.history.column("size", numbers)]))
+class _Ranked:
+    """The versions of a range that is sorted by a field of `mvccpb.KeyValue`, as far as they are within its limit."""
 
+    def __init__(self, view: ReadView, request: rpc_pb2.RangeRequest, field: str) -> None:
+        descending = request.sort_order == _DESCEND
+        self._view = view
+        self._field = field
+        self._keys_only = request.keys_only
+        self._keeps_versions = field == "value" and not request.keys_only and not view.dry_run
+        """Whether the versions that were read for their values are kept for the response."""
+        self._ranking: Ranking[tuple[Any, int, Any]] = Ranking(limit=max(request.limit, 0), descending=descending)
+        """The field, the place in key order, and the record number or with `_keeps_versions` the encoded version."""
+        self._sign = -1 if descending else 1
+        """The factor of each place. Ties keep key order, in both directions."""
+        self._added = 0
+        self._unread = FileOrder(view)
 
-def read_field(view: ReadView, numbers: list[int], field: str) -> Task[list[Any]]:
-    """Return a field of `mvccpb.KeyValue` for a batch of versions. Only `value` is read from the disk.
+    def add(self, numbers: list[int]) -> Task[None]:
+        """Add the next batch of versions, in key order."""
+        if self._field == "value":
+            self._unread.add(numbers)
+            if self._unread.waiting >= WINDOW_VERSIONS:
+                yield from self._read_values()
+        else:
+            fields = self._view.history.column(self._field, numbers)
+            places = list(range(self._added, self._added + len(numbers)))
+            self._added += len(numbers)
+            yield from self._rank(fields, places, numbers, 0)
 
-    Raises:
-        StoreDamaged: a value cannot be read, or fails its checksum.
-    """
-    if field != "value":
-        return view.history.column(field, numbers)
-    values: list[Any] = []
-    while len(values) < len(numbers):
-        some = yield from view.history.read_some(numbers, len(values))
-        values += [kv.value for kv in enc.decode_kvs(some)]
-    return values
+    def _read_values(self) -> Task[None]:
+        while self._unread.waiting:
+            places, numbers, encoded_kvs = yield from self._unread.read_some()
+            values = enc.values_of(encoded_kvs)
+            size: int = sum(map(len, values))
+            if self._keeps_versions:
+                size += sum(map(len, encoded_kvs)) + VERSION_BYTES * len(values)
+            yield from self._rank(values, places, encoded_kvs if self._keeps_versions else numbers, size)
+
+    def _rank(self, fields: list[Any], places: list[int], versions: list[Any], size: int) -> Task[None]:
+        """Rank a batch. `size` is the memory of its fields and versions, if they are not numbers (bytes)."""
+        sign = self._sign
+        kept = self._ranking.add([(fields[at], sign * place, versions[at]) for at, place in enumerate(places)])
+        size = kept * size // max(1, len(places))
+        if marker := allocate(self._view, kept * _RANKED_BYTES + size):
+            yield marker
+        yield SORT_COST * len(places)
+        yield from collect(self._view, kept + size // BYTES_PER_UNIT)
+
+    def append_to(self, response: ChunkedMessage) -> Task[None]:
+        """Append the versions in their order. Errors are those of `append_versions`."""
+        view = self._view
+        yield from self._read_values()
+        selected = array("q")
+        while items := self._ranking.take(view.keyspace.batch_keys):
+            versions = [item[2] for item in items]
+            if self._keeps_versions:
+                size: int = sum(map(len, versions))
+                count_response(view, size)
+                response.add(versions, size)
+            else:
+                selected.fromlist(versions)
+            yield len(items)
+        yield from append_versions(view, selected, response, keys_only=self._keys_only)
 
 
 @dataclass(slots=True)

@@ -11,6 +11,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
 from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.file_order import FileOrder
 from raftkv.store.mvcc.view import ReadView
 
 _DELETE_DELETED: Final = field_tag(rpc_pb2.DeleteRangeResponse, "deleted")
@@ -24,6 +25,8 @@ VERSION_BYTES: Final = 64
 """Memory of a version in a response, besides its encoded bytes."""
 KEY_ONLY_BYTES: Final = 56
 """Maximum size of an encoded version without a value, besides its key."""
+_SORTED_VERSIONS: Final = 32
+"""Number of versions from which reading them in the order of the files is worth sorting them."""
 
 
 def collect(view: ReadView, cost: int) -> Task[None]:
@@ -77,27 +80,61 @@ def append_versions(
             yield 2 * len(keys)
         return
     for start in range(0, len(numbers), BATCH_ITEMS):
-        sizes = view.history.column("size", numbers[start : start + BATCH_ITEMS])
-        size += sum(sizes)
-        yield len(sizes)
-    view.response_bytes += size
+        batch = numbers[start : start + BATCH_ITEMS]
+        size += view.history.value_bytes(batch)
+        yield len(batch)
     if view.dry_run:
-        view.response_bytes += VERSION_BYTES * len(numbers)
+        view.response_bytes += size + VERSION_BYTES * len(numbers)
         return
+    count_response(view, size)
+    yield from collect(view, size // BYTES_PER_UNIT)
+    if marker := allocate(view, size + VERSION_BYTES * len(numbers)):
+        yield marker
+    if len(numbers) >= _SORTED_VERSIONS:
+        yield from _append_in_file_order(view, numbers, response, tag)
+        return
+    done = 0
+    while done < len(numbers):
+        some = yield from view.history.read_some(numbers, done)
+        done += len(some)
+        response.add(_with_tag(some, tag))
+
+
+def _append_in_file_order(view: ReadView, numbers: Sequence[int], response: ChunkedMessage, tag: bytes) -> Task[None]:
+    order = FileOrder(view)
+    parts: list[list[bytes]] = []
+    for start in range(0, len(numbers), BATCH_ITEMS):
+        batch = numbers[start : start + BATCH_ITEMS]
+        order.add(batch)
+        parts.append([b""] * len(batch))
+        yield 1 + len(batch) // 4
+    while order.waiting:
+        places, _numbers, some = yield from order.read_some()
+        for at, encoded_kv in enumerate(_with_tag(some, tag)):
+            place = places[at]
+            parts[place // BATCH_ITEMS][place % BATCH_ITEMS] = encoded_kv
+    for part in parts:
+        response.add(part)
+        yield 1 + len(part) // 16
+
+
+def _with_tag(encoded_kvs: list[bytes], tag: bytes) -> list[bytes]:
+    return encoded_kvs if tag == enc.KV else [tag + encoded_kv[1:] for encoded_kv in encoded_kvs]
+
+
+def count_response(view: ReadView, size: int) -> None:
+    """Add the size of stored versions (bytes) to that of a request's response.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if no message can hold it.
+    """
+    view.response_bytes += size
     if view.response_bytes > MAX_RESPONSE_BYTES:
         raise StatusError(
             Code.RESOURCE_EXHAUSTED,
             f"raftkv: the response would have {view.response_bytes} bytes, more than a gRPC message can hold: "
             "read the keys in pages, with a limit",
         )
-    yield from collect(view, size // BYTES_PER_UNIT)
-    if marker := allocate(view, size + VERSION_BYTES * len(numbers)):
-        yield marker
-    done = 0
-    while done < len(numbers):
-        some = yield from view.history.read_some(numbers, done)
-        done += len(some)
-        response.add(some if tag == enc.KV else [tag + encoded_kv[1:] for encoded_kv in some])
 
 
 def without_value(history: RecordHistory, number: int) -> bytes:

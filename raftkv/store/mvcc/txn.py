@@ -18,9 +18,10 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field, varint
 from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.file_order import WINDOW_VERSIONS, FileOrder
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace
-from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_field, read_range, values_per_step
+from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_range
 from raftkv.store.mvcc.responses import append_deletion, append_put, append_versions
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.store.mvcc.view import ReadView
@@ -199,13 +200,20 @@ class TxnExecutor:
 def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Task[bool]:
     yield OPERATION_COST
     rest: Interval | None = interval(compare.key, compare.range_end)
+    unread = FileOrder(view)
     empty = True
     while rest is not None:
-        most = values_per_step(view, rest, view.now) if compare.target == _Compare.VALUE else BATCH_ITEMS
-        numbers, rest, cost = view.keyspace.batch_at(rest, view.now, min(most, BATCH_ITEMS), False)
+        numbers, rest, cost = view.keyspace.batch_at(rest, view.now, BATCH_ITEMS, False)
         yield cost + len(numbers)
-        if numbers:
-            empty = False
+        empty = empty and not numbers
+        if compare.target == _Compare.VALUE and compare.result in _RESULTS:
+            unread.add(numbers)
+            if rest is None or unread.waiting >= WINDOW_VERSIONS:
+                while unread.waiting:
+                    _places, _numbers, encoded_kvs = yield from unread.read_some()
+                    if not all(map(_RESULTS[compare.result], enc.values_of(encoded_kvs), repeat(compare.value))):
+                        return False
+        elif numbers:
             holds = yield from _all_satisfy(view, numbers, compare)
             if not holds:
                 return False
@@ -222,7 +230,12 @@ def _all_satisfy(view: ReadView, numbers: list[int], compare: rpc_pb2.Compare) -
     if field is None:
         # For an unknown target, both sides are equal, as in etcd.
         return holds(0, 0)
-    found = yield from read_field(view, numbers, field)
+    found: list[Any]
+    if field == "value":
+        encoded_kvs = yield from view.read(numbers)
+        found = enc.values_of(encoded_kvs)
+    else:
+        found = view.history.column(field, numbers)
     # For a missing key, every field except the value compares as 0.
     return all(map(holds, found or [0], repeat(getattr(compare, field))))
 

@@ -1,8 +1,8 @@
 """Batches of history, for watchers that have not caught up with the store.
 
 There are two ways to find the changes of an interval. A *lookup* follows the versions of its keys, and costs nothing
-for the history of other keys. A *scan* sorts a stretch of all changes by key, once for any number of intervals. It is
-the fallback for intervals that have a large part of the changes.
+for the history of other keys. A *scan* visits a stretch of all changes, and sorts them by key once if further
+intervals need them. It is the fallback for intervals that have a large part of the changes.
 """
 
 from array import array
@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
-from raftkv.load.tasks import BATCH_ITEMS, SORT_COST, Task
+from raftkv.load.tasks import SORT_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import Interval, contains
 from raftkv.store.watch.event import EventBatch, next_batch
@@ -96,6 +96,8 @@ class HistoryBatch:
         self._events = Events(store, self._start, max_event_bytes)
         self._runs: list[tuple[list[bytes], array[int]]] = []
         """Keys and numbers of consecutive changes, each run sorted by key."""
+        self._sorted_end = self._scanned_end = self._start
+        """The positions after the changes in `_runs`, and after those that `scan` has chosen."""
         self._selected: dict[Interval, list[int]] = {}
         self._next_lookups: dict[Interval, int] = {}
         self._responses: dict[tuple[Interval, int, int, int], EventBatch] = {}
@@ -123,33 +125,32 @@ class HistoryBatch:
         return span in self._selected, self._next_lookups[span]
 
     def scan(self, span: Interval, share: int) -> Task[None]:
-        """Choose the last revision of the batch, and index its changes by key. No value is read.
+        """Choose the last revision of the batch, and find the changes of an interval. No value is read.
 
         The batch takes whole revisions until it has reached `BATCH_BYTES` or `BATCH_REVISIONS`, and also amounts to
         `share` bytes of work (`CatchUpShare`). Only the values in `span` count towards `BATCH_BYTES`.
         """
         events = self._events
         end, size, work, last = self._start, 0, 0, 0
-        keys: list[bytes] = []
-        while end < events.end:
-            revision, _, event_bytes = events.describe(end, False)
-            full = size >= BATCH_BYTES or revision - self.first >= BATCH_REVISIONS
-            if last and revision != last and full and work >= share:
-                self.last = last
-                break
-            keys = keys or events.keys(end, min(events.end, end + BATCH_ITEMS))[::-1]
-            key = keys.pop()
-            size += event_bytes if contains(span, key) else len(key)
-            end, work, last = end + 1, work + event_bytes + EVENT_BYTES, revision
-            if not end % BATCH_ITEMS:
-                yield BATCH_ITEMS
-        first = self._start
-        while first < end:
-            keys = events.keys(first, end)
-            order = sorted(range(len(keys)), key=keys.__getitem__)
-            self._runs.append(([keys[at] for at in order], array("q", [first + at for at in order])))
-            first += len(keys)
-            yield SORT_COST * len(keys) // 4
+        changes: list[int] = []
+        ended = False
+        while end < events.end and not ended:
+            keys, revisions, sizes = events.describe_some(end, events.end)
+            start = end
+            for at, key in enumerate(keys):
+                revision, event_bytes = revisions[at], sizes[at] or len(key)
+                full = size >= BATCH_BYTES or revision - self.first >= BATCH_REVISIONS
+                if last and revision != last and full and work >= share:
+                    self.last, ended = last, True
+                    break
+                if contains(span, key):
+                    changes.append(end)
+                    size += event_bytes
+                else:
+                    size += len(key)
+                end, work, last = end + 1, work + event_bytes + EVENT_BYTES, revision
+            yield end - start
+        self._selected[span], self._scanned_end = changes, end
 
     def overdue(self) -> bool:
         """Return whether the batch has used up its time."""
@@ -188,6 +189,13 @@ class HistoryBatch:
 
     def _select(self, span: Interval) -> Task[list[int]]:
         """Return the changes of an interval, in order of revision, without examining all others."""
+        while self._sorted_end < self._scanned_end:
+            start = self._sorted_end
+            keys = self._events.keys(start, self._scanned_end)
+            order = sorted(range(len(keys)), key=keys.__getitem__)
+            self._runs.append(([keys[at] for at in order], array("q", [start + at for at in order])))
+            self._sorted_end += len(keys)
+            yield SORT_COST * len(keys) // 4
         first, end = span
         changes: list[int] = []
         for keys, numbers in self._runs:

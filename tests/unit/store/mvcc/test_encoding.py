@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.store.mvcc.encoding import decode_kv, decode_kvs, encode_kv
+from raftkv.store.mvcc.encoding import decode_kv, encode_kv, values_of
 
 EDGES = sorted({min(max(0, (1 << bits) + step), (1 << 63) - 1) for bits in range(0, 64, 7) for step in (-1, 0, 1)})
 
@@ -26,4 +26,5 @@ def test_fields_of_every_length_are_decoded(key_bytes: int, value_bytes: int) ->
                 key=key, create_revision=create, mod_revision=mod, version=version, value=value, lease=lease
             )
             assert encoded == rpc_pb2.RangeResponse(kvs=[kv]).SerializeToString()
-            assert decode_kvs([encoded, encoded]) == [decode_kv(encoded), kv]
+            assert decode_kv(encoded) == kv
+            assert values_of([encoded, encoded]) == [kv.value] * 2

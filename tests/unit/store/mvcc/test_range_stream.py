@@ -140,14 +140,13 @@ def test_a_page_of_an_old_revision_reads_few_values() -> None:
     pinned = store.revision
     fill(store, 1000, value=b"later")
     store.flush()
-    disk.operations.clear()
     response = pb.RangeResponse.FromString(
         b"".join(store.range(pb.RangeRequest(key=b"k00100", range_end=b"k00900", limit=10, revision=pinned)))
     )
     assert [kv.key for kv in response.kvs] == [b"k%05d" % number for number in range(100, 110)]
     assert {kv.value for kv in response.kvs} == {b"v" * 10}
     assert (response.count, response.more) == (800, True)
-    assert disk.operations == ["read"] * 10
+    assert disk.read_sizes == [pb.RangeResponse(kvs=response.kvs).ByteSize()]
 
 
 @pytest.mark.parametrize("limit", range(1, 8))

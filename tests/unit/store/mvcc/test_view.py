@@ -134,12 +134,11 @@ def test_sorting_by_key_reads_only_the_values_within_the_limit(order: str, limit
     store = Store(open_backend("store", disk))
     fill(store, 5000)
     store.flush()
-    disk.operations.clear()
     response = ChunkedMessage()
     request = pb.RangeRequest(key=b"k", range_end=b"l", limit=limit, sort_order=order)
     assert cost(store.read_range(request, response)) < 7 * limit + 100, "the other keys are not even looked at"
-    assert disk.operations == ["read"] * limit
     found = pb.RangeResponse.FromString(b"".join(response))
+    assert sum(disk.read_sizes) == pb.RangeResponse(kvs=found.kvs).ByteSize()
     assert [kv.key for kv in found.kvs] == sorted((b"k%04d" % n for n in range(5000)), reverse=order == "DESCEND")[
         :limit
     ]
