@@ -1,6 +1,7 @@
 """Reads of many keys share system calls, and return the same bytes as reading each version by itself."""
 
 import errno
+import hashlib
 import random
 import struct
 from collections.abc import Callable
@@ -113,6 +114,22 @@ def test_hash(seed: int) -> None:
                 etcd_key = struct.pack(">QcQ", revision, b"_", 0) + (b"" if segment.size[row] else b"t")
                 expected = crc32c(etcd_key + kv.SerializeToString(), expected)
     assert hash_as_etcd(store.view()).crc == expected
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_digest(seed: int) -> None:
+    """Members of different versions compare it."""
+    store, hashes = random_store(seed), b""
+    end = store.revision - 10
+    for name in ("mod_revision", "sub_revision", "size", "checksum"):
+        fields = [
+            getattr(segment, name)[row]
+            for segment in store.history.segments
+            for row in range(segment.rows)
+            if not segment.is_dead(row) and segment.mod_revision[row] < end
+        ]
+        hashes += hashlib.sha256(struct.pack(f"<{len(fields)}Q", *fields)).digest()
+    assert store.view().digest(end) == hashlib.sha256(hashes).digest()
 
 
 READERS: dict[str, Callable[[Store], object]] = {
