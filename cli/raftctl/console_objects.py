@@ -5,9 +5,9 @@ from raftctl.failure import Failure
 from raftctl.kubernetes.check import Check
 from raftctl.kubernetes.documents import UNKNOWN_FIELDS
 from raftctl.kubernetes.encryption import label
-from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity
+from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity, outline
 from raftctl.kubernetes.places import ROOT
-from raftctl.kubernetes.rules import stored_form
+from raftctl.kubernetes.rules import Rule, stored_form
 from raftctl.kubernetes.yaml import dump, load
 from raftctl.printers.view import View
 from raftctl.search import Search
@@ -24,8 +24,7 @@ class Objects(ObjectFormat):
 
     def to_yaml(self, key: bytes, value: bytes) -> Shown | None:
         """See `ObjectFormat`."""
-        # Such JSON may belong to another program, so it is edited as text, which keeps its bytes.
-        if value.lstrip().startswith(b"{") and not key.startswith(f"{ROOT}/".encode()):
+        if _is_foreign_json(key, value):
             return None
         try:
             if not identity(found := decode(plain := self._view.keyring.decrypt(key, value))):
@@ -52,7 +51,11 @@ class Objects(ObjectFormat):
         keyring = self._view.keyring
         try:
             check_edit(check := Check(self._client, keyring), key, value, stored, keyring.decrypt(key, stored))
-            if found := check.problems():
+            found = check.problems()
+            # A saved copy of an object is at the wrong key for Kubernetes, but editing it does not put it there.
+            if _is_foreign_json(key, stored) and identity(outline(stored)) == identity(outline(value)):
+                found.pop(Rule.KEY, None)
+            if found:
                 raise ValueError(" ".join(f"{'. '.join(lines)}. {rule.value}" for rule, lines in found.items()))
             return stored_form(keyring, key, value)
         except Failure as error:
@@ -66,3 +69,8 @@ class Objects(ObjectFormat):
     def matcher(self, text: bytes) -> Search:
         """See `ObjectFormat`."""
         return Search(text, self._view.keyring)
+
+
+def _is_foreign_json(key: bytes, value: bytes) -> bool:
+    """Return whether a value may be the JSON of another program. It is edited as text, which keeps its bytes."""
+    return value.lstrip().startswith(b"{") and not key.startswith(f"{ROOT}/".encode())

@@ -257,8 +257,7 @@ def test_bytes_that_are_not_edited_stay(page: Page, client: Client, url: str) ->
     manifest = f'{{\n  "kind": "Widget",\n  "apiVersion": "example.com/v1",\n  {metadata},\n  "v": 1.10, "a": "old"\n}}'
     numbers = '"long":0.1234567890123456789012,"short":1.10,"wide":123456789012345678901234567890'
     values = {
-        "/backup/example.com/widgets/w": manifest,
-        "/app/w": manifest.replace('"uid": "1", ', ""),
+        "/backup/w.json": manifest,
         "/crlf": "a\r\nold\r\n",
         "/mixed": "\ufeff\na\r\nb\rold\n\x1b[31mred\x1b[0m\x7f\r\n\r\n",
         "/registry/example.com/widgets/w": '{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"},'
