@@ -400,6 +400,14 @@ def test_each_change_of_the_scale_names_its_manager(store: Store) -> None:
 
 
 @ONLY_RAFTKV
+def test_put_keeps_the_numbers_that_were_not_edited(store: Store) -> None:
+    numbers = b"[0.1234567890123456789012,123456789012345678901234567890,1.10]"
+    store.put(WIDGET, widget(body={"spec": {"a": "old", "b": "NUMBERS"}}).replace(b'"NUMBERS"', numbers))
+    store.output("put -f -", store.output(f"get {WIDGET} -w yaml").replace("a: old", "a: new").encode())
+    assert b'{"a":"new","b":%s}' % numbers in store.value(WIDGET)
+
+
+@ONLY_RAFTKV
 def test_put_keeps_the_books_of_the_api_server(store: Store) -> None:
     fields = [{"manager": "ann"}]
     store.put(WIDGET, widget(body={"spec": 1}, generation=4, managedFields=fields))

@@ -457,6 +457,11 @@ def test_the_page_outlasts_a_member_that_hangs_or_stops(page: Page, tmp_path: Pa
 
 
 def test_a_draft_survives_a_failover_and_is_written_once(page: Page, tmp_path: Path) -> None:
+    def lose_response(route: Any) -> None:
+        # A further election may interrupt the write.
+        until(lambda: route.fetch().status in (200, 409), "the write has taken effect")
+        route.abort()
+
     with cluster(tmp_path, 3) as running, running.client() as client:
         client.put("k", "first")
         leader = running.leader()
@@ -466,8 +471,7 @@ def test_a_draft_survives_a_failover_and_is_written_once(page: Page, tmp_path: P
             edit(page, "first", "second")
             leader.kill()
             running.leader(other_than=leader)
-            # The write succeeds, but its response is lost.
-            page.route("**/api/save", lambda route: (route.fetch(), route.abort()), times=1)
+            page.route("**/api/save", lose_response, times=1)
             refused(page, "may still take effect")
             refused(page, "The key already has your text")
             discard(page)
