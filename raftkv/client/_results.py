@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from raftkv.pb import rpc_pb2
 
@@ -24,9 +24,41 @@ class Header:
         return cls(header.cluster_id, header.member_id, header.revision, header.raft_term)
 
 
+class ItemDraft:
+    """An `Item` that can still be assigned to. Setting its `__class__` to `Item` freezes it.
+
+    The constructor of a frozen dataclass calls `object.__setattr__` for each field, which takes longer than all the
+    rest of a large read.
+    """
+
+    __slots__ = ("__weakref__", "create_revision", "key", "lease", "revision", "value", "version")
+
+
+class EventDraft:
+    """An `Event` that can still be assigned to, as `ItemDraft` is an `Item`."""
+
+    __slots__ = ("__weakref__", "item", "key", "previous", "revision")
+
+
+class _PickledByName:
+    """Lets `pickle` and `copy` restore a frozen dataclass with slots."""
+
+    __slots__ = ()
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {name: getattr(self, name) for name in self.__dataclass_fields__}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        for name in self.__dataclass_fields__:
+            object.__setattr__(self, name, state[name])
+
+
 @dataclass(frozen=True)
-class Item(Generic[V]):
+class Item(ItemDraft, _PickledByName, Generic[V]):
     """A key and its value at one revision."""
+
+    __slots__ = ()
 
     key: str
     """The key, without the prefix of the namespace. Bytes that are not UTF-8 become surrogates, as in file names."""
@@ -63,8 +95,10 @@ class Range(Generic[V]):
 
 
 @dataclass(frozen=True)
-class Event(Generic[V]):
+class Event(EventDraft, _PickledByName, Generic[V]):
     """The put or the deletion of one key."""
+
+    __slots__ = ()
 
     key: str
     revision: int

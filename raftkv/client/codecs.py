@@ -21,7 +21,7 @@ Value: TypeAlias = V | _Text[V]
 """What can be written where values have the type `V`: such a value, and also `str` if `V` is `bytes`."""
 
 
-# No generic class of the client is both frozen and slotted: before Python 3.13, `Codec[Task](...)` would crash.
+# No frozen generic class of the client has `slots=True`: before Python 3.13, `Codec[Task](...)` would crash.
 @dataclass(frozen=True)
 class Codec(Generic[V]):
     """A pair of functions that convert values of type `V` to bytes and back.

@@ -38,7 +38,8 @@ class AsyncConnections:
         self.rotation = Rotation(settings.targets)
         self.login = AsyncLogin(settings.user, settings.token)
         self._transport = Transport()
-        self._ended = self._transport.obstacle()
+        self.known_end = self._transport.obstacle()
+        """`ended` without its system call, and so without a fork that bypassed Python's hooks."""
         self._pid = os.getpid()
         self.changed = Signal()
         """Notified when the connections end."""
@@ -54,7 +55,7 @@ class AsyncConnections:
     @property
     def ended(self) -> str:
         """Why no more calls are possible; empty while they are."""
-        return self._ended or (forks.INHERITED if self.inherited else "")
+        return self.known_end or (forks.INHERITED if self.inherited else "")
 
     def check(self) -> None:
         """Make sure that the caller may use the connections.
@@ -68,7 +69,7 @@ class AsyncConnections:
 
     def end(self, reason: str) -> None:
         """Refuse all further calls, with this message."""
-        self._ended = self.ended or reason
+        self.known_end = self.ended or reason
         self.changed.notify()
 
     def abandon(self, reason: str) -> None:

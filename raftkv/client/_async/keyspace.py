@@ -216,10 +216,11 @@ class AsyncKeyspace(Generic[V]):
         request = GetRange(prefix=prefix).request(self._scope)
         request.keys_only = True
         async for read_at, page in self._pages(request, revision, timeout):
-            hidden = await self._hidden_by_value(page, read_at, timeout)
-            for kv in page.kvs:
-                if not self._scope.hides(kv.key) and kv.key not in hidden:
-                    yield self._scope.name(kv.key)
+            stored = [kv.key for kv in page.kvs]
+            if self._scope.hides_recipes:
+                stored = await self._without_hidden(stored, read_at, timeout)
+            for name in self._scope.names(stored):
+                yield name
 
     async def pages(
         self,
@@ -694,7 +695,7 @@ class AsyncKeyspace(Generic[V]):
         """
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
         response = await self._session.connections.call(rpcs.LEASE_TIME_TO_LIVE, request, timeout)
-        names = [self._scope.name(key) for key in sorted(response.keys) if key.startswith(self._scope.prefix)]
+        names = self._scope.names(sorted(response.keys))
         return LeaseInfo(lease_id, response.grantedTTL, max(0, response.TTL), names) if response.grantedTTL else None
 
     async def lease_ids(self, *, timeout: float | None = None) -> list[int]:
@@ -728,14 +729,14 @@ class AsyncKeyspace(Generic[V]):
             if not pages.take(page):
                 return
 
-    async def _hidden_by_value(self, page: rpc_pb2.RangeResponse, revision: int, timeout: float | None) -> set[bytes]:
-        """Return the hidden keys of a page without values, by reading the values on which that depends."""
+    async def _without_hidden(self, keys: list[bytes], revision: int, timeout: float | None) -> list[bytes]:
+        """Return the stored keys that the scope does not hide. This reads the values on which that depends."""
         hidden: set[bytes] = set()
-        if unclear := [kv.key for kv in page.kvs if self._scope.may_hide(kv.key)]:
+        if unclear := [key for key in keys if self._scope.may_hide(key)]:
             request = rpc_pb2.RangeRequest(key=unclear[0], range_end=unclear[-1] + b"\0")
             async for _, values in self._pages(request, revision, timeout):
                 hidden.update(kv.key for kv in values.kvs if self._scope.hides(kv.key, kv.value, kv.lease))
-        return hidden
+        return [key for key in keys if not self._scope.hides(key) and key not in hidden]
 
     async def _own_lease(
         self, ttl: int, key: AnyKey, value: Value[V], lease: AnyLease, timeout: float | None

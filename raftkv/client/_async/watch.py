@@ -43,7 +43,7 @@ class AsyncWatch(Generic[V]):
         self._revision = 0
         """Revision up to which that response has all events, including those that the scope hides."""
         self._reader: object = None
-        """The task that waits in `next` or `next_batch`."""
+        """The task that waits in `next` or `next_batch`, or the watch itself during `_take_unread`."""
         self._cancel = weakref.finalize(self, self._stream.remove, self._watcher)
         self._cancel.atexit = False
         self._stream.add(self._watcher)
@@ -90,7 +90,7 @@ class AsyncWatch(Generic[V]):
     async def __anext__(self) -> Event[V]:
         """Wait for the next event, as `next` does. The iteration ends without an error only after `close`."""
         try:
-            return await self.next()
+            return self._take_unread() or await self.next()
         except Closed:
             if self._cancel.alive:
                 raise
@@ -123,7 +123,8 @@ class AsyncWatch(Generic[V]):
                 event = await changes.next(timeout=60)
                 print(event.value)  # b'red'
         """
-        return await self._read(self._take_event, Deadline(timeout), progress=False)
+        deadline = Deadline(timeout)
+        return self._take_unread() or await self._read(self._take_event, deadline, progress=False)
 
     async def next_batch(self, timeout: float | None = None) -> Batch[V]:
         """Return the events of the next whole revisions, or a report of progress.
@@ -230,6 +231,16 @@ class AsyncWatch(Generic[V]):
                 if progress:
                     break
             return take()
+        finally:
+            self._reader = None
+
+    def _take_unread(self) -> Event[V] | None:
+        """Return the next event of the current response; None: use `_read`, whose checks cost more than an event."""
+        if not self._events or self._stream.connections.known_end or not self._cancel.alive or self._reader is not None:
+            return None
+        try:
+            self._reader = self
+            return self._take_event()
         finally:
             self._reader = None
 

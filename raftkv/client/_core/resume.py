@@ -4,6 +4,8 @@ The revision to resume at advances only after a complete revision. A revision th
 therefore requested again, and events that arrive twice are dropped.
 """
 
+from collections.abc import Sequence
+
 from raftkv import errors
 from raftkv.client._results import Header
 from raftkv.client.errors import ClientError, Refused, WatchCompacted, typed
@@ -24,8 +26,8 @@ class ResumePoint:
         self._request = request
         self.next_revision = request.start_revision
         self._starts_now = False
-        self._fragments: list[kv_pb2.Event] = []
-        """Events of a response of which more fragments will follow."""
+        self._fragments: rpc_pb2.WatchResponse | None = None
+        """The beginning of a response of which more fragments will follow."""
 
     def request(self, watch_id: int = 0, known_revision: int = 0) -> rpc_pb2.WatchRequest:
         """Return the request that creates the watcher again, with this ID; 0: the server chooses one.
@@ -33,7 +35,7 @@ class ResumePoint:
         `known_revision` is a revision that the server has reached. A watcher that resumes after it starts "now"
         instead, because servers report no progress on a stream while one of its watchers starts in the future.
         """
-        self._fragments.clear()
+        self._fragments = None
         self._starts_now = not 0 < self.next_revision <= known_revision
         request = rpc_pb2.WatchCreateRequest()
         request.CopyFrom(self._request)
@@ -56,12 +58,16 @@ class ResumePoint:
         if response.created:
             self.next_revision = self.next_revision or response.header.revision + 1
             return None
+        if self._fragments is not None:
+            # This appends the events without creating a Python object for each.
+            self._fragments.MergeFrom(response)
+            self._fragments.fragment = response.fragment
+            response = self._fragments
+        self._fragments = response if response.fragment else None
         if response.fragment:
-            self._fragments += response.events
             return None
-        received = [*self._fragments, *response.events] if self._fragments else response.events
-        self._fragments.clear()
-        events = received
+        received = response.events
+        events: Sequence[kv_pb2.Event] = received
         # Events are in the order of their revisions, so there are repeated ones only if the first is.
         if received and received[0].kv.mod_revision < self.next_revision:
             events = [event for event in received if event.kv.mod_revision >= self.next_revision]
@@ -69,7 +75,7 @@ class ResumePoint:
         if (received and not events) or last + 1 < self.next_revision:
             return None
         self.next_revision = last + 1
-        if len(events) == len(response.events):
+        if len(events) == len(received):
             return response
         return rpc_pb2.WatchResponse(header=response.header, watch_id=response.watch_id, events=events)
 

@@ -1,12 +1,13 @@
 """Translate between the keys and values of a namespace and those in the store. Without I/O."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar, cast
+from functools import cached_property
+from typing import Any, Generic, TypeVar, cast
 
 from raftkv.client._core.owners import LOCK_MARK
-from raftkv.client._results import Event, Item, Range
+from raftkv.client._results import Event, EventDraft, Item, ItemDraft, Range
 from raftkv.client.codecs import BYTES, Codec, Value
 from raftkv.client.errors import DecodeError
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -22,6 +23,8 @@ RECIPE_MARK = b"/.raftkv/"
 """What follows the name of a lock or election in its keys. With the codec `BYTES`, they keep etcd's names."""
 _ENDS_WITH_LEASE_ID = re.compile(rb"/[1-9a-f][0-9a-f]{10,15}\Z")
 """Matches nearly all IDs that etcd, raftkv and this client choose, but few other names."""
+_PUT = kv_pb2.Event.PUT
+"""Looking it up in the message's class is slow."""
 
 
 def key_bytes(key: AnyKey) -> bytes:
@@ -83,7 +86,7 @@ class Scope(Generic[V]):
     with_recipes: bool = False
     """Whether ranges include the keys of locks and elections. With the codec `BYTES`, they always do."""
 
-    @property
+    @cached_property
     def hides_recipes(self) -> bool:
         """Whether ranges leave out the keys of locks and elections, which are not the program's data."""
         return self.codec is not BYTES and not self.with_recipes
@@ -107,7 +110,7 @@ class Scope(Generic[V]):
 
     def hides_event(self, event: kv_pb2.Event) -> bool:
         """Return whether watches of a range leave out an event. Only `prev_kv` has the lease of a deleted key."""
-        kv = event.prev_kv if event.type == kv_pb2.Event.DELETE else event.kv
+        kv = event.kv if event.type == _PUT else event.prev_kv
         return self.hides(event.kv.key, kv.value, kv.lease)
 
     def _is_value(self, stored: bytes) -> bool:
@@ -146,6 +149,11 @@ class Scope(Generic[V]):
         """Return a stored key without the prefix."""
         return key_text(stored[len(self.prefix) :])
 
+    def names(self, stored: Iterable[bytes]) -> list[str]:
+        """Return the `name` of each stored key that has the prefix."""
+        prefix = self.prefix
+        return [key.removeprefix(prefix).decode("utf-8", "surrogateescape") for key in stored if key.startswith(prefix)]
+
     def key_range(self, key: AnyKey | None, end: AnyKey | None, prefix: AnyKey | None) -> tuple[bytes, bytes]:
         """Return `key_range` within this namespace."""
         return key_range(key, end, prefix, self.prefix)
@@ -166,8 +174,16 @@ class Scope(Generic[V]):
 
     def item(self, kv: kv_pb2.KeyValue) -> Item[V]:
         """Convert a key and its value."""
-        name = self.name(kv.key)
-        return Item(name, self.decode(name, kv.value), kv.mod_revision, kv.create_revision, kv.version, kv.lease)
+        # This runs for every key that is read, so it avoids calls.
+        item: Any = ItemDraft()
+        item.key = name = kv.key.removeprefix(self.prefix).decode("utf-8", "surrogateescape")
+        item.value = kv.value if self.codec is BYTES else self.decode(name, kv.value)
+        item.revision = kv.mod_revision
+        item.create_revision = kv.create_revision
+        item.version = kv.version
+        item.lease = kv.lease
+        item.__class__ = Item
+        return item  # type: ignore[no-any-return]
 
     def first(self, response: rpc_pb2.RangeResponse) -> Item[V] | None:
         """Convert the first key of a response, if it has one."""
@@ -179,8 +195,15 @@ class Scope(Generic[V]):
         items = [self.item(kv) for kv in self.visible(response)]
         return Range(items, response.count - (len(response.kvs) - len(items)), response.more, revision)
 
-    def event(self, event: kv_pb2.Event) -> Event[V]:
+    def event(self, message: kv_pb2.Event) -> Event[V]:
         """Convert an event of a watch."""
-        item = self.item(event.kv) if event.type == kv_pb2.Event.PUT else None
-        previous = self.item(event.prev_kv) if event.HasField("prev_kv") else None
-        return Event(self.name(event.kv.key), event.kv.mod_revision, item, previous)
+        event: Any = EventDraft()
+        if message.type == _PUT:
+            event.item = item = self.item(message.kv)
+            event.key, event.revision = item.key, item.revision
+        else:
+            kv = message.kv
+            event.item, event.key, event.revision = None, self.name(kv.key), kv.mod_revision
+        event.previous = self.item(message.prev_kv) if message.HasField("prev_kv") else None
+        event.__class__ = Event
+        return event  # type: ignore[no-any-return]

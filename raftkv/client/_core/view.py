@@ -106,8 +106,11 @@ class MirrorView(Mapping[str, V]):
         """Return the view that follows from a new listing, or from the next changes."""
         if isinstance(update, Range):
             base = {item.key: self._decode(item) for item in update if not self._hides(item)}
-            same = _revisions(base.items()) == _revisions(self._merged().items())
-            return MirrorView(self._scope, base, {}, update.revision, self.changed if same else update.revision, base)
+            old = self._merged()
+            same = len(base) == len(old) and _revisions(base.items()) == _revisions(old.items())
+            suspects = [key for key, entry in base.items() if isinstance(entry, _Undecodable)]
+            changed = self.changed if same else update.revision
+            return MirrorView(self._scope, base, {}, update.revision, changed, suspects)
         changes: dict[str, _Entry[V] | None] = {}
         for event in update.events:
             if event.item is not None and not self._hides(event.item):

@@ -39,7 +39,8 @@ class Connections:
         self.rotation = Rotation(settings.targets)
         self.login = Login(settings.user, settings.token)
         self._transport = Transport()
-        self._ended = self._transport.obstacle()
+        self.known_end = self._transport.obstacle()
+        """`ended` without its system call, and so without a fork that bypassed Python's hooks."""
         self._pid = os.getpid()
         self.changed = Signal()
         """Notified when the connections end."""
@@ -55,7 +56,7 @@ class Connections:
     @property
     def ended(self) -> str:
         """Why no more calls are possible; empty while they are."""
-        return self._ended or (forks.INHERITED if self.inherited else "")
+        return self.known_end or (forks.INHERITED if self.inherited else "")
 
     def check(self) -> None:
         """Make sure that the caller may use the connections.
@@ -69,7 +70,7 @@ class Connections:
 
     def end(self, reason: str) -> None:
         """Refuse all further calls, with this message."""
-        self._ended = self.ended or reason
+        self.known_end = self.ended or reason
         self.changed.notify()
 
     def abandon(self, reason: str) -> None:

@@ -217,10 +217,10 @@ class Keyspace(Generic[V]):
         request = GetRange(prefix=prefix).request(self._scope)
         request.keys_only = True
         for read_at, page in self._pages(request, revision, timeout):
-            hidden = self._hidden_by_value(page, read_at, timeout)
-            for kv in page.kvs:
-                if not self._scope.hides(kv.key) and kv.key not in hidden:
-                    yield self._scope.name(kv.key)
+            stored = [kv.key for kv in page.kvs]
+            if self._scope.hides_recipes:
+                stored = self._without_hidden(stored, read_at, timeout)
+            yield from self._scope.names(stored)
 
     def pages(
         self,
@@ -693,7 +693,7 @@ class Keyspace(Generic[V]):
         """
         request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
         response = self._session.connections.call(rpcs.LEASE_TIME_TO_LIVE, request, timeout)
-        names = [self._scope.name(key) for key in sorted(response.keys) if key.startswith(self._scope.prefix)]
+        names = self._scope.names(sorted(response.keys))
         return LeaseInfo(lease_id, response.grantedTTL, max(0, response.TTL), names) if response.grantedTTL else None
 
     def lease_ids(self, *, timeout: float | None = None) -> list[int]:
@@ -727,14 +727,14 @@ class Keyspace(Generic[V]):
             if not pages.take(page):
                 return
 
-    def _hidden_by_value(self, page: rpc_pb2.RangeResponse, revision: int, timeout: float | None) -> set[bytes]:
-        """Return the hidden keys of a page without values, by reading the values on which that depends."""
+    def _without_hidden(self, keys: list[bytes], revision: int, timeout: float | None) -> list[bytes]:
+        """Return the stored keys that the scope does not hide. This reads the values on which that depends."""
         hidden: set[bytes] = set()
-        if unclear := [kv.key for kv in page.kvs if self._scope.may_hide(kv.key)]:
+        if unclear := [key for key in keys if self._scope.may_hide(key)]:
             request = rpc_pb2.RangeRequest(key=unclear[0], range_end=unclear[-1] + b"\0")
             for _, values in self._pages(request, revision, timeout):
                 hidden.update(kv.key for kv in values.kvs if self._scope.hides(kv.key, kv.value, kv.lease))
-        return hidden
+        return [key for key in keys if not self._scope.hides(key) and key not in hidden]
 
     def _own_lease(self, ttl: int, key: AnyKey, value: Value[V], lease: AnyLease, timeout: float | None) -> Lease:
         """Grant the lease of a write with a `ttl`, unless the write is not valid."""

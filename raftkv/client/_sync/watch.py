@@ -44,7 +44,7 @@ class Watch(Generic[V]):
         self._revision = 0
         """Revision up to which that response has all events, including those that the scope hides."""
         self._reader: object = None
-        """The thread that waits in `next` or `next_batch`."""
+        """The thread that waits in `next` or `next_batch`, or the watch itself during `_take_unread`."""
         self._cancel = weakref.finalize(self, self._stream.remove, self._watcher)
         self._cancel.atexit = False
         self._stream.add(self._watcher)
@@ -91,7 +91,7 @@ class Watch(Generic[V]):
     def __next__(self) -> Event[V]:
         """Wait for the next event, as `next` does. The iteration ends without an error only after `close`."""
         try:
-            return self.next()
+            return self._take_unread() or self.next()
         except Closed:
             if self._cancel.alive:
                 raise
@@ -124,7 +124,8 @@ class Watch(Generic[V]):
                 event = changes.next(timeout=60)
                 print(event.value)  # b'red'
         """
-        return self._read(self._take_event, Deadline(timeout), progress=False)
+        deadline = Deadline(timeout)
+        return self._take_unread() or self._read(self._take_event, deadline, progress=False)
 
     def next_batch(self, timeout: float | None = None) -> Batch[V]:
         """Return the events of the next whole revisions, or a report of progress.
@@ -231,6 +232,16 @@ class Watch(Generic[V]):
                 if progress:
                     break
             return take()
+        finally:
+            self._reader = None
+
+    def _take_unread(self) -> Event[V] | None:
+        """Return the next event of the current response; None: use `_read`, whose checks cost more than an event."""
+        if not self._events or self._stream.connections.known_end or not self._cancel.alive or self._reader is not None:
+            return None
+        try:
+            self._reader = self
+            return self._take_event()
         finally:
             self._reader = None
 
