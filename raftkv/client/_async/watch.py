@@ -1,9 +1,9 @@
 """The handle of a watch, from which a program reads events. `watch_stream` fills its buffer."""
 
 import copy
+import itertools
 import weakref
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Generic, Self, TypeVar
 
 from raftkv.client._async.runtime import current_owner
@@ -37,8 +37,12 @@ class AsyncWatch(Generic[V]):
         self._stream = session.watches
         self._scope = scope if request.range_end else scope.showing_recipes()
         self._watcher = Subscription(request)
-        self._events: deque[kv_pb2.Event] = deque()
-        """The unread events of the response that `_header` belongs to."""
+        self._events: Sequence[kv_pb2.Event] = ()
+        """The events of the response that `_header` belongs to."""
+        self._unread = 0
+        """Number of unread events at the end of `_events`."""
+        self._with_previous = request.prev_kv
+        self._closed = False
         self._header = rpc_pb2.ResponseHeader()
         self._revision = 0
         """Revision up to which that response has all events, including those that the scope hides."""
@@ -92,7 +96,7 @@ class AsyncWatch(Generic[V]):
         try:
             return self._take_unread() or await self.next()
         except Closed:
-            if self._cancel.alive:
+            if not self._closed:
                 raise
             raise StopAsyncIteration from None
 
@@ -162,14 +166,14 @@ class AsyncWatch(Generic[V]):
                 print(await changes.wait(timeout=60))  # True
         """
         watcher, deadline = self._watcher, Deadline(timeout)
-        if not self._events and not watcher.buffer:
+        if not self._unread and not watcher.buffer:
             self._check()
             if watcher.paused:
                 self._stream.resume(watcher)
             if not await watcher.changed.wait_for(lambda: watcher.buffer or self._has_ended(), deadline.at):
                 return False
         self._check()
-        if watcher.error is not None and not self._events and not watcher.buffer:
+        if watcher.error is not None and not self._unread and not watcher.buffer:
             raise watcher.error
         return True
 
@@ -198,11 +202,12 @@ class AsyncWatch(Generic[V]):
             changes = await client.watch("colour")
             await changes.close()
         """
+        self._closed = True
         self._cancel()
         self._watcher.changed.notify()
 
     def _has_ended(self) -> bool:
-        return bool(self._watcher.error or self._stream.connections.ended) or not self._cancel.alive
+        return bool(self._watcher.error or self._stream.connections.ended) or self._closed
 
     async def _read(self, take: Callable[[], T], deadline: Deadline, *, progress: bool) -> T:
         """Wait for unread events, or with `progress` for any response, and return the result of `take`.
@@ -216,17 +221,15 @@ class AsyncWatch(Generic[V]):
             raise RuntimeError("another task is reading this watch: give each reader a watch of its own")
         try:
             self._reader = reader
-            while not self._events:
+            while not self._unread:
                 if not await self.wait(deadline.remaining):
                     raise deadline.error(_NO_EVENT)
                 response, _ = self._watcher.buffer[0]
-                events = response.events
+                events: Sequence[kv_pb2.Event] = response.events
                 self._revision = events[-1].kv.mod_revision if events else response.header.revision
                 if self._scope.hides_recipes:
-                    unread = deque(one for one in events if not self._scope.hides_event(one))
-                else:
-                    unread = deque(events)
-                self._header, self._events = response.header, unread
+                    events = [one for one in events if not self._scope.hides_event(one)]
+                self._header, self._events, self._unread = response.header, events, len(events)
                 del self._watcher.buffer[0]
                 if progress:
                     break
@@ -236,7 +239,7 @@ class AsyncWatch(Generic[V]):
 
     def _take_unread(self) -> Event[V] | None:
         """Return the next event of the current response; None: use `_read`, whose checks cost more than an event."""
-        if not self._events or self._stream.connections.known_end or not self._cancel.alive or self._reader is not None:
+        if not self._unread or self._stream.connections.known_end or self._closed or self._reader is not None:
             return None
         try:
             self._reader = self
@@ -246,20 +249,21 @@ class AsyncWatch(Generic[V]):
 
     def _take_event(self) -> Event[V]:
         try:
-            event = self._scope.event(self._events[0])
+            event = self._scope.event(self._events[-self._unread], self._with_previous)
         except DecodeError:
-            del self._events[0]
+            self._unread -= 1
             raise
-        del self._events[0]
+        self._unread -= 1
         return event
 
     def _take_batch(self) -> Batch[V]:
-        events = [self._scope.event(event) for event in self._events]
+        unread = itertools.islice(self._events, len(self._events) - self._unread, None)
+        events = [self._scope.event(event, self._with_previous) for event in unread]
         batch = Batch(events, self._revision, Header.of(self._header))
-        self._events = deque()
+        self._events, self._unread = (), 0
         return batch
 
     def _check(self) -> None:
-        if not self._cancel.alive:
+        if self._closed:
             raise Closed("the watch is closed")
         self._stream.connections.check()

@@ -195,8 +195,8 @@ class Scope(Generic[V]):
         items = [self.item(kv) for kv in self.visible(response)]
         return Range(items, response.count - (len(response.kvs) - len(items)), response.more, revision)
 
-    def event(self, message: kv_pb2.Event) -> Event[V]:
-        """Convert an event of a watch."""
+    def event(self, message: kv_pb2.Event, previous: bool = True) -> Event[V]:
+        """Convert an event of a watch, which has asked for the `previous` values or not."""
         event: Any = EventDraft()
         if message.type == _PUT:
             event.item = item = self.item(message.kv)
@@ -204,6 +204,6 @@ class Scope(Generic[V]):
         else:
             kv = message.kv
             event.item, event.key, event.revision = None, self.name(kv.key), kv.mod_revision
-        event.previous = self.item(message.prev_kv) if message.HasField("prev_kv") else None
+        event.previous = self.item(message.prev_kv) if previous and message.HasField("prev_kv") else None
         event.__class__ = Event
         return event  # type: ignore[no-any-return]
