@@ -1,7 +1,7 @@
 """The keys of a snapshot file and their history, without a server.
 
 Memory holds only stubs. A stub is a version of a key whose value is its sub revision, with which `load` finds the real
-value in the file. Every function raises `OfflineError` if the file is damaged.
+value in the file. Only a short value stays in its stub. Every function raises `OfflineError` if the file is damaged.
 """
 
 import functools
@@ -18,10 +18,19 @@ from raftkv.store.mvcc.interval import contains, interval
 
 PAGE_BYTES = 1 << 20
 """Size of the values at which a page ends."""
+SHORT_BYTES = 128
+"""Maximum size of a value that stays in its stub. The rest of a stub needs about as much memory."""
+_SHORT = b"="
+"""What precedes such a value."""
 
 
 def load(file: EtcdFile, stub: KeyValue) -> KeyValue:
     """Return a version with its value. A deletion, and a key that was read without its value, stay as they are."""
+    if stub.value.startswith(_SHORT):
+        kv = KeyValue()
+        kv.CopyFrom(stub)
+        kv.value = stub.value[len(_SHORT) :]
+        return kv
     return file.version(stub.mod_revision, int(stub.value)) if stub.value else stub
 
 
@@ -42,7 +51,9 @@ def _stubs(file: EtcdFile, wanted: Callable[[bytes], bool], progress: Progress) 
         # Make a new message, because one that has held a value keeps its memory.
         stub = KeyValue()
         if kv.key and wanted(kv.key):
-            stub.key, stub.value = kv.key, b"" if deleted else b"%d" % sub
+            stub.key = kv.key
+            if not deleted:
+                stub.value = _SHORT + value if len(value := kv.value) <= SHORT_BYTES else b"%d" % sub
             stub.create_revision, stub.mod_revision = kv.create_revision, kv.mod_revision
             stub.version, stub.lease = kv.version, kv.lease
         # An empty record before the compaction would stand for a bumped revision.
@@ -104,7 +115,13 @@ class Keyspace:
             left, right = load(self._file, one).value, load(self._file, other).value
             return (left > right) - (left < right)
 
-        stubs = sorted(response.kvs, key=functools.cmp_to_key(compare), reverse=request.sort_order == request.DESCEND)
+        # Most values differ near their start, so few comparisons have to read them again.
+        whole = functools.cmp_to_key(compare)
+        stubs = sorted(
+            response.kvs,
+            key=lambda stub: (load(self._file, stub).value[:SHORT_BYTES], whole(stub)),
+            reverse=request.sort_order == request.DESCEND,
+        )
         kept = stubs[: request.limit] if request.limit > 0 else stubs
         for stub in kept if request.keys_only else ():
             stub.ClearField("value")

@@ -40,7 +40,8 @@ def saved(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
             if rng.random() > 0.8 and client.get(key):
                 client.delete(key)
             else:
-                client.put(key, f"{rng.randrange(10**9)}\n" + number * 10 * "-")
+                # Some values are short, and the others differ only after a long start.
+                client.put(key, number % 3 * number * 5 * "-" + f"{rng.randrange(10**9)}\n")
         client.admin.compact(200, physical=True)
         client.admin.save_snapshot(directory / "saved.db")
         yield Saved(("--endpoints", endpoint, *LONG_TIMEOUTS), directory / "saved.db")
