@@ -24,9 +24,9 @@ from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
 from raftctl.transfer.mirror_leases import ROUND_SECONDS, MirrorLeases
-from raftkv.client import Client, ClientError, Delete, Put, Watch
+from raftkv.client import Client, ClientError, Watch
 from raftkv.client.errors import concerns_member
-from raftkv.client.rpcs import RANGE
+from raftkv.client.rpcs import RANGE, TXN
 from raftkv.errors import LeaseNotFound, PermissionDenied
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
@@ -307,11 +307,11 @@ class Mirror:
         while True:
             copies = self._leases.provide(leases)
             try:
-                self._sink.txn(then=[self._op(change, copies.get(change.lease)) for change in changes])
+                self._sink.call(TXN, self._transaction(changes, copies))
             except LeaseNotFound:
                 self._leases.check(leases)
             except PermissionDenied:
-                denied = {change.lease for change in changes if not self._may_write(change, copies.get(change.lease))}
+                denied = {change.lease for change in changes if not self._may_write(change, copies)}
                 if not denied & leases:
                     raise
                 leases -= denied
@@ -321,17 +321,25 @@ class Mirror:
             self._has_omitted_leases = True
             print(_OMITTED_LEASES, file=sys.stderr)
 
-    def _may_write(self, change: _Change, lease: int | None) -> bool:
+    def _may_write(self, change: _Change, copies: dict[int, int]) -> bool:
         try:
             # Permissions are checked even for the branch that does not run.
-            self._sink.txn(otherwise=[self._op(change, lease)])
+            self._sink.call(TXN, rpc_pb2.TxnRequest(failure=self._transaction([change], copies).success))
         except PermissionDenied:
             return False
         return True
 
-    def _op(self, change: _Change, lease: int | None) -> Put[bytes] | Delete:
-        key = self._target + change.key[len(self._prefix) :]
-        return Delete(key) if change.value is None else Put(key, change.value, lease=lease)
+    def _transaction(self, changes: Iterable[_Change], copies: dict[int, int]) -> rpc_pb2.TxnRequest:
+        """Return the request that makes changes at the destination, where `copies` replace their leases."""
+        request = rpc_pb2.TxnRequest()
+        add, skipped = request.success.add, len(self._prefix)
+        for key, value, lease in changes:
+            if value is None:
+                add().request_delete_range.key = self._target + key[skipped:]
+            else:
+                put = add().request_put
+                put.key, put.value, put.lease = self._target + key[skipped:], value, copies.get(lease, 0)
+        return request
 
 
 def _retry(operation: Callable[[], T]) -> T:

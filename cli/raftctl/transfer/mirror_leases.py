@@ -23,7 +23,9 @@ ENDED_TTL = 60
 """TTL in seconds of a key whose lease has already ended at the source. The mirror usually deletes the key sooner."""
 CONCURRENT_CHECKS = 16
 BATCH_LEASES = 64
-"""Number of checks after which a round looks for more urgent leases."""
+"""Minimum number of checks after which a round looks for more urgent leases."""
+MAX_BATCHES = 100
+"""Maximum number of such searches in a round. Each visits all leases."""
 _KINE_REFUSAL = "is not supported"
 """End of kine's error for each call about leases, except a grant."""
 
@@ -74,10 +76,11 @@ class MirrorLeases:
         if self._copy_all and now >= self._list_at:
             pending |= self._list() - self._copies.keys()
             self._list_at = time.monotonic() + LIST_SECONDS
+        size = max(BATCH_LEASES, len(pending) // MAX_BATCHES)
         while pending:
             # A round of thousands of leases takes seconds, in which short ones become due again.
-            urgent = heapq.nsmallest(BATCH_LEASES, self._due(), key=lambda lease: self._copies[lease].expires_at)
-            batch = {*urgent, *islice(pending, BATCH_LEASES)}
+            urgent = heapq.nsmallest(size, self._due(), key=lambda lease: self._copies[lease].expires_at)
+            batch = {*urgent, *islice(pending, size)}
             self.check(batch)
             pending -= batch
         self._round_at = time.monotonic() + ROUND_SECONDS
