@@ -9,7 +9,6 @@ the next leader repeats that task, and a paused leader may still be running it. 
 
 import contextlib
 import itertools
-import signal
 import sys
 import time
 
@@ -31,8 +30,6 @@ def lead(client: Client, term: Term[bytes], name: str) -> None:
 if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit("usage: periodic_task.py NAME")
-    # Leave the blocks on SIGTERM too, so that another process takes over at once.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with contextlib.suppress(KeyboardInterrupt), Client() as client:
         # If the leader dies or is paused, another process takes over after 5 seconds.
         for term in client.election("reporter", ttl=5).terms(sys.argv[1]):
