@@ -6,6 +6,7 @@ import signal
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,7 @@ from raftkv.client._async import claims as async_claims
 from raftkv.client._sync import claims as sync_claims
 from tests.integration.client.programs import WAIT_SECONDS, run, services, started
 from tests.integration.client.streams import background, queued
+from tests.support.programs.processes import cluster
 from tests.support.programs.servers import serve
 
 PATIENT = """
@@ -186,3 +188,26 @@ async def test_a_cancelled_loop_keeps_its_term_while_it_cleans_up(
 
 def test_a_child_withdraws_nothing_that_it_inherited(live: str, prefix: str) -> None:
     run(services.closing_in_a_child, live, prefix, first=PATIENT)
+
+
+@pytest.mark.parametrize("fault", ["none", "frozen", "killed"])
+def test_closing_logs_in_again_and_outlasts_an_outage(
+    connect: Callable[..., Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    with cluster(tmp_path, 1, "--bcrypt-cost", "4") as running:
+        password, auth = "s3cret", connect(running.endpoints).auth
+        auth.add_user("root", password)
+        auth.add_role("root")
+        auth.grant_role("root", "root")
+        auth.enable()
+        client, other = (connect(running.endpoints, user="root", password=password) for _ in range(2))
+        other.election("job", ttl=600).campaign("leader")
+        waiting = background(client.election("job", ttl=600).campaign, "candidate")
+        queued(other, "job", 2)
+        if fault != "none":
+            # Restore the time limit, which must expire.
+            monkeypatch.undo()
+            running.members[0].signal(signal.SIGSTOP if fault == "frozen" else signal.SIGKILL)
+        client.close()
+        assert isinstance(waiting.exception(WAIT_SECONDS), Closed | Lost)
+        assert fault != "none" or candidates(other) == [b"leader"]
