@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from raftctl.session import Session
-from raftkv.client import Client
+from raftkv.client import Client, ClientTls
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.support.certificates import Authority
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, run
-from tests.support.programs.servers import KINDS, serve
+from tests.support.programs.servers import KINDS, serve, serve_tls
 from tests.support.terminal import run_on_terminal
 from tests.support.users import CHEAP, PASSWORD, set_up
 
@@ -88,6 +89,17 @@ def test_the_command_names_the_user_without_the_password(kind: str, tmp_path: Pa
                 assert ("--user=ann " in command, PASSWORD in command, keys.values()) == (True, False, {})
                 follow(command, "--password", PASSWORD)
                 assert keys.values() == {"a": b"1", "b": b"2"}
+
+
+def test_the_command_has_the_certificates(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "ca")
+    certificate, key = authority.issue("client")
+    tls = ClientTls(ca=authority.file, certificate=certificate, key=key)
+    with serve_tls(tmp_path, authority) as endpoint, Client(endpoint, tls=tls, timeout=CALL_SECONDS) as client:
+        client.put("/a", "")
+        client.put("/b", "")
+        follow(undo_command(endpoint, "/", "--prefix", f"--cacert={tls.ca}", f"--cert={certificate}", f"--key={key}"))
+        assert client.count(prefix="/") == 2
 
 
 @pytest.mark.parametrize(
