@@ -4,15 +4,18 @@ import asyncio
 import contextlib
 import json
 import socket
-from collections.abc import Callable, Collection
+import threading
+from collections.abc import Callable, Collection, Iterator
 from itertools import product
 
 from raftkv.admin.console.site import Json
 from raftkv.lab import probe
 from raftkv.lab.event_log import EventLog
 from raftkv.lab.messages import describe_message
-from raftkv.system import sockets
+from raftkv.system import quoting, signals, sockets
 from raftkv.testing import ActiveFault, Cluster, Damage, Envelope, MemberProcess, Program, until
+from raftkv.testing.group import MemberRef
+from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
 
 LINK_SECONDS = 0.12
 """Latency between members. On plain loopback, no message would ever be seen in flight."""
@@ -26,6 +29,7 @@ _FLAGS = (
 )
 _NO_DATA: Json = {"term": 0, "commit": 0, "snapshot": 0, "last": 0, "voters": 0, "terms": [], "changes": []}
 _NOTICE_SECONDS = 30.0
+_READ_SECONDS = 5.0
 
 
 class LabCluster(Cluster):
@@ -40,12 +44,17 @@ class LabCluster(Cluster):
         self._links_of: dict[ActiveFault, list[tuple[str, str]]] = {}
         self._labels: dict[ActiveFault, str] = {}
         self._reports: dict[MemberProcess, Json] = {}
+        self._listed_ids: set[str] = set()
+        """IDs of all members that the cluster has ever had, including those that other clients have added."""
+        self._removed_ids: set[str] = set()
+        self._own_ids: set[str] = set()
+        self._recording = threading.Lock()
         # The latency is not a fault, so `heal` must leave it.
         self._faults.remove(self.delay(LINK_SECONDS))
         self.observe(self._record_message)
 
     def state(self, member: str) -> Json:
-        """Return what a member reported last. Its role may also be down, starting, paused or repairing."""
+        """Return what a member reported last. Its role may also be down, starting, paused, repairing or removed."""
         return self.event_log.states.get(member) or _NO_DATA | {"role": "starting"}
 
     def names(self, *without: str) -> list[str]:
@@ -57,16 +66,105 @@ class LabCluster(Cluster):
         return [name for name in self.names() if self.state(name).get("damaged")]
 
     def alarms(self) -> list[tuple[str, str]]:
-        """Return the member and kind of each active alarm, as known to the member with the highest commit index."""
-        states = {name: self.state(name) for name in self.names()}
-        names = {state.get("id"): name for name, state in states.items()}
-        newest = max(states.values(), key=lambda state: (state["commit"], state["role"] == "leader"))
-        return [(names.get(member, member), kind) for member, kind in newest.get("alarms", ())]
+        """Return the member and kind of each active alarm."""
+        names = {self.state(name).get("id"): name for name in self.names()}
+        return [(names.get(member, member), kind) for member, kind in self._newest_state().get("alarms", ())]
+
+    def _newest_state(self) -> Json:
+        return max(map(self.state, self.names()), key=lambda state: (state["commit"], state["role"] == "leader"))
+
+    def reported_leader(self) -> MemberProcess | None:
+        """Return the running member that claims to lead the highest term. It may have lost its quorum."""
+        leaders = [one for one in self.members if one.serving() and self.state(one.name)["role"] == "leader"]
+        return max(leaders, key=lambda one: self.state(one.name)["term"], default=None)
+
+    def absence(self, member: MemberProcess) -> str:
+        """Return why a member cannot respond, or an empty string."""
+        if not member.running():
+            return f"{member} is down"
+        return "" if member.serving() else f"{member} is paused"
+
+    # Changes by other clients. The test cluster does not expect them, and would wait for minutes.
+
+    def is_removed(self, member: MemberRef) -> bool:
+        """Return whether the cluster has removed a member that the lab still has."""
+        return f"{self[member].id:x}" in self._removed_ids
+
+    def check_access(self) -> None:
+        """Check that the lab may use the cluster.
+
+        Raises:
+            ValueError: authentication is enabled.
+        """
+        if self._newest_state().get("auth"):
+            disable = self._raftctl("--user", "root", "auth", "disable")
+            raise ValueError(f"Authentication is enabled, and the lab has no login. Run: {disable}")
+
+    def check_present(self, *members: MemberRef) -> None:
+        """Check that these members are still part of the cluster.
+
+        Raises:
+            ValueError: another client has removed one.
+        """
+        for member in filter(self.is_removed, members):
+            raise ValueError(
+                f"{member} was removed from the cluster. To add it again, wipe its disk and click Heal all."
+            )
+
+    def check_no_strangers(self) -> None:
+        """Check that the lab runs all members. Do not call this while it adds one.
+
+        Raises:
+            ValueError: another client has added a member.
+        """
+        with self._recording:
+            strangers = self._listed_ids - self._own_ids - self._removed_ids
+        if strangers:
+            remove = self._raftctl("member", "remove", min(strangers))
+            raise ValueError(f"The cluster has a member that the lab does not run. Run: {remove}")
+
+    def _raftctl(self, *words: str) -> str:
+        return quoting.command("raftctl", "--endpoints", self.endpoints, *words)
+
+    def leader(self, *, other_than: MemberRef | None = None, timeout: float = WAIT_TIMEOUT_SECONDS) -> MemberProcess:
+        # Start from the reports: a majority of the lab's members is no quorum once a client has changed the membership.
+        def confirmed() -> MemberProcess | None:
+            self.check_access()
+            leader = self.reported_leader()
+            if leader is None or (other_than and leader is self[other_than]):
+                return None
+            return leader if self._still_leads(leader, {"timeout": _READ_SECONDS}) else None
+
+        return until(confirmed, "a member leads a quorum", timeout)
+
+    def wait_ready(self, *members: MemberRef) -> None:
+        self.check_access()
+        self.check_present(*members or self.members)
+        super().wait_ready(*members)
+
+    @contextlib.contextmanager
+    def _if_quorum(self) -> Iterator[float]:
+        # The page shows the alarms themselves, so a fault of a disk need not wait for an alarm that may never come.
+        with contextlib.suppress(TimeoutError):
+            yield _READ_SECONDS if self.reported_leader() and not self._newest_state().get("auth") else 0
+
+    def _wait_cleared(self, member: MemberProcess, seconds: float = 0) -> None:
+        """Do not wait: the page shows the alarm until the member has cleared it."""
+
+    # Healing and damage
 
     def heal(self) -> None:
-        """End all faults, restart members that have exited by themselves, and disarm the remaining alarms."""
+        """End all faults, restart members that have exited by themselves, and disarm the remaining alarms.
+
+        Raises:
+            ValueError: a change by another client prevents it. The faults that need no quorum have ended.
+        """
         for member in self.members:
-            if not member.running() and not self._faults_of(member, "kill", "wipe", "full_disk"):
+            for fault in self._faults_of(member, "full_disk"):
+                fault.undo()
+            if member.running():
+                member.signal(signals.SIGCONT)
+            elif not self._faults_of(member, "wipe"):
                 member.start()
         super().heal()
 
@@ -139,18 +237,27 @@ class LabCluster(Cluster):
             reports.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 << 10)
             while True:
                 await asyncio.sleep(probe.SAMPLE_SECONDS)
-                with contextlib.suppress(BlockingIOError):
+                with self._recording, contextlib.suppress(BlockingIOError):
                     while True:
-                        self._take_report(json.loads(reports.recv(1 << 16)))
-                members = self.members
-                for member in members:
-                    self._record_member(member)
-                faults = list(map(self._describe, self.faults))
-                names = [member.name for member in members]
-                settings = {"latency": LINK_SECONDS, "tick": TICK_MS / 1000}
-                self.event_log.set("cluster", {"members": names, "faults": faults, "alarms": self.alarms(), **settings})
+                        self._take_report(json.loads(reports.recv(probe.MAX_REPORT_BYTES)))
+                self.sample()
+
+    def sample(self) -> float:
+        """Record the members and faults as they are now, and return a time at which the event log shows them."""
+        with self._recording:
+            members = self.members
+            for member in members:
+                self._record_member(member)
+            faults = list(map(self._describe, self.faults))
+            names = [member.name for member in members]
+            settings = {"latency": LINK_SECONDS, "tick": TICK_MS / 1000}
+            self.event_log.set("cluster", {"members": names, "faults": faults, "alarms": self.alarms(), **settings})
+            return self.event_log.now()
 
     def _take_report(self, report: Json) -> None:
+        self._listed_ids.update(report.pop("members", ()))
+        self._removed_ids.update(report.pop("removed", ()))
+        self._own_ids.add(report.get("id", ""))
         # Record deaths first. A killed leader is replaced so quickly that the page could otherwise show its successor
         # before its death.
         for member in self.members:
@@ -170,11 +277,16 @@ class LabCluster(Cluster):
             self._reports.pop(member, None)
         state = dict(self._reports.get(member, _NO_DATA))
         if not member.running():
-            state["role"] = "down"
+            state["role"] = "down" if member.pid else "starting"
+            # A pause ends with its process, whoever has killed it.
+            for fault in self._faults_of(member, "pause"):
+                fault.dismiss()
         elif not member.serving():
             state["role"] = "paused"
         elif state.get("pid") != member.pid:
             state["role"] = "starting"
+        elif state.get("id") in self._removed_ids:
+            state["role"] = "removed"
         self.event_log.set(member.name, state)
 
     def _describe(self, fault: ActiveFault) -> Json:

@@ -58,7 +58,8 @@ class EventLog:
 
     def batch(self, after: float = -1) -> Json:
         """Return the events after a time, and the period that the event log covers."""
-        return {"start": max(0, self.now() - KEPT_SECONDS), "events": self.since(after), "end": self.now()}
+        end = self.now()
+        return {"start": max(0, end - KEPT_SECONDS), "events": self.since(after), "end": end}
 
     async def events(self) -> AsyncIterator[Json]:
         """Yield all events in batches, forever."""

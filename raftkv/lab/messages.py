@@ -6,7 +6,7 @@ from raftkv.raft import Entry, EntryKind, Message, messages
 
 _FIELDS = (
     *("granted", "last_log_index", "last_log_term"),
-    *("prev_log_index", "prev_log_term", "commit"),
+    *("prev_log_index", "prev_log_term"),
     *("rejected", "index"),
 )
 """The message fields that the page shows: those of the Raft dissertation, without raftkv's extensions."""
@@ -18,6 +18,11 @@ def describe_message(message: Message) -> Json:
     """Return the kind, the term and the main fields of a message, with a summary of its first entries."""
     found: Json = {"kind": type(message).__name__, "term": message.term}
     found |= {name: getattr(message, name) for name in _FIELDS if hasattr(message, name)}
+    # In other messages, the commit index is an extension that the sender may leave at 0.
+    if isinstance(message, messages.AppendEntries | messages.Heartbeat) or (
+        isinstance(message, messages.AppendEntriesResponse) and message.rejected
+    ):
+        found["commit"] = message.commit
     if isinstance(message, messages.RequestVote | messages.RequestVoteResponse) and message.pre_vote:
         found["kind"] = found["kind"].replace("Request", "Pre")
     elif isinstance(message, messages.AppendEntries):

@@ -27,6 +27,7 @@ SAMPLE_SECONDS = 0.02
 """Interval at which the Raft state is sampled. It is shorter than any role, which lasts a timeout or a round trip."""
 REPORTED_ENTRIES = 32
 """Number of entries at the end of the log whose terms are reported."""
+MAX_REPORT_BYTES = 64 << 10
 _WITHOUT_REPLICA = (State.REPAIRING, State.REJOINING, State.WAITING)
 _TIMED_ROLES = ("follower", "pre-candidate", "candidate")
 
@@ -54,6 +55,9 @@ def _state(member: MemberServer) -> dict[str, object]:
         "term": node.term,
         "vote": f"{node.voted_for:x}",
         "voters": len(node.conf_state.voters),
+        "members": [f"{one:x}" for one in node.conf_state.members()],
+        "removed": [f"{one:x}" for one in member.replica.state.membership.removed],
+        "auth": member.replica.state.auth.enabled,
         "commit": log.commit,
         "snapshot": log.snapshot_index,
         "last": log.last_index,
@@ -79,6 +83,8 @@ async def _run() -> None:
     reported, target = None, str(Path(config.data_dir).with_name(SOCKET_NAME))
     with socket.socket(sockets.unix_family(), socket.SOCK_DGRAM) as lab:
         lab.setblocking(False)
+        # macOS would limit a report to 2 KiB.
+        lab.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, MAX_REPORT_BYTES)
         while not failed.done():
             if (started or member.state in _WITHOUT_REPLICA) and (state := _state(member)) != reported:
                 try:

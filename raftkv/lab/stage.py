@@ -71,11 +71,13 @@ class Stage:
         return until(checked, seconds=STEP_SECONDS)
 
     def check(self) -> None:
-        """End the script here if the user has cancelled the scene.
+        """End the script here if the user has cancelled the scene, or if it cannot go on.
 
         Raises:
             Cancelled: `cancelled` is set.
+            ValueError: a client has enabled authentication.
         """
+        self.cluster.check_access()
         if self.cancelled.is_set():
             raise Cancelled
 
@@ -121,7 +123,9 @@ def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: thre
 
     def report(**changes: object) -> None:
         state.update(changes)
-        event_log.set("scene", dict(state))
+        # The event log keeps only the last state of a track forever, so each scene also has a track of its own.
+        for track in (f"scene {scene.title}", "scene"):
+            event_log.set(track, dict(state))
 
     try:
         for attempt in range(1, ATTEMPTS + 1):
@@ -133,7 +137,7 @@ def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: thre
                 report(began=stage.began)
                 with contextlib.closing(scene.script(stage)) as script:
                     for seen in script:
-                        text, time = (seen, event_log.now()) if isinstance(seen, str) else seen
+                        text, time = (seen, cluster.sample()) if isinstance(seen, str) else seen
                         report(observed=[*state["observed"], {"time": time, "text": text}])
                         stage.check()
                 return

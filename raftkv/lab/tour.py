@@ -91,9 +91,9 @@ def election(stage: Stage) -> Observations:
         for follower in stage.followers:
             faults.enter_context(stage.cluster.cut_direction(stage.leader, follower))
         first = stage.event(lambda state: state["track"] in stage.followers, role="pre-candidate")
-        yield f"{first['track']} timed out after {first['time'] - stage.began:.1f} s"
+        yield f"{first['track']} timed out after {first['time'] - stage.began:.1f} s", first["time"]
         candidate = stage.event(role="candidate")
-        yield f"{candidate['track']} started term {candidate['term']}"
+        yield f"{candidate['track']} started term {candidate['term']}", candidate["time"]
         leader, term = stage.new_leader()
         yield f"{leader} leads term {term}"
         stage.event(track=stage.leader, role="follower", term=term)
@@ -122,7 +122,7 @@ def lost_leader(stage: Stage) -> Observations:
         elected = stage.now()
         yield f"{stage.write()['time'] - killed:.2f} s after the crash"
         stage.event(lambda checks: checks["audited"] > elected, lost=lost_before)
-        yield "the writes were read back from the new leader"
+        yield "the latest writes were read back from the new leader"
     yield f"{stage.leader} has committed entry {stage.caught_up(stage.leader)}"
 
 

@@ -1,8 +1,7 @@
 """A client for each member, and the live checks of their history.
 
 All clients read and write one register, whose history is checked after each operation. The register moves to a new key
-regularly, so the check stays fast however long the lab runs. Each write also creates a key of its own, its receipt. An
-acknowledged write whose receipt is missing has been lost.
+regularly, so the check stays fast however long the lab runs. Audits look for the `Receipts` of all writes.
 """
 
 import asyncio
@@ -10,12 +9,12 @@ import contextlib
 import itertools
 import random
 import time
-from collections import deque
 from collections.abc import Iterator
 
 from raftkv.admin.console.site import Json
 from raftkv.client import AsyncClient, ClientError, NotConnected, Put, Refused
 from raftkv.lab.cluster import LabCluster
+from raftkv.lab.receipts import Receipts, receipt_key
 from raftkv.testing import MemberProcess
 from raftkv.testing.checkers.linearizability import FOREVER, Access, linearizable
 
@@ -26,9 +25,7 @@ REGISTER_OPERATIONS = 200
 """Number of operations after which the register moves to a new key."""
 AUDIT_SECONDS = 1.0
 """Pause between audits. An audit reads the receipts from the leader to find lost writes."""
-AUDITED_WRITES = 5000
-"""Number of acknowledged writes, the newest ones, that each audit looks for."""
-_NOT_SERVING = ("starting", "non-member", "learner")
+_NOT_SERVING = ("starting", "non-member", "learner", "removed")
 
 
 class Traffic:
@@ -41,8 +38,7 @@ class Traffic:
         self._event_log = cluster.event_log
         self._numbers = itertools.count()
         self._history: list[Access] = []
-        self._receipts: deque[str] = deque(maxlen=AUDITED_WRITES)
-        self._lost: set[str] = set()
+        self._receipts = Receipts()
         self._checks: Json = {
             "operations": 0,
             "violation": "",
@@ -90,10 +86,8 @@ class Traffic:
                     served.add(member)
                     tasks.create_task(self._use(member))
                 await asyncio.sleep(AUDIT_SECONDS)
-                for member in self._cluster.members:
-                    if self._cluster.state(member.name)["role"] == "leader":
-                        with contextlib.suppress(ClientError):
-                            await self._audit(member)
+                if leader := self._cluster.reported_leader():
+                    await self._audit(leader)
 
     async def _use(self, member: MemberProcess) -> None:
         async with AsyncClient(member.endpoint, timeout=CALL_SECONDS, dial_timeout=0.5) as client:
@@ -102,20 +96,20 @@ class Traffic:
                 if member not in self._cluster.members:
                     return
                 if self.on and self._cluster.state(member.name)["role"] not in _NOT_SERVING:
-                    await self._operate(client, member.name, kind)
+                    await self._operate(client, member, kind)
 
     async def _write_once(self, member: MemberProcess) -> Json:
         async with AsyncClient(member.endpoint, timeout=CALL_SECONDS, dial_timeout=CALL_SECONDS) as client:
-            return await self._operate(client, member.name, "put")
+            return await self._operate(client, member, "put")
 
-    async def _operate(self, client: AsyncClient, member: str, kind: str) -> Json:
+    async def _operate(self, client: AsyncClient, member: MemberProcess, kind: str) -> Json:
         number = next(self._numbers)
         if number % REGISTER_OPERATIONS == 0:
             self._history = []
         key, history = f"/lab/registers/{number // REGISTER_OPERATIONS:04}", self._history
         access = Access(kind, time.monotonic_ns(), FOREVER, b"%d" % number)
         history.append(access)
-        event: Json = {"member": member, "kind": kind, "began": self._event_log.now(), "outcome": "ok"}
+        event: Json = {"member": member.name, "kind": kind, "began": self._event_log.now(), "outcome": "ok"}
         self.calls += 1
         try:
             if kind == "put":
@@ -123,9 +117,10 @@ class Traffic:
             elif item := await client.get(key):
                 access.seen = item.value
             access.returned = time.monotonic_ns()
+            self._checks["operations"] += 1
         except ClientError as error:
             definite = kind == "get" or isinstance(error, Refused | NotConnected)
-            event |= {"outcome": "failed" if definite else "unknown", "error": str(error)}
+            event |= {"outcome": "failed" if definite else "unknown", "error": self._explain(member, error)}
             if definite:
                 history.remove(access)
         self._event_log.add("operation", event)
@@ -133,28 +128,31 @@ class Traffic:
         self.calls -= 1
         return event
 
+    def _explain(self, member: MemberProcess, error: ClientError) -> str:
+        # The client sees only that a proxy closes its connection, and would suggest TLS.
+        cause = f"{member} accepts no connections" if isinstance(error, NotConnected) else str(error)
+        return self._cluster.absence(member) or cause
+
     async def _write(self, client: AsyncClient, key: str, number: int) -> None:
-        receipt, value = f"/lab/receipts/{number:08}", b"%d" % number
-        await client.txn(then=[Put(key, value), Put(receipt, value)])
-        self._receipts.append(receipt)
-        self._checks["writes"] += 1
+        value = b"%d" % number
+        await client.txn(then=[Put(key, value), Put(receipt_key(number), value)])
+        self._receipts.add(number)
 
     def _check(self, key: str, history: list[Access]) -> None:
         # Leave out unanswered writes whose value nobody has read. It is valid to assume that they never took effect,
         # and each would double the search.
         seen = {access.seen for access in history}
         verdict = linearizable([access for access in history if access.returned < FOREVER or access.value in seen])
-        self._checks["operations"] += 1
         self._checks["undecided"] |= verdict is None
         if verdict is False:
             self._checks["violation"] = key
         self._event_log.set("checks", dict(self._checks))
 
     async def _audit(self, member: MemberProcess) -> None:
-        began, expected = self._event_log.now(), set(self._receipts)
-        if expected:
+        began = self._event_log.now()
+        with contextlib.suppress(ClientError):
             async with AsyncClient(member.endpoint, timeout=CALL_SECONDS) as client:
-                found = await client.range(min(expected), max(expected) + "\0")
-            self._lost |= expected - {item.key for item in found.items}
-            self._checks |= {"lost": len(self._lost), "audited": began}
-            self._event_log.set("checks", dict(self._checks))
+                await self._receipts.audit(client)
+            self._checks["audited"] = began
+        self._checks |= {"writes": self._receipts.checked, "lost": len(self._receipts.lost)}
+        self._event_log.set("checks", dict(self._checks))

@@ -21,40 +21,62 @@ const MEMBER_ACTIONS = {
 const MESSAGE_ACTIONS = { lose_messages: "Lose", duplicate_messages: "Duplicate", reorder_messages: "Reorder" };
 const CLUSTER_ACTIONS = { kill_leader: "Kill leader", partition: "Partition", add: "Add member" };
 
+/** Return a click handler that ignores the second click of a double-click, which may even hit another button. */
+export const once = (handler) => (event) => event.detail > 1 || handler();
+
 export class Controls {
   linkAction = "cut";
-  /** Number of calls in progress. */
-  pending = 0;
+  /** Whether an action is under way. */
+  calling = false;
+  /** Time at which the run shows the result of the last action. */
+  doneAt = 0;
 
   constructor(run, report) {
     Object.assign(this, { run, report });
   }
 
-  /** Buttons act on the cluster as it is now, even while the page shows an earlier moment. */
-  get cluster() {
-    return this.run.state("cluster", Infinity);
+  /** Return the state of a track that the buttons show. The live view lags a little, and the buttons must not. */
+  state(track) {
+    return this.run.state(track, this.run.live ? Infinity : this.run.time);
   }
 
   get member() {
-    return this.cluster.members.includes(this.selected) ? this.selected : this.cluster.members[0];
+    const { members } = this.state("cluster");
+    return members.includes(this.selected) ? this.selected : members[0];
   }
 
   /** Whether a scene is running. Another fault would change its course. */
-  get locked() {
+  get playing() {
     return Boolean(this.run.state("scene", Infinity)?.running);
+  }
+
+  get working() {
+    return this.calling || this.run.end < this.doneAt;
+  }
+
+  /** Whether the page may not act, because it shows the past or because the cluster is still changing. */
+  get locked() {
+    return !this.run.live || this.run.stale || this.playing || this.working;
   }
 
   select(member) {
     this.selected = member;
   }
 
-  async send(name, parameters) {
-    if (this.locked && name !== "cancel") return;
-    this.run.live = true;
-    this.pending += 1;
+  /** Return the attributes of an element whose click makes calls, each given as [name, parameters]. */
+  action(...calls) {
+    return { "aria-disabled": this.locked, onclick: once(() => this.locked || this.send(calls)) };
+  }
+
+  async send(calls) {
+    this.calling = true;
     this.report();
-    await call(name, parameters).catch((error) => this.fail(error));
-    this.pending -= 1;
+    try {
+      for (const [name, parameters] of calls) this.doneAt = await call(name, parameters);
+    } catch (error) {
+      this.fail(error);
+    }
+    this.calling = false;
   }
 
   fail(error) {
@@ -64,14 +86,13 @@ export class Controls {
   }
 
   /** Restore a faulty link, or break a healthy one. A one-way cut changes its direction before it ends. */
-  async clickLink(member, other) {
-    const action = this.linkAction;
-    const forth = faultsOfLink(this.cluster.faults, member, other);
-    const back = faultsOfLink(this.cluster.faults, other, member);
-    for (const { id } of new Set([...forth, ...back])) await this.send("undo", { fault: id });
-    if (back.length) return;
-    if (forth.length === 0) this.send("act", { action, member, other });
-    else if (action === "cut_direction") this.send("act", { action, member: other, other: member });
+  linkCalls(member, other) {
+    const [action, { faults }] = [this.linkAction, this.state("cluster")];
+    const [forth, back] = [faultsOfLink(faults, member, other), faultsOfLink(faults, other, member)];
+    const calls = [...new Set([...forth, ...back])].map(({ id }) => ["undo", { fault: id }]);
+    if (calls.length === 0) calls.push(["act", { action, member, other }]);
+    else if (action === "cut_direction" && !back.length) calls.push(["act", { action, member: other, other: member }]);
+    return calls;
   }
 
   async download() {
@@ -82,7 +103,7 @@ export class Controls {
 
   /** A button that makes a call. It keeps the focus while it is disabled. */
   callButton(label, name, parameters, attributes) {
-    return button(label, () => this.send(name, parameters), { "aria-disabled": this.locked, ...attributes });
+    return button(label, null, { ...this.action([name, parameters]), ...attributes });
   }
 
   faultButton({ id, label }) {
@@ -90,14 +111,17 @@ export class Controls {
   }
 
   tools(inspector) {
-    const { on } = this.run.state("traffic", Infinity);
+    const { on } = this.state("traffic") ?? { on: true };
     const healthy = this.run.faults.length + problems(this.run).length === 0;
     return [
-      html("small", this.pending > 0 && !this.locked && "Working…"),
+      html("small", this.working && !this.playing && "Working…"),
       this.callButton(on ? "Stop traffic" : "Start traffic", "traffic", { on: !on }),
       this.callButton("Send one write", "write", { member: this.member }, { title: `Through ${this.member}` }),
       inspector.toggle(),
-      button("Export", () => this.download().catch((error) => this.fail(error))),
+      button(
+        "Export",
+        once(() => this.download().catch((error) => this.fail(error))),
+      ),
       this.callButton("Heal all", "act", { action: "heal" }, { class: !healthy && "primary" }),
     ];
   }
@@ -111,7 +135,7 @@ export class Controls {
       (member) =>
       ([action, label]) => {
         // A single cut link is also a partition, so that button does not toggle.
-        const fault = this.cluster.faults.find(
+        const fault = this.state("cluster").faults.find(
           (one) => one.kind === action && (one.member ?? "") === member && action !== "partition",
         );
         if (fault) return this.callButton(label, "undo", { fault: fault.id }, { class: "bad", "aria-pressed": true });

@@ -11,6 +11,7 @@ export function problems(run) {
   for (const { name, role, damaged } of members) {
     if (role === "down" && !stopped(name)) found.push(`${name} has exited`);
     else if (role === "starting") found.push(`${name} is starting`);
+    else if (role === "removed") found.push(`${name} was removed from the cluster`);
     else if (damaged) found.push(`${name} has a damaged store`);
   }
   if (!members.some(({ role }) => role === "leader")) found.push("No leader");

@@ -10,6 +10,8 @@ import { Timeline } from "./timeline.js";
 import { Tour } from "./tour.js";
 
 const LATENCY_SECONDS = 10;
+/** Age from which the result of an audit is shown as old. */
+const AUDIT_SECONDS = 5;
 const reducedMotion = matchMedia("(prefers-reduced-motion)");
 
 /** Build the lab's page. `controls` is null in an exported run. */
@@ -20,8 +22,8 @@ export function labPage({ signal }, run, controls) {
   const panels = new Map();
 
   /** Return an element whose content is redrawn continuously. */
-  function panel(element, draw) {
-    panels.set(element, draw);
+  function panel(element, content) {
+    panels.set(element, content);
     return element;
   }
 
@@ -54,6 +56,21 @@ export function labPage({ signal }, run, controls) {
     timeline.element,
   );
 
+  function draw() {
+    run.stale = Boolean(element.closest(".stale"));
+    picture.setAttribute("viewBox", viewBox(run.members));
+    timeline.draw();
+    for (const [parent, content] of panels) update(parent, content());
+  }
+
+  // The next click must find the buttons as this one has left them.
+  element.addEventListener("click", () => {
+    if (!lastFrame) return;
+    run.advance(0);
+    draw();
+  });
+  element.addEventListener("keydown", ignoreHeldKey, { capture: true });
+
   let [lastFrame, lastDrawn] = [0, -Infinity];
   function frame(now) {
     if (signal.aborted) return;
@@ -66,15 +83,21 @@ export function labPage({ signal }, run, controls) {
     if (due || !reducedMotion.matches) update(messages, messagesInFlight(run, inspector));
     if (!due) return;
     lastDrawn = now;
-    picture.setAttribute("viewBox", viewBox(run.members));
-    timeline.draw();
-    for (const [parent, draw] of panels) update(parent, draw());
+    draw();
   }
   requestAnimationFrame(frame);
   return element;
 }
 
+/** A key that is held down would click its button again and again. */
+function ignoreHeldKey(event) {
+  if (!event.repeat || !["Enter", " "].includes(event.key)) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+
 function status(run) {
+  if (run.stale) return badge("Unknown");
   const leaders = run.members.filter(({ role }) => role === "leader");
   const text = leaders.map(({ name, term }) => `${name} leads term ${term}`).join(", ");
   return [
@@ -85,28 +108,34 @@ function status(run) {
 }
 
 function faults(run, controls) {
-  // During a scene, show faults as badges: the user may not end them, and disabled buttons are too pale to read.
-  const label = (fault) => (controls && !controls.locked ? controls.faultButton(fault) : badge(fault.label, "bad"));
+  // Faults that the user may not end are badges, because disabled buttons are too pale to read.
+  const endable = controls && run.live && !controls.playing;
+  const label = (fault) => (endable ? controls.faultButton(fault) : badge(fault.label, "bad"));
   const caused = run.faults.map(label);
   const found = problems(run).map((text) => badge(text, "warn"));
   if (caused.length + found.length > 0) return [caused, found];
+  if (run.stale) return null;
   const slowed = `Links are slowed to ${duration(run.state("cluster").latency)}, so that you can see the messages.`;
-  return html("small", `No faults. ${slowed}`, controls && " Click a link to break it.");
+  return html("small", `No faults. ${slowed}`, endable && " Click a link to break it.");
 }
 
 function checks(run) {
-  const { operations = 0, writes = 0, lost, violation, undecided } = run.state("checks") ?? {};
+  const { operations = 0, writes = 0, lost, audited, violation, undecided } = run.state("checks") ?? {};
   const recent = run.between("operation", run.time - LATENCY_SECONDS, run.time);
   const latency = (label, wanted) => {
     const succeeded = recent.filter(({ kind, outcome }) => kind === wanted && outcome === "ok");
     const seconds = succeeded.map(({ began, time }) => time - began).sort((a, b) => a - b);
     return stat(label, duration(seconds[seconds.length >> 1]), `slowest ${duration(seconds.at(-1))}`);
   };
+  const check = (label, value, note, tone) => (run.stale ? stat(label, "Unknown") : stat(label, value, note, tone));
   let [verdict, tone] = undecided || !operations ? ["Unknown", ""] : ["Yes", "good"];
   if (violation) [verdict, tone] = ["No", "bad"];
+  const age = run.time - audited;
+  const old = writes > 0 && age > AUDIT_SECONDS;
+  const checked = `of ${number(writes)}${old ? `, ${number(age)} s ago` : ""}`;
   return [
-    stat("Linearizable", verdict, violation || plural(operations, "operation"), tone),
-    stat("Lost writes", number(lost), `of ${number(writes)}`, lost ? "bad" : "good"),
+    check("Linearizable", verdict, violation || plural(operations, "operation"), tone),
+    check("Lost writes", number(lost), checked, lost ? "bad" : writes && !old ? "good" : ""),
     latency("Median write", "put"),
     latency("Median read", "get"),
   ];

@@ -7,9 +7,13 @@ import { Controls } from "./controls.js";
 import { labPage } from "./lab.js";
 import { Run } from "./run.js";
 
+/** Time without a batch of events after which the page is stale. The server sends many each second. */
+const SILENCE_MS = 4000;
+
 function create(page) {
   const run = new Run();
-  subscribe("events", {}, page, (batch, first) => run.receive(batch, first));
+  const source = { signal: page.signal, maxAge: SILENCE_MS };
+  subscribe("events", {}, page, (batch, first) => run.receive(batch, first), source);
   return labPage(page, run, new Controls(run, page.report));
 }
 

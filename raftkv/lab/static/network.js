@@ -43,15 +43,15 @@ function along(from, to, share, offset = LANE_OFFSET) {
   return [from.x + dx * distance - dy * offset, from.y + dy * distance + dx * offset];
 }
 
-/** Return the attributes that make a shape a button or, without an action, an image. */
-function accessible(label, pressed, action) {
+/** Return the attributes that make a shape a button with the attributes `action` or, without them, an image. */
+function accessible(label, action) {
   if (!action) return { role: "img", "aria-label": label };
   const onkeydown = (event) => {
     if (event.key !== "Enter" && event.key !== " ") return;
     event.preventDefault();
-    action();
+    event.currentTarget.dispatchEvent(new MouseEvent("click", { bubbles: true }));
   };
-  return { role: "button", tabindex: 0, "aria-label": label, "aria-pressed": pressed, onclick: action, onkeydown };
+  return { role: "button", tabindex: 0, "aria-label": label, onkeydown, ...action };
 }
 
 export function network(run, controls) {
@@ -78,7 +78,7 @@ export function network(run, controls) {
       svg("circle", { r: 10 }),
       svg("path", { d: "M-4-4 4 4M-4 4 4-4" }),
     );
-    const attributes = accessible(`Link ${a} to ${b}: ${state}`, null, controls && (() => controls.clickLink(a, b)));
+    const attributes = accessible(`Link ${a} to ${b}: ${state}`, controls?.action(...controls.linkCalls(a, b)));
     return svg("g.link", attributes, target, forth.shape, back.shape, state === "cut" && cross);
   }
 
@@ -95,9 +95,9 @@ export function network(run, controls) {
   }
 
   function node({ name, role, term, damaged }) {
-    const select = controls && (() => controls.select(name));
+    const select = controls && { "aria-pressed": controls.member === name, onclick: () => controls.select(name) };
     const label = `${name}: ${role}, term ${term}${damaged ? ", damaged store" : ""}`;
-    const attributes = accessible(label, controls?.member === name, select);
+    const attributes = accessible(label, select);
     return svg(
       `g.member.${role}`,
       { ...attributes, transform: `translate(${at[name].x} ${at[name].y})` },

@@ -23,6 +23,8 @@ export class Run {
   /** Whether `time` follows the cluster. Otherwise it advances at `speed`. */
   live = true;
   speed = 0;
+  /** Whether events no longer arrive, as freshness.js has found. */
+  stale = false;
 
   receive({ start, end, events }, first) {
     if (first) this.tracks = {};

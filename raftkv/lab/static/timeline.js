@@ -134,7 +134,7 @@ export class Timeline {
 
   lane(name, memberships) {
     const until = memberships.findLast(({ state }) => state.members.includes(name)).to;
-    const describe = ({ role, term }) => (["down", "starting", "repairing"].includes(role) ? role : `${role}, term ${term}`);
+    const describe = ({ role, term }) => (["down", "starting", "repairing", "removed"].includes(role) ? role : `${role}, term ${term}`);
     const periods = this.run.periods(name, this.from, until, describe);
     const boxes = periods.map((period) =>
       this.box(`period.${period.state.role}`, period, this.y(name), this.barHeight, period.state.role),

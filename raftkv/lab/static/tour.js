@@ -1,6 +1,8 @@
 // The guided tour. An item is ticked when the server has seen it happen in the cluster.
 
+import { call } from "../api.js";
 import { button, card, html } from "../dom.js";
+import { once } from "./controls.js";
 import { SLOW_MOTION } from "./run.js";
 
 const DISSERTATION = "https://github.com/ongardie/dissertation";
@@ -22,7 +24,7 @@ export class Tour {
     const next = scenes[(index + 1) % scenes.length];
     return card(
       "Guided tour",
-      button("Next", () => (this.open = next.title), { title: next.title }),
+      button("Next", () => this.show(next.title), { title: next.title }),
       html(
         "nav.scenes",
         { "aria-label": "Scenes" },
@@ -30,6 +32,12 @@ export class Tour {
       ),
       this.details(scenes[index], this.progress(this.open)),
     );
+  }
+
+  /** Open a scene, and return to the present, in which it can be started. */
+  show(title) {
+    this.open = title;
+    if (this.controls) this.run.live = true;
   }
 
   /** Replay a scene that is too quick to follow, once the run that this page has started is complete. */
@@ -48,7 +56,7 @@ export class Tour {
 
   /** Return the state of the latest run of a scene. */
   progress(title) {
-    return this.run.tracks.scene?.findLast((state) => state.title === title) ?? { observed: [] };
+    return this.run.state(`scene ${title}`, Infinity) ?? { observed: [] };
   }
 
   tab({ title, look_for: steps }, number) {
@@ -59,26 +67,34 @@ export class Tour {
       "aria-label": `${number} ${title}`,
       "aria-current": title === this.open,
     };
-    return button(number, () => (this.open = title), attributes);
+    return button(number, () => this.show(title), attributes);
+  }
+
+  /** Return the buttons that start and cancel a scene. Like all actions, they need the live view. */
+  actions({ title, action }) {
+    const { run, controls } = this;
+    if (!run.live) return button("Return to the present", () => (run.live = true), { class: "primary" });
+    const { onclick, ...attributes } = controls.action(["play", { title }]);
+    const start = (event) => {
+      if (!controls.locked) this.startedAt = run.end;
+      onclick(event);
+    };
+    const cancel = once(() => call("cancel").catch((error) => controls.fail(error)));
+    return [button(action, start, { class: "primary", ...attributes }), controls.playing && button("Cancel", cancel)];
   }
 
   details(scene, progress) {
-    const { title, text, action, look_for: steps, source } = scene;
+    const { title, text, look_for: steps, source } = scene;
     const { observed, running, cancelled, attempt, began } = progress;
     const { run, controls } = this;
     const current = run.live ? -1 : observed.findLastIndex(({ time }) => time <= run.time + EARLY_SECONDS);
-    const start = () => {
-      if (!controls.locked) this.startedAt = run.end;
-      controls.send("play", { title });
-    };
+    // An observation outlasts the events of its moment.
+    const moment = ({ text, time }) =>
+      time < run.start ? html("span", text) : button(text, () => run.seek(time), { title: "Show this moment" });
     const step = (expected, index) => {
       const seen = observed[index];
       const state = seen ? "seen" : running && index === observed.length ? "awaited" : "";
-      return html(
-        `li.${state}.${index === current ? "current" : ""}`,
-        expected,
-        seen && button(seen.text, () => this.run.seek(seen.time), { title: "Show this moment" }),
-      );
+      return html(`li.${state}.${index === current ? "current" : ""}`, expected, seen && moment(seen));
     };
     return html(
       "div.scene",
@@ -86,9 +102,8 @@ export class Tour {
       html("p", text),
       html(
         "div.row",
-        controls && button(action, start, { class: "primary", "aria-disabled": controls.locked }),
-        controls?.locked && button("Cancel", () => controls.send("cancel")),
-        began && !running && !controls?.locked && button("Replay", () => this.replay(scene, progress)),
+        controls && this.actions(scene),
+        began >= run.start && !running && !controls?.playing && button("Replay", () => this.replay(scene, progress)),
       ),
       html("h4", "What to look for", attempt > 1 && ` (attempt ${attempt})`, cancelled && " (cancelled)"),
       html("ol.steps", { "aria-live": "polite" }, steps.map(step)),

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from playwright.sync_api import Page, ViewportSize, expect
 
 from raftkv.lab.stage import Scene
+from raftkv.testing import until
 from tests.packaging.ui.browser import named
 from tests.support.websocket import first_message
 
@@ -40,8 +41,28 @@ def call(url: str, name: str, **arguments: object) -> Any:
         return json.load(response)
 
 
+def endpoints_of(url: str) -> str:
+    """Return the endpoints of the lab's members."""
+    return ",".join(call(url, "session")["endpoints"])
+
+
 def having(events: list[Event], **fields: object) -> list[Event]:
     return [event for event in events if fields.items() <= event.items()]
+
+
+def latest(url: str, track: str) -> Event:
+    """Return the current state of a track."""
+    return having(fetch_events(url), track=track)[-1]
+
+
+def state(url: str, member: str) -> Event:
+    """Return the last state that a member reported itself."""
+    return until(lambda: [event for event in having(fetch_events(url), track=member) if "id" in event], pause=0.3)[-1]
+
+
+def select(page: Page, member: str) -> None:
+    page.get_by_role("button", name=re.compile(f"^{member}: ")).press("Enter")
+    expect(page.get_by_text(f"Member {member}")).to_be_visible()
 
 
 def overflowing(page: Page, parts: str = "html, .card, .card header, .side") -> list[str]:
@@ -56,6 +77,7 @@ def press(page: Page, label: str, status: int = 200, key: str = "") -> None:
     `relay_requests` only works during calls of Playwright, so a request that is not awaited may never be sent.
     """
     button = named(page, "button", label)
+    expect(button).to_be_enabled()
     with page.expect_response(re.compile("/api/(act|undo|play|write|traffic)$"), timeout=400_000) as response:
         if key:
             button.press(key)

@@ -15,7 +15,18 @@ from raftkv.lab import event_log
 from raftkv.lab.tour import SCENES
 from raftkv.testing import until
 from tests.packaging.ui.browser import check_usable, figure, named, serving
-from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, press, request
+from tests.packaging.ui.lab import (
+    SMALL_LAPTOP,
+    call,
+    endpoints_of,
+    fetch_events,
+    having,
+    overflowing,
+    press,
+    request,
+    select,
+    state,
+)
 from tests.support.paths import ROOT
 from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
 
@@ -37,16 +48,6 @@ def url(browser: object) -> Iterator[str]:
 
 def wait_for_event(url: str, **fields: object) -> None:
     until(lambda: having(fetch_events(url), **fields), f"an event has {fields}", pause=0.3)
-
-
-def state(url: str, member: str) -> Event:
-    """Return the last state that a member reported itself."""
-    return until(lambda: [event for event in having(fetch_events(url), track=member) if "id" in event], pause=0.3)[-1]
-
-
-def select(page: Page, member: str) -> None:
-    page.get_by_role("button", name=re.compile(f"^{member}: ")).press("Enter")
-    expect(page.get_by_text(f"Member {member}")).to_be_visible()
 
 
 def timer(page: Page, member: str) -> Locator:
@@ -74,8 +75,8 @@ def test_one_click_cuts_a_link(page: Page, url: str) -> None:
     press(page, "Link m0 to m2: cut")
     press(page, "End partition m0 | m1")
     named(page, "button", "One way").click()
-    for state in ("up", "cut from m0", "cut from m1"):
-        press(page, f"Link m0 to m1: {state}")
+    for link in ("up", "cut from m0", "cut from m1"):
+        press(page, f"Link m0 to m1: {link}")
     named(page, "button", "Delay").click()
     press(page, "Link m0 to m1: up")
     press(page, "Link m0 to m1: delayed")
@@ -101,6 +102,7 @@ def test_one_write_is_sent_and_inspected(page: Page, url: str) -> None:
     named(page, "button", "Back").click()
     page.locator(".messages .target").last.click()
     expect(named(page, "group", "Message")).to_contain_text("delivered")
+    named(page, "button", "Live").click()
     press(page, "Start traffic")
 
 
@@ -132,7 +134,7 @@ def test_an_alarm_is_shown_until_it_ends(page: Page, url: str) -> None:
 def test_writes_that_fail_for_another_reason_are_shown(page: Page, url: str) -> None:
     page.goto(url)
     faults = named(page, "group", "Faults")
-    flags = ("--endpoints", ",".join(member["endpoint"] for member in call(url, "overview")), *LONG_TIMEOUTS)
+    flags = ("--endpoints", endpoints_of(url), *LONG_TIMEOUTS)
     assert raftctl(*flags, "user", "add", "root:s3cret").status == 0
     assert raftctl(*flags, "auth", "enable").status == 0
     try:
@@ -157,6 +159,8 @@ def test_faults_of_a_member(page: Page, url: str) -> None:
     select(page, "m1")
     press(page, "Full disk")
     wait_for_event(url, error="etcdserver: mvcc: database space exceeded")
+    press(page, "End full disk m1")
+    expect(page.get_by_text("No faults.")).to_be_visible()
     for label, role in (("Pause", "paused"), ("Kill", "down")):
         press(page, label)
         expect(page.get_by_role("button", name=f"m1: {role}")).to_be_visible()
@@ -164,6 +168,8 @@ def test_faults_of_a_member(page: Page, url: str) -> None:
     expect(figure(page, "Health")).to_have_text("Degraded")
     expect(page.get_by_text("2 of 3 members healthy")).to_be_visible()
     named(page, "link", "Lab").click()
+    select(page, "m1")
+    press(page, "Full disk")
     press(page, "Heal all")
     expect(figure(page, "Linearizable")).to_have_text("Yes")
     expect(figure(page, "Lost writes")).to_have_text("0")
@@ -177,7 +183,7 @@ def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, u
     expect(faults).to_contain_text("NOSPACE alarm of m1")
     press(page, "End full disk m1")
     expect(faults).to_contain_text("No faults.")
-    with Client([member["endpoint"] for member in call(url, "overview")], timeout=60) as client:
+    with Client(endpoints_of(url), timeout=60) as client:
         client.admin.raise_alarm(int(state(url, "m1")["id"], 16), "NOSPACE")
     expect(faults).to_contain_text("NOSPACE alarm of m1")
     os.kill(state(url, "m2")["pid"], signal.SIGKILL)
@@ -265,10 +271,8 @@ def test_an_exported_run_needs_no_server(page: Page, url: str, tmp_path: Path) -
 
 def test_the_checks_notice_tampering(page: Page, url: str) -> None:
     """This spoils the history, so it is the last test that uses the lab."""
-    page.goto(url + "#overview")
-    endpoint = page.get_by_text(re.compile("^http://")).first.inner_text()
-    named(page, "link", "Lab").click()
-    with Client(endpoint) as client:
+    page.goto(url)
+    with Client(endpoints_of(url)) as client:
 
         def noticed() -> bool:
             client.delete(prefix="/lab/")
