@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--list", action="store_true", help="print the names of the rows, and measure nothing")
     add("--raftkv", default=COMPILED.name, help="plain, compiled, a directory, or a commit to compile (compiled)")
     add("--keys", type=counts, default=(5000, 50_000), help="sizes of the stores, of 100 or more (5000,50000)")
-    add("--calls", type=count, default=200, help="repetitions of the smallest requests (200)")
+    add("--calls", type=count, default=100, help="repetitions of the smallest requests (100)")
     add("--rounds", type=count, default=3, help="measurements of each row at each size (3)")
     add("--top", type=count, help="rows in the table (all)")
     add("--dir", type=Path, help="directory for the temporary data")
@@ -98,7 +98,6 @@ def _measure(
     results = {row: breadth.Result(row.name, row.limit) for row in rows}
     for data in dict.fromkeys(row.data for row in rows):
         for size in sizes:
-            print(f"{data}, {size:,}", file=sys.stderr)
             with _store(ETCD, data, size, base, options) as etcd, _store(raftkv, data, size, base, options) as ours:
                 for _ in range(options.rounds):
                     now = Round(etcd, ours)
@@ -112,9 +111,11 @@ def _sample(row: Row, now: Round, result: breadth.Result) -> None:
     try:
         sample = row.measure(now)
     except (CheckFailed, grpc.RpcError, subprocess.TimeoutExpired, engines.EngineError) as error:
-        result.failure = str(error)
+        outcome = result.failure = " ".join(str(error).split())
     else:
         result.samples.setdefault(now.raftkv.size, []).append(sample)
+        outcome = ", ".join(f"{side} {page.number(1000 * seconds)} ms" for side, seconds in sample.items())
+    print(f"{row.name} at {now.raftkv.size:,}: {outcome}", file=sys.stderr)
 
 
 @contextmanager

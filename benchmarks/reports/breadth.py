@@ -36,7 +36,7 @@ class Result:
 
 def lines(results: Iterable[Result], sizes: Sequence[int], top: int | None) -> list[str]:
     """Return the failures, and a table of the `top` rows with the worst ratios at the last size."""
-    failures = [f"FAILED {one.name}: {' '.join(one.failure.split())}" for one in results if one.failure]
+    failures = [f"FAILED {one.name}: {one.failure}" for one in results if one.failure]
     measured = sorted((one for one in results if not one.failure), key=lambda one: -one.ratio(sizes[-1]))
     over, large = sum(one.is_over(sizes[-1]) for one in measured), f"{sizes[-1]:,}"
     head = ["row", "peer", "limit", *(f"÷ peer at {size:,}" for size in sizes), "peer's ms", "raftkv's ms", "growth"]

@@ -156,6 +156,23 @@ def _lease(client: Any, _: Stored) -> Any:
     return _using(client.lease(TTL), lambda lease: lease.id, "revoke")
 
 
+async def _abandoned_lease(client: Any, _: Stored) -> bool:
+    lease = await _done(client.lease(TTL))
+    return await _each(lease.abandon, lambda: client.revoke_lease(lease.id))
+
+
+def _raw(name: str, stored: Stored) -> tuple[Any, Any]:
+    rpc = getattr(sys.modules["raftkv.client.rpcs"], name)
+    return rpc, rpc.request(key=stored.key.encode())
+
+
+async def _election(client: Any, _: Stored) -> Any:
+    election = client.election(next(_names))
+    return await _using(
+        election.campaign(VALUE), lambda term: _then(term.proclaim(b"new"), lambda _: election.leader()), "release"
+    )
+
+
 def _peer_lock(lock: Any) -> Any:
     return _using(lock, lambda _: lock.acquire(), "release")
 
@@ -260,6 +277,10 @@ OPERATIONS = {
     "update": Operation(lambda c, s: c.update(next(_names), bytes.upper, default=VALUE), beside="put+compare_and_swap"),
     "stm": Operation(_stm, beside="put+compare_and_swap"),
     "lease+revoke": _same(_lease),
+    "lease+revoke_lease": Operation(_abandoned_lease, _lease),
+    "namespace": _like_get(lambda c, s: c.namespace(s.prefix).get(s.key.removeprefix(s.prefix))),
+    "call": _like_get(lambda c, s: _then(c.call(*_raw("RANGE", s)), lambda response: response.count)),
+    "call_stream": _like_get(lambda c, s: _count(c.call_stream(*_raw("RANGE_STREAM", s)), value=bool)),
     "renew_lease": Operation(
         lambda c, s: c.renew_lease(s.lease),
         lambda c, s: c.refresh_lease(s.lease),
@@ -278,9 +299,7 @@ OPERATIONS = {
         lambda c, s: _peer_lock(c.lock(next(_names).encode())),
         lambda c, s: _peer_lock(c.lock(next(_names))),
     ),
-    "election": Operation(
-        lambda c, s: _using(c.election(next(_names)).campaign(VALUE), lambda term: term.key, "release"), beside="lock"
-    ),
+    "election": Operation(_election, beside="lock"),
     "register": Operation(
         lambda c, s: _using(c.register(next(_names), VALUE), lambda one: one.active, "close"), beside="lock"
     ),
@@ -292,6 +311,7 @@ OPERATIONS = {
         "small",
     ),
     "admin.health": _like_get(lambda c, s: c.admin.health()),
+    "admin.hash_keys": _like_get(lambda c, s: c.admin.hash_keys(revision=2)),
     "admin.alarms": Operation(lambda c, s: _then(c.admin.alarms(), lambda alarms: alarms == [])),
     "admin.save_snapshot": Operation(
         lambda c, s: _snapshot(c.admin.save_snapshot, s),

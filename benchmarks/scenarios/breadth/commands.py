@@ -177,6 +177,11 @@ def _save(store: Store) -> Job:
     return Job(["snapshot", "save", path], lambda _: path.stat().st_size > sum(map(len, store.keys.values())))
 
 
+def _restore(store: Store) -> Job:
+    target = store.directory / f"restored-{store.number()}"
+    return Job(["snapshot", "restore", _snapshot(store), "--data-dir", target], lambda _: any(target.iterdir()))
+
+
 def _export(store: Store) -> Job:
     return Job(["export", store.prefix], lambda output: output.count(b"\n") == len(store.keys) + 1)
 
@@ -212,7 +217,13 @@ def _changed(store: Store) -> bytes:
     return store.copy(suffix=b"-changed")
 
 
-def _revert(*flags: str, deleted: bool = False) -> Callable[[Store], Job]:
+def _with_others(store: Store) -> bytes:
+    prefix = store.new_prefix()
+    store.copy(prefix=prefix + b"other/")
+    return prefix
+
+
+def _revert(*, deleted: bool) -> Callable[[Store], Job]:
     def job(store: Store) -> Job:
         prefix = store.copy()
         revision = store.member.channel.revision()
@@ -220,7 +231,7 @@ def _revert(*flags: str, deleted: bool = False) -> Callable[[Store], Job]:
             store.call("KV.DeleteRange", **below(prefix))
         else:
             store.copy(prefix=prefix, suffix=b"-changed")
-        words: Words = ("revert", prefix, "--prefix", f"--rev={revision}", *flags)
+        words = "revert", prefix, "--prefix", f"--rev={revision}", "--yes"
         return Job(words, lambda output: store.read(prefix) == store.keys)
 
     return job
@@ -279,13 +290,16 @@ ROWS = [
     *_rows("watch/prev-kv", "history", _watch_previous, ("simple", "json"), {"simple": 2.5, "json": 3.5}, shared=True),
     *_rows("watch/objects", "objects", _watch(), OBJECTS, None),
     *_rows("del/prev-kv", _WRITES, _delete("--prev-kv"), MESSAGES, shared=True),
+    *_rows("del/count", _WRITES, _delete(), limit=None, shared=True),
     *_rows("del/dry-run", "small", _delete_nothing),
     *_rows("txn", "small", _txn, MESSAGES, shared=True),
     *_rows("ls", "small", _folders, ("simple", "json")),
+    *_rows("ls/from-file", "small", _from_file(_folders)),
     *_rows("du", "small", _du, ("simple", "table", "json")),
     *_rows("du/from-file", "small", _from_file(_du)),
     *_rows("history", "versions", _history, ("simple", "json", *OBJECTS)),
     *_rows("history/summary", "history", _summary, ("simple", "json")),
+    *_rows("history/from-file", "versions", _from_file(_history)),
     *_rows("lease-list", "leases", _lease_list, TEXTS, shared=True),
     *_rows("lease-timetolive", "leased", _lease_keys, TEXTS, shared=True),
     *_rows("export", "small", _export, limit=2.6),
@@ -296,13 +310,15 @@ ROWS = [
     *_rows("import/equal", "small", _import(_exported, lambda s: s.prefix), limit=7),
     *_rows("import/overwrite", _WRITES, _import(_exported, _changed, "--overwrite"), limit=7),
     *_rows("import/dry-run", _WRITES, _import(_exported, _changed, "--overwrite", "--dry-run")),
+    *_rows("import/delete-new", _WRITES, _import(_exported, _with_others, "--delete-new", "--yes")),
     *_rows("import/folder", _WRITES, _import(_folder, Store.new_prefix)),
     *_rows("import/leases", "lease-writes", _import(_exported, Store.new_prefix)),
-    *_rows("revert", _WRITES, _revert("--yes")),
-    *_rows("revert/deleted", _WRITES, _revert("--yes", deleted=True)),
+    *_rows("revert", _WRITES, _revert(deleted=False)),
+    *_rows("revert/deleted", _WRITES, _revert(deleted=True)),
     *_rows("make-mirror", _WRITES, _mirror),
     *_rows("make-mirror/leases", "lease-writes", _mirror),
     *_rows("snapshot-save", "small", _save, shared=True),
     *_rows("snapshot-status", "small", lambda s: Job(["snapshot", "status", _snapshot(s)], _contains(s.size))),
+    *_rows("snapshot-restore", "small", _restore),
     *_rows("hashkv", "small", lambda s: Job(["hashkv", _snapshot(s)], _contains(s.call("Maintenance.HashKV").hash))),
 ]

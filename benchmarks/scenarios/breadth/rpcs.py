@@ -453,7 +453,7 @@ _AUTH = [
     _small("Auth.AuthStatus", check=lambda s, r: not r.enabled),
     _both("Auth.AuthEnable+Auth.Authenticate+Auth.AuthDisable", "small-writes", _log_in),
     _small("Auth.UserAdd", lambda s: {"name": _name(s), "options": {"no_password": True}}, part=4),
-    _small("Auth.UserChangePassword", _user_with_password, part=200),
+    _small("Auth.UserChangePassword", _user_with_password, part=100),
     _small("Auth.UserGet", lambda s: {"name": _user_with_role(s)["name"]}, lambda s, r: len(r.roles) == 1, part=4),
     _listed("Auth.UserList", _user, "users"),
     _small("Auth.UserGrantRole", lambda s: {"user": _user(s), "role": _role(s)}, part=4),

@@ -65,8 +65,8 @@ class Store:
         self.size = size
         self.calls = calls
         """Repetitions of a small request."""
-        self.repeats = max(1, min(calls, 20_000 // size))
-        """Repetitions of a request on all keys."""
+        self.repeats = min(calls, max(3, 25_000 // size))
+        """Repetitions of a request on all keys. They spread the cost of etcd's garbage collections."""
         self.directory = directory
         """The place for files that rows write."""
         self.resources = resources
