@@ -17,6 +17,8 @@ pytestmark = [
 ]
 # Firefox would call the services of Mozilla. Without DNS, it reaches only the console.
 OFFLINE = {"network.proxy.type": 0, "network.dns.disabled": True}
+# Firefox lacks the command with which Playwright sets these.
+NO_EMULATION = dict.fromkeys(("color_scheme", "contrast", "forced_colors", "reduced_motion"), "null")
 PAGES = {
     "Doctor": "Healthy",
     "Top": "Heaviest clients",
@@ -38,7 +40,7 @@ def test_every_page_works_and_notices_an_outage(tmp_path) -> None:
         playwright.firefox.launch(
             channel="moz-firefox", executable_path=FIREFOX, firefox_user_prefs=OFFLINE
         ) as browser,
-        tab(browser, 700) as page,
+        tab(browser, 700, **NO_EMULATION) as page,
     ):
         client.put("k", "first\r\nline\r\n")
         client.put("job/1", "billing", lease=client.lease(600, lease_id=1).id)

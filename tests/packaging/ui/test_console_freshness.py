@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,7 +49,7 @@ def stopped(running: Cluster, how: str = "kill") -> Iterator[None]:
     try:
         yield
     finally:
-        member.start() if how == "kill" else member.resume()
+        member.start() if how == "kill" else member.signal(signal.SIGCONT)
         member.wait_ready()
 
 
@@ -93,14 +94,16 @@ def test_every_page_says_so_within_five_seconds(page: Page, sole: tuple[Cluster,
     tabs = open_all(page, url)
     for tab in tabs.values():
         tab.evaluate("""() => {
-          const watch = new MutationObserver(() => (window.noticed ??= Date.now()));
-          watch.observe(document.querySelector(".banner"), { childList: true });
+          window.noticed = new Promise((resolve) => {
+            const watch = new MutationObserver(() => resolve(Date.now()));
+            watch.observe(document.querySelector(".banner"), { childList: true });
+          });
         }""")
     began = time.time()
     with stopped(running, how):
-        delays = {
-            name: tab.wait_for_function("window.noticed").json_value() / 1000 - began for name, tab in tabs.items()
-        }
+        for tab in tabs.values():
+            expect(tab.get_by_role("alert")).to_contain_text(AGE)
+    delays = {name: tab.evaluate("window.noticed") / 1000 - began for name, tab in tabs.items()}
     print({name: round(delay, 1) for name, delay in delays.items()})
     assert all(0 < delay < 5 for delay in delays.values()), delays
 
@@ -138,7 +141,7 @@ def test_the_console_starts_with_no_member_and_doctor_says_what_raftctl_says(
         assert lines[-1] == f"Error: could not connect to {running.endpoints}"
         for line in lines:
             expect(page.get_by_role("alert")).to_contain_text(line)
-        expect(page.get_by_text("The cluster could not be examined.")).to_be_visible()
+        expect(page.get_by_text("The cluster could not be examined. Start its members")).to_be_visible()
     expect(page.get_by_role("alert")).to_contain_text("Check that the command is still running.")
 
 

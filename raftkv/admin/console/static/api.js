@@ -43,6 +43,7 @@ export async function load({ signal, report }, read) {
 /** Run `refresh` now and after every pause, while the page is visible. It is expected to take `busySeconds`. */
 export async function poll(seconds, { signal, report }, refresh, busySeconds = 0) {
   const source = { signal, due: 0, maxAge: (seconds + busySeconds) * 1000 + PATIENCE_MS };
+  report(null, source);
   for (; !signal.aborted; await sleep(TICK_MS)) {
     if (document.hidden || Date.now() < source.due) continue;
     const began = Date.now();
@@ -94,5 +95,7 @@ export function subscribe(name, parameters, { signal, report }, receive, source 
 
 /** Make a page stale while the cluster does not serve reads. `receive` gets the cluster's ID and members. */
 export function followPulse({ signal, report }, receive = () => {}) {
-  subscribe("pulse", {}, { signal, report }, receive, { signal, pulse: true, maxAge: PATIENCE_MS });
+  const source = { signal, pulse: true, asked: Date.now(), maxAge: PATIENCE_MS };
+  report(null, source);
+  subscribe("pulse", {}, { signal, report }, receive, source);
 }

@@ -8,6 +8,7 @@ import { healthStat, judged, memberCells, TONES } from "./health.js";
 
 const PAUSE_SECONDS = 10;
 const BUSY_SECONDS = 15;
+const FAILED = "The cluster could not be examined. Start its members, or start the console with other --endpoints or credentials.";
 
 export function doctorPage(page) {
   const element = html("div.stack", html("p.empty", "Observing the members for a few seconds…"));
@@ -17,7 +18,7 @@ export function doctorPage(page) {
       const report = await call("doctor");
       update(element, summary(report), findings(report), memberTable(report));
     } catch (error) {
-      if (!element.querySelector(".card")) update(element, html("p.empty", "The cluster could not be examined."));
+      if (!element.querySelector(".card")) update(element, html("p.empty", FAILED));
       throw error;
     }
   }

@@ -24,6 +24,7 @@ function age(seconds) {
  * A source has these fields. Times are those of Date.now, which also advances while the computer sleeps.
  *   signal   aborted when its data is no longer shown
  *   read     time at which its data was last known to be true
+ *   asked    stands in for `read` until there is data, if the first response can be overdue too
  *   maxAge   milliseconds after `read` at which it is stale, even without an error
  *   live     whether it is sent every change, and so is current until it fails
  *   pulse    whether it tells the state of the cluster, which concerns all other sources
@@ -33,19 +34,24 @@ function age(seconds) {
 export function trackFreshness(element, signal, show) {
   const errors = new Map();
   let actionError;
-  let outage = { since: 0 };
+  let outage = { problem: "", since: 0 };
 
-  const problemOf = (source) => errors.get(source)?.message ?? (Date.now() - source.read > source.maxAge ? LATE : "");
+  function problemOf(source) {
+    const isLate = Date.now() - (source.read ?? source.asked) > source.maxAge;
+    return errors.get(source)?.message ?? (isLate ? LATE : "");
+  }
 
   function check() {
     for (const source of errors.keys()) if (source.signal.aborted) errors.delete(source);
     let sources = [...errors.keys()];
     for (const source of sources) if (source.live && !errors.get(source)) source.read = Date.now();
     const pulse = sources.find((source) => source.pulse);
-    const problem = pulse && problemOf(pulse);
+    const problem = pulse ? problemOf(pulse) : "";
     if (problem !== outage.problem) {
-      if (problem || outage.problem) for (const source of sources) source.due = 0;
-      outage = { problem, since: Date.now() };
+      for (const source of sources) source.due = 0;
+      // An outage that is the first news of the cluster is older than the page.
+      const isFirst = !pulse?.read && ["", LATE].includes(outage.problem);
+      outage = { problem, since: isFirst ? 0 : Date.now() };
     }
     // Some pages work without a quorum. What they have read since the outage began is current.
     const isNewer = (source) => source.began >= outage.since && !problemOf(source);

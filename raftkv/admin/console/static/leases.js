@@ -9,7 +9,7 @@ import { partialNote } from "./prefix.js";
 export const leasesPage = (page) => html("div.stack", lockCard(page), leaseCard(page));
 
 function lockCard(page) {
-  const element = html("div");
+  const element = html("div.locks");
   const show = (tools, content) => update(element, card("Locks and elections", tools, content));
   show(null, html("p.empty", "Looking for locks…"));
   subscribe("locks", {}, page, ({ locks, partial }) => {
