@@ -40,6 +40,16 @@ class WebSocket:
                 data = b""
             self._http.receive_data(data or None)
 
+    def message(self) -> str:
+        """Return the next message, which must be text."""
+        chunks = []
+        while True:
+            event = self.next()
+            assert isinstance(event, TextMessage), event
+            chunks.append(event.data)
+            if event.message_finished:
+                return "".join(chunks)
+
     def send(self, text: str) -> None:
         self._socket.sendall(self._http.send(TextMessage(data=text)))
 
@@ -51,12 +61,4 @@ def first_message(url: str, headers: Mapping[str, str] | None = None) -> Any:
     """Return the first message of a stream of JSON, or None if the server refuses the connection."""
     parts = urlsplit(url)
     with contextlib.closing(WebSocket(parts.netloc, f"{parts.path}?{parts.query}", headers=headers)) as stream:
-        if not isinstance(stream.opened, AcceptConnection):
-            return None
-        chunks = []
-        while True:
-            event = stream.next()
-            assert isinstance(event, TextMessage), event
-            chunks.append(event.data)
-            if event.message_finished:
-                return json.loads("".join(chunks))
+        return json.loads(stream.message()) if isinstance(stream.opened, AcceptConnection) else None

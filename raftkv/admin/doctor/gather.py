@@ -180,7 +180,8 @@ class Observer:
 
         first = await pages.fetch(self._client, url, "/metrics", self._tls, self._seconds)
         if len(times) == 1:
-            seen.after = pages.MetricsPage(first or "")
+            # In the event loop, parsing would add to the time of the only read.
+            seen.after = await asyncio.to_thread(pages.MetricsPage, first or "")
             return first is not None
         if first is None and time.monotonic() > times[-1]:
             return False
