@@ -6,43 +6,15 @@ virtual time.
 """
 
 from raftkv import errors
-from raftkv.raft import RaftNode
-from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.replica.environment import Environment, ReplicaOptions
 from raftkv.replica.runtime.failures import StateDiffers
-from raftkv.replica.state.membership import Membership
-from raftkv.replica.wiring import connect
-from raftkv.store.mvcc import Store
-from raftkv.store.wal import Log
+from raftkv.replica.wiring import Components
 
 
 class Replica:
     """One member's replicated state machine, for the program that runs it. Services get only its `api`."""
 
-    def __init__(
-        self,
-        *,
-        node: RaftNode,
-        wal: Log,
-        store: Store,
-        membership: Membership,
-        headers: HeaderEncoder,
-        environment: Environment,
-        options: ReplicaOptions,
-    ) -> None:
-        """Build the components. Nothing runs until `start`.
-
-        Args:
-            node: the Raft node, restarted from `wal` and `store`.
-            wal: the write-ahead log.
-            store: the keys, and the tables of all other replicated state.
-            membership: the members, loaded from `store`.
-            headers: encodes the headers of this member's responses.
-            environment: the network, threads, clock and randomness.
-            options: timeouts and limits.
-        """
-        self.components = components = connect(node, wal, store, membership, headers, environment, options)
-        """All components, for metrics and for the simulation."""
+    def __init__(self, components: Components) -> None:
+        self.components = components
         self.api = components.api
         """The interface for the services."""
         self.inbox = components.inbox
@@ -51,7 +23,7 @@ class Replica:
         """Whether this member has failed or was removed."""
         self.until = components.conditions.until
         """Waits until a condition holds."""
-        self.node = node
+        self.node = components.node
         self.state = components.state
         self.fail_stop.subscribe(self._abort)
 

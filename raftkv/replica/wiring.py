@@ -1,7 +1,7 @@
 """Builds the components of a replica and connects them.
 
-`connect` builds them in stages, about one for each subpackage. `driver/` takes three, because it both serves the other
-subpackages and calls them. Each stage returns a record of the components that later stages need.
+`Components` builds them in stages, about one for each subpackage. `driver/` takes three, because it both serves the
+other subpackages and calls them.
 
 A component is complete before it is passed to another. Calls in the other direction go through subscriptions, such as
 that of the Ready loop to the `Wakeup` (docs/decisions/0019).
@@ -9,12 +9,11 @@ that of the Ready loop to the `Wakeup` (docs/decisions/0019).
 
 import asyncio
 import random
-from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
 
 from raftkv.load.memory import Holding
-from raftkv.raft import InstallSnapshot, NodeId, RaftNode
+from raftkv.raft import InstallSnapshot, RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.auth.authentication import Authenticator
@@ -70,13 +69,12 @@ from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.conditions import Conditions
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
-from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
+from raftkv.store.auth.tokens import SimpleTokens
 from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store
@@ -86,697 +84,512 @@ from raftkv.store.watch import WatchHub
 TOKEN_TTL_SECONDS = 300.0
 
 
-class Components(NamedTuple):
+@dataclass(eq=False, repr=False)
+class Components:
     """All components of a replica, for code that starts, stops, measures or simulates a member.
 
-    No component receives this record.
+    No component receives this object, and nothing runs until `Replica.start`.
     """
 
-    api: ReplicaApi
-    """The components that the services see."""
-    archive_source: ArchiveSource
-    """What the continuous backup sees."""
     node: RaftNode
-    state: ReplicatedState
-    fail_stop: FailStop
-    wakeup: Wakeup
-    conditions: Conditions
-    jobs: BackgroundJobs
-    timings: Timings
-    clock: Callable[[], float]
-    disk: DiskMonitor
-    space: DiskSpace
-    prober: Prober
-    rolling_restart: RollingRestart
-    availability: Availability
-    proposals: Proposals
-    reads: LinearizableReads
-    conf_changes: ConfChanges
-    inbox: Inbox
-    compaction: CompactionTask
-    applier: Applier
-    watches: Watches
-    writer: LogWriter
-    flusher: Flusher
-    reclaimer: Reclaimer
-    installer: SnapshotInstaller
-    outgoing: OutgoingSnapshots
-    incoming: IncomingSnapshots
-    scrubber: Scrubber
-    consistency_checker: ConsistencyChecker
-    repairs: Repairs
-    votes: VoteExchange
-    founding: Founding
-    ticker: Ticker
-    is_connected: Callable[[NodeId], bool]
-    """Returns whether messages reach a member."""
-
-
-def connect(
-    node: RaftNode,
-    wal: Log,
-    store: Store,
-    membership: Membership,
-    headers: HeaderEncoder,
-    environment: Environment,
-    options: ReplicaOptions,
-) -> Components:
-    """Build all components of a replica. Nothing runs until `Replica.start`.
-
-    Args:
-        node: the Raft node, restarted from `wal` and `store`.
-        wal: the write-ahead log.
-        store: the keys, and the tables of all other replicated state.
-        membership: the members, loaded from `store`.
-        headers: encodes the headers of this member's responses.
-        environment: the network, threads, clock and randomness.
-        options: timeouts and limits.
-    """
-    runtime = _build_runtime(node, environment, options)
-    inputs = _build_inputs(runtime, membership)
-    core = _build_core(runtime, inputs, store, membership, headers)
-    requests = _build_requests(runtime, inputs, core, headers)
-    founding = Founding(node, core.state, environment.rng, options.history)
-    persistence = _build_persistence(runtime, inputs, core, requests, wal, founding)
-    appliers = _build_appliers(runtime, inputs, core, requests, persistence)
-    integrity = _build_integrity(runtime, inputs, core, requests, persistence)
-    ticker = _build_loops(runtime, inputs, core, requests, persistence, appliers)
-
-    api = ReplicaApi(
-        consensus=core.consensus,
-        proposal_check=ProposalCheck(core.state, core.consensus, persistence.quota, runtime.scheduler),
-        state=core.state,
-        status=requests.status,
-        reader=requests.reader,
-        scheduler=runtime.scheduler,
-        memory=environment.memory,
-        quota=persistence.quota,
-        hub=appliers.hub,
-        authenticator=requests.authenticator,
-        leases=requests.leases,
-        renewal_access=requests.renewal_access,
-        leadership=inputs.leadership,
-        member_changes=requests.member_changes,
-        reconciler=requests.reconciler,
-        standing=requests.standing,
-        maintenance=persistence.maintenance,
-        peers=environment.peers,
-        timings=runtime.timings,
-        until=runtime.conditions.until,
-    )
-    return Components(
-        api=api,
-        archive_source=ArchiveSource(
-            node,
-            core.state,
-            propose=core.consensus.propose,
-            linearizable=core.consensus.linearizable,
-            flushed=persistence.flusher.flushed,
-            space=persistence.space,
-            until=runtime.conditions.until,
-            agreed_hash=integrity.consistency_checker.agreed_hash,
-            peers=environment.peers,
-            jobs=runtime.jobs,
-            cluster_id=headers.cluster_id,
-        ),
-        node=node,
-        state=core.state,
-        fail_stop=runtime.fail_stop,
-        wakeup=runtime.wakeup,
-        conditions=runtime.conditions,
-        jobs=runtime.jobs,
-        timings=runtime.timings,
-        clock=environment.clock,
-        disk=runtime.disk,
-        space=persistence.space,
-        prober=requests.prober,
-        rolling_restart=requests.rolling_restart,
-        availability=requests.availability,
-        proposals=inputs.proposals,
-        reads=inputs.reads,
-        conf_changes=inputs.conf_changes,
-        inbox=inputs.inbox,
-        compaction=persistence.compaction,
-        applier=appliers.applier,
-        watches=appliers.watches,
-        writer=persistence.writer,
-        flusher=persistence.flusher,
-        reclaimer=persistence.reclaimer,
-        installer=appliers.installer,
-        outgoing=persistence.outgoing,
-        incoming=appliers.incoming,
-        scrubber=requests.scrubber,
-        consistency_checker=integrity.consistency_checker,
-        repairs=integrity.repairs,
-        votes=VoteExchange(node, runtime.fail_stop, runtime.wakeup, runtime.conditions.until),
-        founding=founding,
-        ticker=ticker,
-        is_connected=environment.is_connected,
-    )
-
-
-class _Runtime(NamedTuple):
-    node: RaftNode
+    """The Raft node, restarted from `wal` and `store`."""
+    wal: Log
+    store: Store
+    """The keys, and the tables of all other replicated state."""
+    membership: Membership
+    """The members, loaded from `store`."""
+    headers: HeaderEncoder
     environment: Environment
     options: ReplicaOptions
-    fail_stop: FailStop
-    wakeup: Wakeup
-    conditions: Conditions
-    jobs: BackgroundJobs
-    read_job: RunJob
-    timings: Timings
-    disk: DiskMonitor
-    scheduler: ReadScheduler
 
+    def __post_init__(self) -> None:
+        self._build_runtime()
+        self._build_inputs()
+        self._build_core()
+        self._build_requests()
+        self._build_persistence()
+        self._build_appliers()
+        self._build_integrity()
+        self._build_loops()
+        self._build_interfaces()
 
-def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOptions) -> _Runtime:
-    """Build `runtime/`, which all other components share."""
-    fail_stop = FailStop(node.id)
-    jobs = BackgroundJobs(fail_stop)
-    read_job = partial(jobs.run, environment.read_threads)
-    index_limit = environment.memory.limits.max_index_bytes if environment.memory.limits.limited else 0
-    return _Runtime(
-        node=node,
-        environment=environment,
-        options=options,
-        fail_stop=fail_stop,
-        wakeup=Wakeup(fail_stop),
-        conditions=Conditions(),
-        jobs=jobs,
-        read_job=read_job,
-        timings=Timings(),
-        disk=DiskMonitor(
-            election_ticks=options.election_ticks, tick_seconds=options.tick_seconds, max_index_bytes=index_limit
-        ),
-        scheduler=ReadScheduler(options.read_budget, read_job, memory=environment.memory, groups=environment.scheduler),
-    )
+    def _build_runtime(self) -> None:
+        """Build `runtime/`, which all other components share."""
+        environment, options, limits = self.environment, self.options, self.environment.memory.limits
+        self.fail_stop = FailStop(self.node.id)
+        self.jobs = BackgroundJobs(self.fail_stop)
+        self.read_job = partial(self.jobs.run, environment.read_threads)
+        self.wakeup = Wakeup(self.fail_stop)
+        self.conditions = Conditions()
+        self.timings = Timings()
+        self.disk = DiskMonitor(
+            election_ticks=options.election_ticks,
+            tick_seconds=options.tick_seconds,
+            max_index_bytes=limits.max_index_bytes if limits.limited else 0,
+        )
+        self.scheduler = ReadScheduler(environment.memory, environment.scheduler, options.read_budget, self.read_job)
 
+    def _build_inputs(self) -> None:
+        """Build the components of `driver/` that hold the inputs of Raft, and the calls that wait for their results."""
+        node, environment, options = self.node, self.environment, self.options
+        self.leadership = Leadership(
+            node,
+            self.wakeup.set,
+            self.conditions.until,
+            environment.scheduler,
+            timeout_seconds=options.request_seconds,
+            election_ticks=options.election_ticks,
+        )
+        self.proposals = Proposals(
+            asyncio.get_running_loop(),
+            node.id,
+            environment.rng,
+            timings=self.timings,
+            timeout_seconds=options.request_seconds,
+            max_pending_bytes=options.max_pending_bytes,
+            memory=environment.memory,
+        )
+        self.reads = LinearizableReads(
+            node,
+            environment.rng,
+            self.timings,
+            options.request_seconds,
+            self.wakeup.set,
+            environment.scheduler,
+        )
+        self.conf_changes = ConfChanges(
+            node, self.membership, set_addresses=environment.set_addresses, on_removed=self.fail_stop.set_removed
+        )
+        self.inbox = Inbox(
+            node,
+            self.leadership,
+            self.fail_stop,
+            self.wakeup,
+            max_delay_ticks=options.request_ticks,
+            max_unapplied_bytes=environment.memory.limits.log_bytes,
+            memory=environment.memory,
+        )
 
-class _Inputs(NamedTuple):
-    leadership: Leadership
-    proposals: Proposals
-    reads: LinearizableReads
-    conf_changes: ConfChanges
-    inbox: Inbox
+    def _build_core(self) -> None:
+        """Build `state/`, and `Consensus`, through which later components propose changes to that state."""
+        node, environment, options = self.node, self.environment, self.options
+        self.tokens = (
+            SimpleTokens(TOKEN_TTL_SECONDS, asyncio.get_running_loop().time)
+            if options.tokens is None
+            else options.tokens
+        )
+        # Avoid the event loop's clock, which may stand still within an iteration: a renewed lease would expire early.
+        self.lessor = Lessor(clock=environment.clock, slack_seconds=options.election_seconds)
+        self.state = ReplicatedState(
+            self.store,
+            self.membership,
+            Responder(
+                self.proposals,
+                self.headers,
+                scheduler=self.scheduler,
+                on_damage=self.fail_stop.fail,
+                timings=self.timings,
+                clock=environment.clock,
+            ),
+            tokens=self.tokens if isinstance(self.tokens, SimpleTokens) else None,
+            lease_observer=self.lessor,
+            on_conf_change=self.conf_changes.applied,
+        )
+        self.consensus = Consensus(
+            node, self.state, self.proposals, self.reads, self.fail_stop, self.wakeup, self.conditions.until
+        )
 
-
-def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
-    """Build the components of `driver/` that hold the inputs of Raft, and the calls that wait for their results."""
-    node, environment, options = runtime.node, runtime.environment, runtime.options
-    leadership = Leadership(
-        node,
-        runtime.wakeup.set,
-        runtime.conditions.until,
-        environment.scheduler,
-        timeout_seconds=options.request_seconds,
-        election_ticks=options.election_ticks,
-    )
-    proposals = Proposals(
-        asyncio.get_running_loop(),
-        node.id,
-        environment.rng,
-        runtime.timings,
-        timeout_seconds=options.request_seconds,
-        max_pending_bytes=options.max_pending_bytes,
-        memory=environment.memory,
-    )
-    reads = LinearizableReads(
-        node,
-        environment.rng,
-        runtime.timings,
-        options.request_seconds,
-        runtime.wakeup.set,
-        environment.scheduler,
-    )
-    conf_changes = ConfChanges(
-        node, membership, set_addresses=environment.set_addresses, on_removed=runtime.fail_stop.set_removed
-    )
-    inbox = Inbox(
-        node,
-        leadership,
-        runtime.fail_stop,
-        runtime.wakeup,
-        max_delay_ticks=options.request_ticks,
-        max_unapplied_bytes=environment.memory.limits.log_bytes,
-        memory=environment.memory,
-    )
-    return _Inputs(leadership, proposals, reads, conf_changes, inbox)
-
-
-class _Core(NamedTuple):
-    tokens: SimpleTokens | JwtTokens
-    lessor: Lessor
-    state: ReplicatedState
-    consensus: Consensus
-
-
-def _build_core(
-    runtime: _Runtime, inputs: _Inputs, store: Store, membership: Membership, headers: HeaderEncoder
-) -> _Core:
-    """Build `state/`, and `Consensus`, through which later components propose changes to that state."""
-    node, environment, options = runtime.node, runtime.environment, runtime.options
-    tokens = (
-        SimpleTokens(TOKEN_TTL_SECONDS, asyncio.get_running_loop().time) if options.tokens is None else options.tokens
-    )
-    # Avoid the event loop's clock, which may stand still within an iteration: a renewed lease would expire early.
-    lessor = Lessor(clock=environment.clock, slack_seconds=options.election_seconds)
-    state = ReplicatedState(
-        store,
-        membership,
-        Responder(
-            inputs.proposals,
-            headers,
-            scheduler=runtime.scheduler,
-            on_damage=runtime.fail_stop.fail,
-            timings=runtime.timings,
+    def _build_requests(self) -> None:
+        """Build the components that serve requests, and the scrubber, which checks the store for a new member."""
+        node, state, environment, options = self.node, self.state, self.environment, self.options
+        self.status = MemberStatus(node, state.store, self.headers, self.conf_changes, self.disk, self.fail_stop)
+        self.reader = KeyReader(
+            state,
+            self.consensus,
+            self.status,
+            self.scheduler,
+            timings=self.timings,
             clock=environment.clock,
-        ),
-        tokens=tokens if isinstance(tokens, SimpleTokens) else None,
-        lease_observer=lessor,
-        on_conf_change=inputs.conf_changes.applied,
-    )
-    consensus = Consensus(
-        node, state, inputs.proposals, inputs.reads, runtime.fail_stop, runtime.wakeup, runtime.conditions.until
-    )
-    return _Core(tokens, lessor, state, consensus)
+        )
+        self.authenticator = Authenticator(
+            state.auth,
+            self.tokens,
+            scheduler=environment.scheduler,
+            propose=self.consensus.propose,
+            linearizable=self.consensus.linearizable,
+            passwords=PasswordChecker(environment.auth_threads, environment.auth_thread_count, options.bcrypt_cost),
+        )
+        forwarder = Forwarder(node, self.conditions.until, options.request_seconds)
+        self.commit_lag = CommitLag(node)
+        self.leases = LeaseManager(
+            node,
+            state.leases,
+            self.lessor,
+            propose=self.consensus.propose,
+            linearizable=self.consensus.linearizable,
+            apply_committed=self.consensus.apply_committed,
+            peers=environment.peers,
+            forwarder=forwarder,
+            scheduler=self.scheduler,
+            between_entries=state.between_entries,
+            log_is_slow=self.commit_lag.is_high,
+            counts=state.store.counts,
+            rng=environment.rng,
+            election_seconds=options.election_seconds,
+        )
+        self.renewal_access = RenewalAccess(
+            state.auth,
+            state.authorizer,
+            self.authenticator,
+            linearizable=self.consensus.linearizable,
+            scheduler=self.scheduler,
+            forwarder=forwarder,
+            peers=environment.peers,
+            call_seconds=2 * options.election_seconds,
+        )
+        self.scrubber = Scrubber(state.store, jobs=self.jobs, thread=environment.background_thread)
+        self.member_changes = MemberChanges(
+            node,
+            state.membership,
+            self.conf_changes,
+            linearizable=self.consensus.linearizable,
+            transfer_leadership=self.leadership.transfer_leadership,
+            wake=self.wakeup.set,
+            until=self.conditions.until,
+            peers=environment.peers,
+            forwarder=forwarder,
+            is_connected=environment.is_connected,
+            is_damaged=lambda: state.store.backend.damage is not None,
+            index_bytes=lambda: min(index_bytes(state.store), environment.memory.limits.max_index_bytes),
+            scrub=self.scrubber.scrub_now,
+            rng=environment.rng,
+            timeout_seconds=options.request_seconds,
+            strict=options.strict_reconfig_check,
+            max_learners=options.max_learners,
+        )
+        self.prober = Prober(node, state.membership, self.consensus.linearizable, environment.peers, environment.rng)
+        self.rolling_restart = RollingRestart(
+            node, self.prober, environment.peers, self.conditions.until, environment.rng
+        )
+        self.reconciler = Reconciler(
+            node,
+            state.membership,
+            self.member_changes,
+            self.prober,
+            until=self.conditions.until,
+            linearizable=self.consensus.linearizable,
+            transfer_leadership=self.leadership.transfer_leadership,
+            peers=environment.peers,
+            forwarder=forwarder,
+            max_learners=options.max_learners,
+        )
+        self.standing = Standing(state.membership)
+        self.standing.subscribe(lambda: self.lessor.set_frozen(frozen=self.standing.successor is not None))
+        self.availability = Availability(node, self.disk, lambda: state.index, options.request_ticks)
 
+    def _build_persistence(self) -> None:
+        """Build `persistence/`, and the log writer, which compacts the log after a flush."""
+        node, state, environment, options = self.node, self.state, self.environment, self.options
+        self.founding = Founding(node, state, environment.rng, options.history)
+        self.space = DiskSpace(
+            environment.volume,
+            state.store,
+            confirm=self.member_changes.confirm_majority,
+            thread=environment.background_thread,
+        )
+        self.compaction = CompactionTask(state.store, self.timings, clock=environment.clock, fail=self.fail_stop.fail)
+        self.outgoing = OutgoingSnapshots(
+            state.store,
+            space=self.space,
+            match_indexes=node.match_indexes,
+            send_snapshot=environment.send_snapshot,
+            report=self.inbox.snapshot_sent,
+            fetch_value=ValueFetcher(node, environment.peers).fetch_value,
+            thread=environment.background_thread,
+        )
+        self.fetcher = EntryFetcher(
+            node,
+            self.wal,
+            state.store,
+            just_installed=self.outgoing.just_installed,
+            jobs=self.jobs,
+            thread=environment.background_thread,
+            fail_stop=self.fail_stop,
+            wake=self.wakeup.set,
+            memory=Holding(environment.memory),
+        )
+        self.retired = RetiredLog(
+            node, self.wal, state.store, self.space, jobs=self.jobs, thread=environment.reclaim_thread
+        )
+        retention = LogRetention(
+            node,
+            snapshot_count=options.snapshot_count,
+            catch_up_entries=options.catch_up_entries,
+            memory=Holding(environment.memory),
+        )
+        self.writer = LogWriter(
+            node,
+            self.wal,
+            retention,
+            send=environment.send,
+            jobs=self.jobs,
+            thread=environment.wal_thread,
+            fail_stop=self.fail_stop,
+            wakeup=self.wakeup,
+            timer=self.disk.log,
+            clock=environment.clock,
+            on_synced=self.timings.synced,
+            on_compacted=state.membership.compact,
+            on_retired=self.retired.grown,
+            take_identity_suffix=self.founding.take_identity_suffix,
+        )
+        self.flusher = Flusher(
+            state,
+            when_durable=self.writer.when_durable,
+            on_flushed=lambda index: self.writer.compact(
+                index, disk_full=self.space.refuses_puts, sending=self.outgoing.holding(index)
+            ),
+            jobs=self.jobs,
+            thread=environment.flush_thread,
+            fail_stop=self.fail_stop,
+            disk=self.disk,
+            max_bytes=environment.memory.limits.window_bytes,
+            log_compaction_due=lambda index: retention.is_due(index, disk_full=self.space.refuses_puts),
+            persist_commit=node.persist_commit,
+            on_attempt=self.space.flush_ended,
+        )
+        self.reclaimer = Reclaimer(
+            state.store,
+            self.flusher,
+            space=self.space,
+            snapshot_refused=self.outgoing.pauses,
+            jobs=self.jobs,
+            thread=environment.reclaim_thread,
+            flush_thread=environment.flush_thread,
+            fail_stop=self.fail_stop,
+            timings=self.timings,
+        )
+        self.quota = Quota(
+            node,
+            state.store,
+            state.alarms,
+            self.space,
+            self.disk,
+            propose=self.consensus.propose,
+            linearizable=self.consensus.linearizable,
+            max_bytes=options.quota_bytes,
+            memory=environment.memory,
+            reclaim=self.reclaimer.free_memory,
+            jobs=self.jobs,
+            thread=environment.wal_thread,
+            fail_stop=self.fail_stop,
+        )
+        self.maintenance = Maintenance(
+            state,
+            self.reclaimer,
+            space=self.space,
+            fail_stop=self.fail_stop,
+            until=self.conditions.until,
+            wait_for_compaction=self.compaction.wait,
+            jobs=self.jobs,
+            thread=environment.background_thread,
+            timings=self.timings,
+            clock=environment.clock,
+        )
 
-class _Requests(NamedTuple):
-    status: MemberStatus
-    reader: KeyReader
-    authenticator: Authenticator
-    leases: LeaseManager
-    renewal_access: RenewalAccess
-    scrubber: Scrubber
-    member_changes: MemberChanges
-    reconciler: Reconciler
-    standing: Standing
-    prober: Prober
-    rolling_restart: RollingRestart
-    availability: Availability
-    commit_lag: CommitLag
+    def _build_appliers(self) -> None:
+        """Build the components of `driver/` that change the state, by applying entries or by installing a snapshot."""
+        node, state, environment, options = self.node, self.state, self.environment, self.options
+        unsynced = Wakeup(self.fail_stop)
+        self.hub = WatchHub(
+            state.store,
+            self.status.header,
+            on_unsynced=unsynced.set,
+            rng=random.Random(environment.rng.getrandbits(64)),
+            clock=environment.clock,
+            is_catching_up=lambda: state.index < node.leader_commit,
+            fragment_bytes=options.watch_fragment_bytes,
+            memory=environment.memory,
+        )
+        self.watches = Watches(
+            self.hub, unsynced, run_job=self.read_job, fail_stop=self.fail_stop, budget=options.watch_budget
+        )
+        self.applier = Applier(
+            node,
+            state,
+            budget=options.apply_budget,
+            watches=self.watches,
+            run_job=self.read_job,
+            held_back=self.flusher.falls_behind,
+            after_flush=self.flusher.after_write,
+            reads=self.reads,
+            proposals=self.proposals,
+            quota=self.quota,
+            slow_seconds=options.slow_request_seconds,
+            start_compaction=self.compaction.start,
+            on_puts=self.scheduler.groups.applied,
+            on_term=self.leases.observe,
+            fail_stop=self.fail_stop,
+            wakeup=self.wakeup,
+            clock=environment.clock,
+        )
 
+        def restored(previous: Backend) -> None:
+            self.applier.discard()
+            self.conf_changes.refresh()
+            self.watches.store_replaced()
+            self.proposals.entries_skipped(self.leadership.timeout_error)
+            self.reads.applied(state.index)
+            self.reclaimer.remove(previous)
+            self.compaction.start()
 
-def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: HeaderEncoder) -> _Requests:
-    """Build the components that serve requests, and the scrubber, with which a membership change checks the store."""
-    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
-    status = MemberStatus(node, state.store, headers, inputs.conf_changes, runtime.disk, runtime.fail_stop)
-    reader = KeyReader(
-        state,
-        core.consensus,
-        status,
-        runtime.scheduler,
-        timings=runtime.timings,
-        clock=environment.clock,
-    )
-    authenticator = Authenticator(
-        state.auth,
-        core.tokens,
-        scheduler=runtime.environment.scheduler,
-        propose=core.consensus.propose,
-        linearizable=core.consensus.linearizable,
-        passwords=PasswordChecker(environment.auth_threads, environment.auth_thread_count, options.bcrypt_cost),
-    )
-    forwarder = Forwarder(node, runtime.conditions.until, options.request_seconds)
-    commit_lag = CommitLag(node)
-    leases = LeaseManager(
-        node,
-        state.leases,
-        core.lessor,
-        propose=core.consensus.propose,
-        linearizable=core.consensus.linearizable,
-        apply_committed=core.consensus.apply_committed,
-        peers=environment.peers,
-        forwarder=forwarder,
-        scheduler=runtime.scheduler,
-        between_entries=state.between_entries,
-        log_is_slow=commit_lag.is_high,
-        counts=state.store.counts,
-        rng=environment.rng,
-        election_seconds=options.election_seconds,
-    )
-    renewal_access = RenewalAccess(
-        state.auth,
-        state.authorizer,
-        authenticator,
-        linearizable=core.consensus.linearizable,
-        scheduler=runtime.scheduler,
-        forwarder=forwarder,
-        peers=environment.peers,
-        call_seconds=2 * options.election_seconds,
-    )
-    scrubber = Scrubber(state.store, jobs=runtime.jobs, thread=environment.background_thread)
-    member_changes = MemberChanges(
-        node,
-        state.membership,
-        inputs.conf_changes,
-        linearizable=core.consensus.linearizable,
-        transfer_leadership=inputs.leadership.transfer_leadership,
-        wake=runtime.wakeup.set,
-        until=runtime.conditions.until,
-        peers=environment.peers,
-        forwarder=forwarder,
-        is_connected=environment.is_connected,
-        is_damaged=lambda: state.store.backend.damage is not None,
-        index_bytes=lambda: min(index_bytes(state.store), environment.memory.limits.max_index_bytes),
-        scrub=scrubber.scrub_now,
-        rng=environment.rng,
-        timeout_seconds=options.request_seconds,
-        strict=options.strict_reconfig_check,
-        max_learners=options.max_learners,
-    )
-    prober = Prober(node, state.membership, core.consensus.linearizable, environment.peers, environment.rng)
-    restart = RollingRestart(node, prober, environment.peers, runtime.conditions.until, environment.rng)
-    reconciler = Reconciler(
-        node,
-        state.membership,
-        member_changes,
-        prober,
-        until=runtime.conditions.until,
-        linearizable=core.consensus.linearizable,
-        transfer_leadership=inputs.leadership.transfer_leadership,
-        peers=environment.peers,
-        forwarder=forwarder,
-        max_learners=options.max_learners,
-    )
-    standing = Standing(state.membership)
-    standing.subscribe(lambda: core.lessor.set_frozen(frozen=standing.successor is not None))
-    availability = Availability(node, runtime.disk, lambda: state.index, options.request_ticks)
-    return _Requests(
-        status,
-        reader,
-        authenticator,
-        leases,
-        renewal_access,
-        scrubber,
-        member_changes,
-        reconciler,
-        standing,
-        prober,
-        restart,
-        availability,
-        commit_lag,
-    )
+        self.installer = SnapshotInstaller(
+            state,
+            self.writer,
+            offer=self.inbox.offer_snapshot,
+            on_received=environment.on_snapshot_received,
+            on_restored=restored,
+        )
 
+        def accept(message: InstallSnapshot) -> SnapshotReceiver:
+            self.quota.doubt()
+            return receiver_beside(state.store, message)
 
-class _Persistence(NamedTuple):
-    quota: Quota
-    space: DiskSpace
-    compaction: CompactionTask
-    outgoing: OutgoingSnapshots
-    fetcher: EntryFetcher
-    retired: RetiredLog
-    writer: LogWriter
-    flusher: Flusher
-    reclaimer: Reclaimer
-    maintenance: Maintenance
+        self.incoming = IncomingSnapshots(
+            accept=accept,
+            install=self.installer.install,
+            space=self.space,
+            memory=environment.memory,
+            purpose=SNAPSHOT,
+            thread=environment.background_thread,
+            fail=self.fail_stop.fail,
+        )
 
+    def _build_integrity(self) -> None:
+        """Build `integrity/`, which compares the state with other members and starts repairs."""
+        node, state, environment = self.node, self.state, self.environment
+        hashes = StateHashes(
+            state, self.maintenance, self.consensus.propose, self.conditions.until, lambda: node.log.durable
+        )
+        self.consistency_checker = ConsistencyChecker(
+            node,
+            state.alarms,
+            hashes,
+            is_damaged=lambda: state.store.backend.damage is not None,
+            wait_for_leader=self.leadership.wait,
+            peers=environment.peers,
+            propose=self.consensus.propose,
+            fail=self.fail_stop.fail,
+        )
+        self.repairs = Repairs(
+            node,
+            state,
+            hashes,
+            self.consistency_checker,
+            until=self.conditions.until,
+            lasting_damage=self.scrubber.lasting_damage,
+            flusher=self.flusher,
+            outgoing=self.outgoing,
+            space=self.space,
+            prepare_to_leave=partial(
+                self.availability.leave,
+                self.leadership.transfer_leadership,
+                self.proposals,
+                self.conditions.until,
+            ),
+            stay=self.availability.stay,
+            transfer_leadership=self.leadership.transfer_leadership,
+            in_thread=self.maintenance.in_thread,
+            fail=self.fail_stop.fail,
+        )
+        self.votes = VoteExchange(node, self.fail_stop, self.wakeup, self.conditions.until)
 
-def _build_persistence(
-    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, wal: Log, founding: Founding
-) -> _Persistence:
-    """Build `persistence/`, and the log writer, which compacts the log after a flush."""
-    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
-    space = DiskSpace(
-        environment.volume,
-        state.store,
-        confirm=requests.member_changes.confirm_majority,
-        thread=environment.background_thread,
-    )
-    compaction = CompactionTask(state.store, runtime.timings, clock=environment.clock, fail=runtime.fail_stop.fail)
-    outgoing = OutgoingSnapshots(
-        state.store,
-        space=space,
-        match_indexes=node.match_indexes,
-        send_snapshot=environment.send_snapshot,
-        report=inputs.inbox.snapshot_sent,
-        fetch_value=ValueFetcher(node, environment.peers).fetch_value,
-        thread=environment.background_thread,
-    )
-    fetcher = EntryFetcher(
-        node,
-        wal,
-        state.store,
-        just_installed=outgoing.just_installed,
-        jobs=runtime.jobs,
-        thread=environment.background_thread,
-        fail_stop=runtime.fail_stop,
-        wake=runtime.wakeup.set,
-        memory=Holding(environment.memory),
-    )
-    retired = RetiredLog(node, wal, state.store, space, jobs=runtime.jobs, thread=environment.reclaim_thread)
-    retention = LogRetention(
-        node,
-        snapshot_count=options.snapshot_count,
-        catch_up_entries=options.catch_up_entries,
-        memory=Holding(environment.memory),
-    )
-    writer = LogWriter(
-        node,
-        wal,
-        retention,
-        send=environment.send,
-        jobs=runtime.jobs,
-        thread=environment.wal_thread,
-        fail_stop=runtime.fail_stop,
-        wakeup=runtime.wakeup,
-        timer=runtime.disk.log,
-        clock=environment.clock,
-        on_synced=runtime.timings.synced,
-        on_compacted=state.membership.compact,
-        on_retired=retired.grown,
-        take_identity_suffix=founding.take_identity_suffix,
-    )
-    flusher = Flusher(
-        state,
-        when_durable=writer.when_durable,
-        on_flushed=lambda index: writer.compact(index, disk_full=space.refuses_puts, sending=outgoing.holding(index)),
-        jobs=runtime.jobs,
-        thread=environment.flush_thread,
-        fail_stop=runtime.fail_stop,
-        disk=runtime.disk,
-        max_bytes=environment.memory.limits.window_bytes,
-        log_compaction_due=lambda index: retention.is_due(index, disk_full=space.refuses_puts),
-        persist_commit=node.persist_commit,
-        on_attempt=space.flush_ended,
-    )
-    reclaimer = Reclaimer(
-        state.store,
-        flusher,
-        space=space,
-        snapshot_refused=outgoing.pauses,
-        jobs=runtime.jobs,
-        thread=environment.reclaim_thread,
-        flush_thread=environment.flush_thread,
-        fail_stop=runtime.fail_stop,
-        timings=runtime.timings,
-    )
-    quota = Quota(
-        node,
-        state.store,
-        state.alarms,
-        space,
-        runtime.disk,
-        propose=core.consensus.propose,
-        linearizable=core.consensus.linearizable,
-        max_bytes=options.quota_bytes,
-        memory=environment.memory,
-        reclaim=reclaimer.free_memory,
-        jobs=runtime.jobs,
-        thread=environment.wal_thread,
-        fail_stop=runtime.fail_stop,
-    )
-    maintenance = Maintenance(
-        state,
-        reclaimer,
-        space=space,
-        fail_stop=runtime.fail_stop,
-        until=runtime.conditions.until,
-        wait_for_compaction=compaction.wait,
-        jobs=runtime.jobs,
-        thread=environment.background_thread,
-        timings=runtime.timings,
-        clock=environment.clock,
-    )
-    return _Persistence(quota, space, compaction, outgoing, fetcher, retired, writer, flusher, reclaimer, maintenance)
+    def _build_loops(self) -> None:
+        """Build the rest of `driver/`: the ticker and the Ready loop, which call all other components."""
+        node, state, environment, options = self.node, self.state, self.environment, self.options
+        self.ticker = Ticker(
+            node,
+            self.disk,
+            # Tick `availability` before `leadership`, because both can end the same watch. The first ends it with
+            # LeaderChanged, after which etcd's client resumes it elsewhere; after NoLeader from the second, the client
+            # gives up.
+            (
+                self.reads,
+                self.availability,
+                self.leadership,
+                self.inbox,
+                self.commit_lag,
+                self.leases,
+                self.reader.shared,
+                self.quota,
+                self.space,
+                self.fetcher,
+                self.retired,
+                self.flusher,
+                self.reclaimer,
+                self.hub,
+                RecoveryLog(node),
+                self.conditions,
+            ),
+            stalled_leader=StalledLeaderPolicy(node),
+            tick_seconds=options.tick_seconds,
+            rng=environment.rng,
+            proposals=self.proposals,
+            timeout_error=self.leadership.timeout_error,
+            update_addresses=self.conf_changes.update_addresses,
+            fail_stop=self.fail_stop,
+            wakeup=self.wakeup,
+        )
+        ready_loop = ReadyLoop(
+            node,
+            state,
+            proposals=self.proposals,
+            reads=self.reads,
+            writer=self.writer,
+            applier=self.applier,
+            leadership=self.leadership,
+            send=environment.send,
+            is_connected=environment.is_connected,
+            on_not_leading=self.outgoing.stop,
+        )
+        self.wakeup.subscribe(ready_loop.run)
+        self.wakeup.subscribe(self.fetcher.run)
+        self.wakeup.subscribe(self.conditions.check)
 
-
-class _Appliers(NamedTuple):
-    hub: WatchHub
-    watches: Watches
-    applier: Applier
-    installer: SnapshotInstaller
-    incoming: IncomingSnapshots
-
-
-def _build_appliers(
-    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence
-) -> _Appliers:
-    """Build the components of `driver/` that change the state, by applying entries or by installing a snapshot."""
-    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
-    unsynced = Wakeup(runtime.fail_stop)
-    hub = WatchHub(
-        state.store,
-        requests.status.header,
-        on_unsynced=unsynced.set,
-        rng=random.Random(environment.rng.getrandbits(64)),
-        clock=environment.clock,
-        is_catching_up=lambda: state.index < node.leader_commit,
-        fragment_bytes=options.watch_fragment_bytes,
-        memory=environment.memory,
-    )
-    watches = Watches(hub, unsynced, run_job=runtime.read_job, fail_stop=runtime.fail_stop, budget=options.watch_budget)
-    applier = Applier(
-        node,
-        state,
-        budget=options.apply_budget,
-        watches=watches,
-        run_job=runtime.read_job,
-        held_back=persistence.flusher.falls_behind,
-        after_flush=persistence.flusher.after_write,
-        reads=inputs.reads,
-        proposals=inputs.proposals,
-        quota=persistence.quota,
-        slow_seconds=options.slow_request_seconds,
-        start_compaction=persistence.compaction.start,
-        on_puts=runtime.scheduler.groups.applied,
-        on_term=requests.leases.observe,
-        fail_stop=runtime.fail_stop,
-        wakeup=runtime.wakeup,
-        clock=environment.clock,
-    )
-
-    def restored(previous: Backend) -> None:
-        applier.discard()
-        inputs.conf_changes.refresh()
-        watches.store_replaced()
-        inputs.proposals.entries_skipped(inputs.leadership.timeout_error)
-        inputs.reads.applied(state.index)
-        persistence.reclaimer.remove(previous)
-        persistence.compaction.start()
-
-    installer = SnapshotInstaller(
-        state,
-        persistence.writer,
-        offer=inputs.inbox.offer_snapshot,
-        on_received=environment.on_snapshot_received,
-        on_restored=restored,
-    )
-
-    def accept(message: InstallSnapshot) -> SnapshotReceiver:
-        persistence.quota.doubt()
-        return receiver_beside(state.store, message)
-
-    incoming = IncomingSnapshots(
-        accept=accept,
-        install=installer.install,
-        space=persistence.space,
-        memory=environment.memory,
-        purpose=SNAPSHOT,
-        thread=environment.background_thread,
-        fail=runtime.fail_stop.fail,
-    )
-    return _Appliers(hub, watches, applier, installer, incoming)
-
-
-class _Integrity(NamedTuple):
-    consistency_checker: ConsistencyChecker
-    repairs: Repairs
-
-
-def _build_integrity(
-    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence
-) -> _Integrity:
-    """Build `integrity/`, which compares the state with other members and starts repairs."""
-    node, state, environment = runtime.node, core.state, runtime.environment
-    hashes = StateHashes(
-        state, persistence.maintenance, core.consensus.propose, runtime.conditions.until, lambda: node.log.durable
-    )
-    consistency_checker = ConsistencyChecker(
-        node,
-        state.alarms,
-        hashes,
-        is_damaged=lambda: state.store.backend.damage is not None,
-        wait_for_leader=inputs.leadership.wait,
-        peers=environment.peers,
-        propose=core.consensus.propose,
-        fail=runtime.fail_stop.fail,
-    )
-    repairs = Repairs(
-        node,
-        state,
-        hashes,
-        consistency_checker,
-        until=runtime.conditions.until,
-        lasting_damage=requests.scrubber.lasting_damage,
-        flusher=persistence.flusher,
-        outgoing=persistence.outgoing,
-        space=persistence.space,
-        prepare_to_leave=partial(
-            requests.availability.leave,
-            inputs.leadership.transfer_leadership,
-            inputs.proposals,
-            runtime.conditions.until,
-        ),
-        stay=requests.availability.stay,
-        transfer_leadership=inputs.leadership.transfer_leadership,
-        in_thread=persistence.maintenance.in_thread,
-        fail=runtime.fail_stop.fail,
-    )
-    return _Integrity(consistency_checker, repairs)
-
-
-def _build_loops(
-    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence, appliers: _Appliers
-) -> Ticker:
-    """Build the rest of `driver/`: the ticker and the Ready loop, which call all other components."""
-    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
-    ticker = Ticker(
-        node,
-        runtime.disk,
-        # Tick `availability` before `leadership`, because both can end the same watch. The first ends it with
-        # LeaderChanged, after which etcd's client resumes it elsewhere; after NoLeader from the second, the client
-        # gives up.
-        (
-            inputs.reads,
-            requests.availability,
-            inputs.leadership,
-            inputs.inbox,
-            requests.commit_lag,
-            requests.leases,
-            requests.reader.shared,
-            persistence.quota,
-            persistence.space,
-            persistence.fetcher,
-            persistence.retired,
-            persistence.flusher,
-            persistence.reclaimer,
-            appliers.hub,
-            RecoveryLog(node),
-            runtime.conditions,
-        ),
-        stalled_leader=StalledLeaderPolicy(node),
-        tick_seconds=options.tick_seconds,
-        rng=environment.rng,
-        proposals=inputs.proposals,
-        timeout_error=inputs.leadership.timeout_error,
-        update_addresses=inputs.conf_changes.update_addresses,
-        fail_stop=runtime.fail_stop,
-        wakeup=runtime.wakeup,
-    )
-    ready_loop = ReadyLoop(
-        node,
-        state,
-        proposals=inputs.proposals,
-        reads=inputs.reads,
-        writer=persistence.writer,
-        applier=appliers.applier,
-        leadership=inputs.leadership,
-        send=environment.send,
-        is_connected=environment.is_connected,
-        on_not_leading=persistence.outgoing.stop,
-    )
-    runtime.wakeup.subscribe(ready_loop.run)
-    runtime.wakeup.subscribe(persistence.fetcher.run)
-    runtime.wakeup.subscribe(runtime.conditions.check)
-    return ticker
+    def _build_interfaces(self) -> None:
+        """Build what the services and the continuous backup see of the replica."""
+        self.api = ReplicaApi(
+            consensus=self.consensus,
+            proposal_check=ProposalCheck(self.state, self.consensus, self.quota, self.scheduler),
+            state=self.state,
+            status=self.status,
+            reader=self.reader,
+            scheduler=self.scheduler,
+            memory=self.environment.memory,
+            quota=self.quota,
+            hub=self.hub,
+            authenticator=self.authenticator,
+            leases=self.leases,
+            renewal_access=self.renewal_access,
+            leadership=self.leadership,
+            member_changes=self.member_changes,
+            reconciler=self.reconciler,
+            standing=self.standing,
+            maintenance=self.maintenance,
+            peers=self.environment.peers,
+            timings=self.timings,
+            until=self.conditions.until,
+        )
+        self.archive_source = ArchiveSource(
+            self.node,
+            self.state,
+            propose=self.consensus.propose,
+            linearizable=self.consensus.linearizable,
+            flushed=self.flusher.flushed,
+            space=self.space,
+            until=self.conditions.until,
+            agreed_hash=self.consistency_checker.agreed_hash,
+            peers=self.environment.peers,
+            jobs=self.jobs,
+            cluster_id=self.headers.cluster_id,
+        )

@@ -19,6 +19,7 @@ from raftkv.replica.members.replacement import has_healthy_majority
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership, added_voter
 from raftkv.replica.state.state_machine import applied_position
+from raftkv.replica.wiring import Components
 from raftkv.server.config import Config
 from raftkv.server.datadir.identity import Identity
 from raftkv.store.auth import MEMBER
@@ -103,13 +104,15 @@ def assemble(
             node.apply_conf_state(conf_state, index)
     headers = HeaderEncoder(identity.cluster_id, identity.member_id)
     return Replica(
-        node=node,
-        wal=wal,
-        store=store,
-        membership=membership,
-        headers=headers,
-        environment=environment,
-        options=replace(options, history=identity.history),
+        Components(
+            node=node,
+            wal=wal,
+            store=store,
+            membership=membership,
+            headers=headers,
+            environment=environment,
+            options=replace(options, history=identity.history),
+        )
     )
 
 

@@ -178,7 +178,7 @@ def test_idle_time_does_not_count_beside_a_learner() -> None:
 def test_a_slow_log_gets_checkpoints_only_at_a_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     with application() as app:
         replica = app.cluster.leader().replica
-        monkeypatch.setattr(replica.api.leases, "_log_is_slow", lambda: True)
+        monkeypatch.setattr(replica.api.leases, "log_is_slow", lambda: True)
         app.grant(30)
         app.cluster.run_for(10.0)
         assert not replica.state.leases.checkpointed

@@ -23,7 +23,7 @@ def unlimited_holding() -> Holding:
 
 def read_scheduler(budget: int | None = None, memory: MemoryBudget | None = None) -> ReadScheduler:
     """Return a scheduler that reads the disk without threads. `budget` is the cost of its reads in one iteration."""
-    return ReadScheduler(budget, memory=memory or unlimited_budget(), groups=Scheduler())
+    return ReadScheduler(budget=budget, memory=memory or unlimited_budget(), groups=Scheduler())
 
 
 def server_load(memory: MemoryBudget | None = None, scheduler: Scheduler | None = None, **options: Any) -> ServerLoad:

@@ -12,6 +12,7 @@ import logging
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
 
 from raftkv import errors
@@ -40,35 +41,19 @@ TOKEN_NAMES = ("token", "authorization")
 """Names of the metadata that can hold a token."""
 
 
+@dataclass(eq=False, repr=False)
 class Authenticator:
     """Checks passwords, issues tokens and identifies callers."""
 
-    def __init__(
-        self,
-        store: AuthStore,
-        tokens: SimpleTokens | JwtTokens,
-        *,
-        propose: Proposer,
-        linearizable: Linearizable,
-        passwords: PasswordChecker,
-        scheduler: Scheduler,
-    ) -> None:
-        """Create the authenticator of one replica.
+    store: AuthStore
+    tokens: SimpleTokens | JwtTokens
+    """Issues and checks tokens."""
+    propose: Proposer
+    linearizable: Linearizable
+    passwords: PasswordChecker
+    scheduler: Scheduler
 
-        Args:
-            store: the users and roles, which are only read.
-            tokens: issues and checks tokens.
-            propose: replicates an operation through the log.
-            linearizable: waits until a read of the local state is linearizable.
-            passwords: checks and hashes passwords.
-            scheduler: paces signatures, and ends the streams of deleted users.
-        """
-        self._store = store
-        self._tokens = tokens
-        self._propose = propose
-        self._linearizable = linearizable
-        self._passwords = passwords
-        self._scheduler = scheduler
+    def __post_init__(self) -> None:
         self._issuing = asyncio.Semaphore(MAX_PROPOSED_LOGINS)
         self._waiting = 0
         self._waiting_by_client: Counter[tuple[str, bool] | Origin] = Counter()
@@ -80,7 +65,7 @@ class Authenticator:
         self.refused = {"password": 0, "token": 0}
         """Number of refused credentials of each kind."""
         self._log_limit = LogLimit()
-        store.subscribe(self._end_streams_of_deleted)
+        self.store.subscribe(self._end_streams_of_deleted)
 
     # Callers
 
@@ -97,17 +82,17 @@ class Authenticator:
         """
         token = _token(metadata)
         if token is None:
-            return Caller(certificate_user, self._store.revision) if certificate_user else None
-        if isinstance(self._tokens, JwtTokens):
-            return await self._identify_jwt(self._tokens, token, wait)
-        user = self._tokens.user(token)
-        if user is None and wait and self._tokens.index(token):
+            return Caller(certificate_user, self.store.revision) if certificate_user else None
+        if isinstance(self.tokens, JwtTokens):
+            return await self._identify_jwt(self.tokens, token, wait)
+        user = self.tokens.user(token)
+        if user is None and wait and self.tokens.index(token):
             # Another member may have issued the token, in an entry that is not applied here yet.
-            await self._linearizable()
-            user = self._tokens.user(token)
+            await self.linearizable()
+            user = self.tokens.user(token)
         if user is None:
             raise errors.InvalidAuthToken
-        return Caller(user, self._store.revision)
+        return Caller(user, self.store.revision)
 
     def record_refused_token(self, address: str, error: StatusError) -> None:
         """Count and log the error of the client at host:port, if it means that the client's token is refused."""
@@ -120,27 +105,27 @@ class Authenticator:
         token = _token(metadata)
         if not token:
             return None
-        if isinstance(self._tokens, JwtTokens):
-            caller = self._tokens.caller(token)
+        if isinstance(self.tokens, JwtTokens):
+            caller = self.tokens.caller(token)
             return None if caller is None else caller.user
-        return self._tokens.user(token)
+        return self.tokens.user(token)
 
     async def _identify_jwt(self, tokens: JwtTokens, token: str, wait: bool) -> Caller:
         caller = tokens.caller(token)
         if caller is None:
             raise errors.InvalidAuthToken
-        if wait and caller.revision > self._store.revision:
-            await self._linearizable()
-        if caller.revision > self._store.revision:
+        if wait and caller.revision > self.store.revision:
+            await self.linearizable()
+        if caller.revision > self.store.revision:
             raise errors.InvalidAuthToken
         return caller
 
     def _end_streams_of_deleted(self, users: Collection[str] | None) -> None:
-        if not self._store.enabled:
+        if not self.store.enabled:
             return
         for user in list(self.streams if users is None else users):
-            if not self._store.has_user(user):
-                self._scheduler.end_calls(list(self.streams.pop(user, ())), lambda end: end(errors.PermissionDenied()))
+            if not self.store.has_user(user):
+                self.scheduler.end_calls(list(self.streams.pop(user, ())), lambda end: end(errors.PermissionDenied()))
 
     # Passwords
 
@@ -154,20 +139,20 @@ class Authenticator:
             Overloaded: too many logins are waiting, or a user without permissions logs in too often.
         """
         with self._admitted(origin):
-            await self._linearizable()
+            await self.linearizable()
             while True:
                 try:
                     hashed = self._password_hash(name)
                 except errors.NoPasswordUser:
                     self._record_refused_login(origin, f" of user {name!r}: the user needs a certificate")
                     raise
-                if not await self._passwords.matches(name, password, hashed, origin):
+                if not await self.passwords.matches(name, password, hashed, origin):
                     # An unknown name is not logged, because it may be a password in the wrong field.
                     details = f" of user {name!r}: wrong password" if hashed else ": unknown user, or no password set"
                     self._record_refused_login(origin, details)
                     raise errors.AuthFailed
-                if isinstance(self._tokens, JwtTokens):
-                    await self._scheduler.signatures.admit(SIGNATURE_COST)
+                if isinstance(self.tokens, JwtTokens):
+                    await self.scheduler.signatures.admit(SIGNATURE_COST)
                 async with self._issuing:
                     # The password may have changed while this login waited.
                     if self._password_hash(name) == hashed and (token := await self._issue(name)):
@@ -179,24 +164,24 @@ class Authenticator:
         self._log_limit.log(logger, "refused a login%s", details, remote=address)
 
     def _password_hash(self, name: str) -> bytes | None:
-        if not self._store.enabled:
+        if not self.store.enabled:
             raise errors.AuthNotEnabled
-        return self._store.password_hash(name)
+        return self.store.password_hash(name)
 
     async def _issue(self, name: str) -> str | None:
         """Return a token for the current auth revision, or None if users or roles have changed in the meantime."""
-        tokens, revision = self._tokens, self._store.revision
+        tokens, revision = self.tokens, self.store.revision
         if isinstance(tokens, JwtTokens):
             if not tokens.can_sign:
                 raise StatusError(Code.UNKNOWN, "auth: token signing attempted with verify-only key")
             return tokens.sign(name, revision)
-        if self._store.user_permissions(name).empty:
+        if self.store.user_permissions(name).empty:
             full = TokenBucket(NO_PERMISSION_LOGINS, NO_PERMISSION_LOGINS_PER_SECOND)
             if not self._allowances.setdefault(name, full).take(asyncio.get_running_loop().time()):
                 raise Overloaded("logins of a user without permissions")
         request = log_pb2.LogIn(name=name, token_prefix=tokens.new_prefix(), revision=revision)
         try:
-            _, token = await self._propose("log_in", request.SerializeToString())
+            _, token = await self.propose("log_in", request.SerializeToString())
         except errors.AuthOldRevision:
             return None
         return token.decode()
@@ -209,7 +194,7 @@ class Authenticator:
             StatusError: the password is too long.
         """
         with self._admitted(origin):
-            return await self._passwords.hash(password, origin)
+            return await self.passwords.hash(password, origin)
 
     @contextmanager
     def _admitted(self, origin: Origin) -> Iterator[None]:

@@ -55,6 +55,7 @@ class _Job:
     """Equal for jobs that can share a result."""
 
 
+@dataclass(eq=False, repr=False)
 class PasswordChecker:
     """Checks and hashes passwords. Client hosts take turns, and so do the users and the connections of a host.
 
@@ -67,13 +68,15 @@ class PasswordChecker:
     3. Both queues hold the same jobs.
     """
 
-    def __init__(self, threads: Blocking, thread_count: int, bcrypt_cost: int) -> None:
-        """`threads` runs `thread_count` jobs at a time. `bcrypt_cost` is the cost factor of new hashes."""
-        self._threads = threads
-        self._thread_count = thread_count
-        self._bcrypt_cost = bcrypt_cost
+    threads: Blocking
+    """Runs `thread_count` jobs at a time."""
+    thread_count: int
+    bcrypt_cost: int
+    """Cost factor of new hashes."""
+
+    def __post_init__(self) -> None:
         self._key = secrets.token_bytes(32)
-        self._decoy = passwords.decoy_hash(bcrypt_cost)
+        self._decoy = passwords.decoy_hash(self.bcrypt_cost)
         self._valid: OrderedDict[str, bytes] = OrderedDict()
         """The digest of each user's last successful check, oldest first."""
         self._missed: set[tuple[str, bool]] = set()
@@ -113,7 +116,7 @@ class PasswordChecker:
         Raises:
             StatusError: the password is too long, or contains a NUL.
         """
-        work = partial(passwords.hash_password, password, self._bcrypt_cost)
+        work = partial(passwords.hash_password, password, self.bcrypt_cost)
         # Each hash needs a salt of its own, so no two jobs are equal.
         return await self._run(work, origin, None, secrets.token_bytes(16))
 
@@ -141,7 +144,7 @@ class PasswordChecker:
 
     def _dispatch(self) -> None:
         """Serve waiting jobs until all threads are busy. Only a job that needs a thread ends its client's turn."""
-        while self._waiting and len(self._running) < self._thread_count:
+        while self._waiting and len(self._running) < self.thread_count:
             job = self._waiting.first()
             if job.result.done() or job.digest in self._running:
                 pass
@@ -160,7 +163,7 @@ class PasswordChecker:
     def _start(self, job: _Job) -> None:
         results: list[Any] = []
         self._running.add(job.digest)
-        self._threads(lambda: results.append(job.work()), partial(self._finished, job, results))
+        self.threads(lambda: results.append(job.work()), partial(self._finished, job, results))
 
     def _finished(self, job: _Job, results: list[Any], error: BaseException | None) -> None:
         if error is None and job.user is not None:

@@ -6,6 +6,7 @@ may write no key. All of this only decides whether to propose, so it cannot chan
 """
 
 import asyncio
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -26,25 +27,20 @@ from raftkv.store.mvcc.interval import EVERYTHING
 from raftkv.system.token_bucket import TokenBucket
 
 
+@dataclass(eq=False, repr=False)
 class ProposalCheck:
     """Decides whether a client's request is proposed."""
 
-    def __init__(self, state: ReplicatedState, consensus: Consensus, quota: Quota, scheduler: ReadScheduler) -> None:
-        """Create the checks of one replica.
+    state: ReplicatedState
+    consensus: Consensus
+    quota: Quota
+    scheduler: ReadScheduler
 
-        Args:
-            state: the users, roles and leases, which are only read.
-            consensus: proposes requests, and catches up before a refusal.
-            quota: knows how much room the store has.
-            scheduler: runs the checks of transactions.
-        """
-        self._auth = state.auth
-        self._leases = state.leases
-        self._consensus = consensus
-        self._quota = quota
-        self._scheduler = scheduler
+    def __post_init__(self) -> None:
+        self._auth = self.state.auth
+        self._leases = self.state.leases
         # The keys of leases are left to the final check, because they could change between the steps of this one.
-        self._authorizer = Authorizer(state.auth, lambda lease: (), lambda lease: (EVERYTHING, None))
+        self._authorizer = Authorizer(self.state.auth, lambda lease: (), lambda lease: (EVERYTHING, None))
         self._allowances: dict[tuple[str, int], TokenBucket] = {}
         """Bytes that may still be proposed, by user and the size of the allowance."""
         self._pending_grants = 0
@@ -59,11 +55,11 @@ class ProposalCheck:
             cost_bytes: the space that the operation needs in the store.
             phases: records the progress of the proposal.
         """
-        proposal = self._consensus.prepare(operation, request, caller)
+        proposal = self.consensus.prepare(operation, request, caller)
         proposal.phases = phases
         await self.check(proposal)
-        await self._quota.admit(cost_bytes)
-        applied = self._consensus.submit(proposal)
+        await self.quota.admit(cost_bytes)
+        applied = self.consensus.submit(proposal)
         if operation != "lease_grant" or not self._auth.enabled:
             return await applied
         # A grant takes effect even if its call is cancelled, so it counts until it is applied.
@@ -87,7 +83,7 @@ class ProposalCheck:
             await self._check(proposal)
         except StatusError:
             # Catch up and check again: a permission may have just been granted through another member.
-            await self._consensus.linearizable()
+            await self.consensus.linearizable()
             await self._check(proposal)
 
     async def _check(self, proposal: Proposal) -> None:
@@ -98,7 +94,7 @@ class ProposalCheck:
             return
         check = partial(self._authorizer.check_proposal, proposal.operation, proposal.message)
         if proposal.operation == "txn" and proposal.compare_and_put is None:
-            await self._scheduler.run_check(check)
+            await self.scheduler.run_check(check)
         else:
             finish(check())
         permissions = self._auth.user_permissions(user)
@@ -116,7 +112,7 @@ class ProposalCheck:
             raise errors.PermissionDenied
 
     def _limit(self, proposal: Proposal, user: str, allowed_bytes: int) -> None:
-        if proposal.operation == "lease_grant" and not self._quota.can_spare_leases(self._pending_grants + 1):
+        if proposal.operation == "lease_grant" and not self.quota.can_spare_leases(self._pending_grants + 1):
             raise StatusError(
                 Code.RESOURCE_EXHAUSTED,
                 f"raftkv: the remaining room for leases is reserved for users who may write keys: grant {user} a "

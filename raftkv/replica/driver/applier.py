@@ -6,6 +6,7 @@ Ticks and messages are processed in between, so neither a large entry nor a cold
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from raftkv.load.tasks import BYTES_PER_UNIT, OPERATION_COST, Job, Task, advance
@@ -25,6 +26,7 @@ OVERLOADED_SECONDS: Final = 0.5
 """Time that committed entries may wait to be applied before watchers lose their share for catching up."""
 
 
+@dataclass(eq=False, repr=False)
 class Applier:
     """Decides when committed entries are applied, and informs the components that wait for them.
 
@@ -33,66 +35,35 @@ class Applier:
     2. No step runs while `watches` is busy. `raftkv.replica.driver.watches` describes how the two take turns.
     """
 
-    def __init__(
-        self,
-        node: RaftNode,
-        state: ReplicatedState,
-        *,
-        budget: int,
-        watches: Watches,
-        reads: LinearizableReads,
-        proposals: Proposals,
-        quota: Quota,
-        slow_seconds: float,
-        run_job: RunJob,
-        held_back: Callable[[], bool],
-        after_flush: Callable[[Callable[[], None]], None],
-        start_compaction: Callable[[], None],
-        on_puts: Callable[[int], None],
-        on_term: Callable[[int], None],
-        fail_stop: FailStop,
-        wakeup: Wakeup,
-        clock: Callable[[], float],
-    ) -> None:
-        """Create an applier with an empty queue.
+    node: RaftNode
+    state: ReplicatedState
+    budget: int
+    """The number of small operations to apply in one event loop iteration."""
+    watches: Watches
+    reads: LinearizableReads
+    proposals: Proposals
+    quota: Quota
+    slow_seconds: float
+    """The duration above which a proposal counts as slow."""
+    run_job: RunJob
+    """Runs the disk reads of an entry in a thread."""
+    held_back: Callable[[], bool]
+    """Returns whether applying must pause, because the flush has fallen behind."""
+    after_flush: Callable[[Callable[[], None]], None]
+    """Calls a function when that flush has ended or found the disk full."""
+    start_compaction: Callable[[], None]
+    """Starts to remove compacted history, if there is any."""
+    on_puts: Callable[[int], None]
+    """Called with the number of puts that were just applied."""
+    on_term: Callable[[int], None]
+    """Called with the term of the last applied entry."""
+    fail_stop: FailStop
+    wakeup: Wakeup
+    clock: Callable[[], float]
 
-        Args:
-            node: receives the applied index.
-            state: applies each entry, and reports its results to the waiting calls.
-            budget: the number of small operations to apply in one event loop iteration.
-            watches: notifies watchers of the applied entries.
-            reads: receives the applied index, and releases the reads that wait for it.
-            proposals: records when its calls are applied.
-            quota: raises NOSPACE if the entries have filled the store.
-            slow_seconds: the duration above which a proposal counts as slow.
-            run_job: runs the disk reads of an entry in a thread.
-            held_back: returns whether applying must pause, because the flush has fallen behind.
-            after_flush: calls a function when that flush has ended or found the disk full.
-            start_compaction: starts to remove compacted history, if there is any.
-            on_puts: called with the number of puts that were just applied.
-            on_term: called with the term of the last applied entry.
-            fail_stop: stops the member after an unexpected error.
-            wakeup: wakes the Ready loop.
-            clock: returns monotonic time in seconds.
-        """
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._node = node
-        self._state = state
-        self._budget = budget * OPERATION_COST
-        self._watches = watches
-        self._reads = reads
-        self._proposals = proposals
-        self._quota = quota
-        self._slow_seconds = slow_seconds
-        self._run_job = run_job
-        self._held_back = held_back
-        self._after_flush = after_flush
-        self._start_compaction = start_compaction
-        self._on_puts = on_puts
-        self._on_term = on_term
-        self._fail_stop = fail_stop
-        self._wakeup = wakeup
-        self._clock = clock
+        self._budget = self.budget * OPERATION_COST
         self._committed: deque[Entry] = deque()
         """Committed entries that are not applied yet."""
         self._task: Task[None] | None = None
@@ -110,7 +81,7 @@ class Applier:
             self._committed.extend(committed)
             if not self._continuing:
                 self._apply()
-        self._on_term(self._state.term)
+        self.on_term(self.state.term)
 
     def discard(self) -> None:
         """Drop the entries that wait, and the one in progress, because a snapshot contains them."""
@@ -131,26 +102,26 @@ class Applier:
     def _end_pause(self) -> None:
         if self._paused:
             self._paused = False
-            self._loop.call_soon(self._fail_stop.run, self._continue)
+            self._loop.call_soon(self.fail_stop.run, self._continue)
 
     def _apply(self) -> None:
         self._continuing = True
-        if self._watches.busy:
-            self._watches.when_idle(self._continue)
+        if self.watches.busy:
+            self.watches.when_idle(self._continue)
         elif self._suspended:
             self._paused = True
-        elif self._held_back():
+        elif self.held_back():
             self._paused = True
-            self._after_flush(self._end_pause)
+            self.after_flush(self._end_pause)
         elif (job := self._apply_now()) is not None:
             self._run(job, 0)
         elif self._committed:
-            self._loop.call_soon(self._fail_stop.run, self._continue)
+            self._loop.call_soon(self.fail_stop.run, self._continue)
         else:
             self._continuing = False
 
     def _run(self, job: Job, failures: int) -> None:
-        self._run_job(job, lambda: self._fail_stop.run(self._ran, job, failures))
+        self.run_job(job, lambda: self.fail_stop.run(self._ran, job, failures))
 
     def _ran(self, job: Job, failures: int) -> None:
         """Continue after a job, or retry it if it is a read whose error may be transient.
@@ -159,37 +130,37 @@ class Applier:
         """
         error = job.error if isinstance(job, ColdRead) else None
         if error is not None and error.may_be_transient and failures < len(REREAD_SECONDS):
-            self._loop.call_later(REREAD_SECONDS[failures], self._fail_stop.run, self._run, job, failures + 1)
+            self._loop.call_later(REREAD_SECONDS[failures], self.fail_stop.run, self._run, job, failures + 1)
         else:
             self._continue()
 
     def _continue(self) -> None:
         self._apply()
-        self._on_term(self._state.term)
-        self._wakeup.run()
+        self.on_term(self.state.term)
+        self.wakeup.run()
 
     def _apply_now(self) -> Job | None:
         """Apply entries until the budget is spent. Return the job that the next step needs, if any."""
-        started = self._clock()
-        self._proposals.applying(started)
-        state = self._state
+        started = self.clock()
+        self.proposals.applying(started)
+        state = self.state
         counts, leases = state.store.counts, state.leases
         puts, additions = counts.puts, counts.puts + leases.granted_here
         job = self._run_tasks()
-        if self._quota.used_up and counts.puts + leases.granted_here > additions:
-            self._quota.raise_alarm()
-        self._watches.notify(overloaded=self._overloaded(started))
-        self._start_compaction()
-        self._on_puts(counts.puts - puts)
-        self._node.applied_to(state.index)
-        self._reads.applied(state.index)
-        self._proposals.report(self._clock, self._slow_seconds)
+        if self.quota.used_up and counts.puts + leases.granted_here > additions:
+            self.quota.raise_alarm()
+        self.watches.notify(overloaded=self._overloaded(started))
+        self.start_compaction()
+        self.on_puts(counts.puts - puts)
+        self.node.applied_to(state.index)
+        self.reads.applied(state.index)
+        self.proposals.report(self.clock, self.slow_seconds)
         return job
 
     def _run_tasks(self) -> Job | None:
         budget = self._budget
         while self._committed and budget > 0:
-            task = self._task = self._task or self._state.apply(self._committed[0])
+            task = self._task = self._task or self.state.apply(self._committed[0])
             left, job = advance(task, budget)
             if left is None:
                 return job
@@ -202,6 +173,6 @@ class Applier:
 
         The other members keep committing, so a growing lag would delay the writes of this member's clients.
         """
-        if self._state.index >= self._sampled_index:
+        if self.state.index >= self._sampled_index:
             self._sampled_index, self._sampled_at = self._committed[-1].index if self._committed else 0, now
         return now - self._sampled_at > OVERLOADED_SECONDS

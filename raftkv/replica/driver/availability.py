@@ -6,6 +6,7 @@ the reasons for each rule.
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Sized
+from dataclasses import dataclass
 from enum import Enum
 
 from raftkv.raft import RaftNode
@@ -30,33 +31,30 @@ class Outage(Enum):
     """Reported by the server, because the audit log outlasts a replica."""
 
 
+@dataclass(eq=False, repr=False)
 class Availability:
     """Detects the beginning and the end of an outage of this member."""
 
-    def __init__(self, node: RaftNode, disk: DiskMonitor, applied: Callable[[], int], request_ticks: int) -> None:
-        """Start without an outage.
+    node: RaftNode
+    disk: DiskMonitor
+    applied: Callable[[], int]
+    """Returns the index of the last applied entry."""
+    request_ticks: int
+    """The timeout of a request."""
 
-        Args:
-            node: the Raft node, which is only read.
-            disk: knows whether the disk is stalled or full.
-            applied: returns the index of the last applied entry.
-            request_ticks: the timeout of a request.
-        """
-        self._node = node
-        self._disk = disk
-        self._applied = applied
-        self._limit = OUTAGE_ELECTIONS * node.config.election_ticks
+    def __post_init__(self) -> None:
+        self._limit = OUTAGE_ELECTIONS * self.node.config.election_ticks
         self._listeners: list[Callable[[Outage | None], None]] = []
         self.problem: Outage | None = None
         """Why this member is not ready."""
         self.outage: Outage | None = None
         """The problem for which it drains its clients, because the other members may serve them."""
         self._failed = False
-        self._leader_commits = deque([0], maxlen=request_ticks)
+        self._leader_commits = deque([0], maxlen=self.request_ticks)
         """The leader's commit index at each tick of the last request timeout, oldest first."""
-        self._term = node.term
+        self._term = self.node.term
         """The term at the previous tick."""
-        self._term_before_write = node.term
+        self._term_before_write = self.node.term
         """The term before the current write of the log began."""
         self._silent_ticks = 0
         """Ticks since the last sign of a quorum."""
@@ -80,7 +78,7 @@ class Availability:
 
     def reached_quorum(self) -> None:
         """Stop being cut off now, instead of at the next tick, unless the leader has been lost again."""
-        if self.problem is Outage.CUT_OFF and self._node.leader:
+        if self.problem is Outage.CUT_OFF and self.node.leader:
             self._set(None)
 
     def damaged(self) -> None:
@@ -92,7 +90,7 @@ class Availability:
         """Advance time by one tick."""
         if self.outage is Outage.DAMAGED:
             return
-        node = self._node
+        node = self.node
         # Both checks count ticks, so both must run at every tick.
         cut_off, left_behind = self._is_cut_off(), self._is_left_behind()
         self._term = node.term
@@ -102,14 +100,14 @@ class Availability:
             outage = Outage.CUT_OFF
         elif left_behind:
             outage = Outage.STALLED
-        elif self._disk.shortage:
+        elif self.disk.shortage:
             # There is no grace period, because the member applies no entry until space is freed.
             outage = Outage.NO_ROOM
         elif node.log.last_index < self._leader_commits[0]:
             # The log lacks an entry that was committed a request timeout ago, so reads and writes here time out.
             outage = Outage.BEHIND
         # A stalled disk makes the member unready at once, before it is left behind.
-        problem = outage or (Outage.STALLED if self._disk.problem else None)
+        problem = outage or (Outage.STALLED if self.disk.problem else None)
         # If the quorum needs this member, no other member can serve its clients either, so draining would not help.
         if outage is not None and not node.conf_state.has_quorum({*node.conf_state.voters} - {node.id}):
             outage = None
@@ -123,7 +121,7 @@ class Availability:
                 listener(outage)
 
     def _is_cut_off(self) -> bool:
-        node = self._node
+        node = self.node
         if node.leader:
             self._silent_ticks = node.ticks_since_quorum()
             return False
@@ -133,17 +131,17 @@ class Availability:
 
     def _is_left_behind(self) -> bool:
         """Whether the disk is stalled and the others make progress without it."""
-        node, write_ticks = self._node, self._disk.log.current_ticks
+        node, write_ticks = self.node, self.disk.log.current_ticks
         # Entries that were applied early do not count. The leader soon stops sending more, and the member would then
         # seem to be up to date.
-        reached = min(self._applied(), node.log.durable)
+        reached = min(self.applied(), node.log.durable)
         if reached >= self._awaited_index:
             self._awaited_index, self._awaited_ticks = node.log.commit, 0
         else:
             self._awaited_ticks += 1
         if write_ticks <= 1:
             self._term_before_write = self._term
-        if not self._disk.problem:
+        if not self.disk.problem:
             return False
         # An election during our stalled write also proves progress. The commit index cannot show it: a new leader sends
         # that only after our first acknowledgement, which waits for the disk.

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from raftkv.pb import log_pb2
 from raftkv.protocol.status import StatusError
@@ -10,29 +11,18 @@ from raftkv.replica.state.membership import Membership, forced_member
 from raftkv.transport.peer.addresses import AddressBook
 
 
+@dataclass(eq=False, repr=False)
 class ConfChanges:
     """Passes each applied membership change on to the Raft node, the network and the waiting call."""
 
-    def __init__(
-        self,
-        node: RaftNode,
-        membership: Membership,
-        *,
-        set_addresses: Callable[[AddressBook], None],
-        on_removed: Callable[[], None],
-    ) -> None:
-        """Start with the current members.
+    node: RaftNode
+    membership: Membership
+    set_addresses: Callable[[AddressBook], None]
+    """Gives the network the addresses of the other members."""
+    on_removed: Callable[[], None]
+    """Called if this member has been removed from the cluster."""
 
-        Args:
-            node: receives each new configuration.
-            membership: the applied members, which are only read.
-            set_addresses: gives the network the addresses of the other members.
-            on_removed: called if this member has been removed from the cluster.
-        """
-        self._node = node
-        self._membership = membership
-        self._set_addresses = set_addresses
-        self._on_removed = on_removed
+    def __post_init__(self) -> None:
         self._waiting: dict[int, asyncio.Future[None]] = {}
         self.learner = False
         """Whether this member is a learner: it does not vote, and serves only part of the API."""
@@ -53,7 +43,7 @@ class ConfChanges:
     def applied(self, change: log_pb2.ConfChange, index: int, error: StatusError | None) -> None:
         """Act on the change in the entry at `index`, which was applied, or refused with `error`."""
         if error is None:
-            self._node.apply_conf_state(self._membership.conf_state, index)
+            self.node.apply_conf_state(self.membership.conf_state, index)
             self.refresh()
         waiting = self._waiting.get(change.id)
         if waiting is not None and not waiting.done():
@@ -64,19 +54,19 @@ class ConfChanges:
 
     def refresh(self) -> None:
         """Act on the current members, after an entry or a snapshot has changed them."""
-        self.learner = self._node.id not in self._node.conf_state.voters
-        if self._membership.is_removed(self._node.id) and not self._is_forced():
-            self._on_removed()
+        self.learner = self.node.id not in self.node.conf_state.voters
+        if self.membership.is_removed(self.node.id) and not self._is_forced():
+            self.on_removed()
         self.update_addresses()
 
     def _is_forced(self) -> bool:
         """Return whether an unapplied entry of --force-new-cluster takes this member's removal back."""
-        log = self._node.log
+        log = self.node.log
         changes = [one for one in log.slice(log.applied + 1, log.last_index + 1) if one.kind is EntryKind.CONF_CHANGE]
-        return bool(changes) and self._node.id == forced_member(log_pb2.ConfChange.FromString(changes[-1].data)).ID
+        return bool(changes) and self.node.id == forced_member(log_pb2.ConfChange.FromString(changes[-1].data)).ID
 
     def update_addresses(self) -> None:
         """Pass on the addresses of the other members, including those in entries that are not applied yet."""
-        log = self._node.log
+        log = self.node.log
         unapplied = log.slice(log.applied + 1, log.last_index + 1)
-        self._set_addresses(self._membership.address_book(self._node.id, unapplied))
+        self.set_addresses(self.membership.address_book(self.node.id, unapplied))

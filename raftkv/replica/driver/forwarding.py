@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TypeVar
 
 from raftkv import errors
@@ -17,13 +18,15 @@ RETRY_SECONDS = 0.05
 """Pause before the same leader is asked again."""
 
 
+@dataclass(eq=False, repr=False)
 class Forwarder:
     """Runs requests at the leader, and follows leadership from member to member for up to `timeout_seconds`."""
 
-    def __init__(self, node: RaftView, until: Until, timeout_seconds: float) -> None:
-        self._node = node
-        self._until = until
-        self._timeout_seconds = timeout_seconds
+    node: RaftView
+    until: Until
+    timeout_seconds: float
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._attempts: dict[asyncio.Timeout, NodeId] = {}
         """Repeatable calls in progress, each as the timeout that ends it, and the leader that was called."""
@@ -44,10 +47,10 @@ class Forwarder:
             NoLeader: instead of Timeout, if the request is repeatable and no leader is known.
             TimeoutDueToConnectionLost: the request is not repeatable, and its outcome is unknown.
         """
-        deadline = self._loop.time() + self._timeout_seconds
+        deadline = self._loop.time() + self.timeout_seconds
         while (left := deadline - self._loop.time()) > TIMER_SECONDS:
-            if leader := self._node.leader:
-                call = here() if leader == self._node.id else there(leader, left)
+            if leader := self.node.leader:
+                call = here() if leader == self.node.id else there(leader, left)
                 try:
                     if not repeatable:
                         return await call
@@ -58,12 +61,12 @@ class Forwarder:
                 except NoAnswer as error:
                     raise errors.TimeoutDueToConnectionLost from error
             await self._pause(leader, deadline)
-        raise errors.NoLeader if repeatable and not self._node.leader else errors.Timeout
+        raise errors.NoLeader if repeatable and not self.node.leader else errors.Timeout
 
     def redirect(self) -> None:
         """End the repeatable calls to previous leaders, which may be stalled or dead."""
-        if self._attempts and self._node.leader:
-            for attempt in [attempt for attempt, leader in self._attempts.items() if leader != self._node.leader]:
+        if self._attempts and self.node.leader:
+            for attempt in [attempt for attempt, leader in self._attempts.items() if leader != self.node.leader]:
                 del self._attempts[attempt]
                 if not attempt.expired():
                     attempt.reschedule(self._loop.time())
@@ -71,7 +74,7 @@ class Forwarder:
     async def _pause(self, asked: NodeId, deadline: float) -> None:
         """Wait for a new leader, or until the one that was `asked` may be asked again."""
         left = deadline - self._loop.time()
-        await self._until(lambda: self._node.leader != asked, min(left, RETRY_SECONDS) if asked else left)
+        await self.until(lambda: self.node.leader != asked, min(left, RETRY_SECONDS) if asked else left)
 
     async def _while_leading(self, leader: NodeId, call: Awaitable[T], deadline: float) -> T:
         """Await a call. Raise TimeoutError at the deadline, or when another member leads."""

@@ -9,6 +9,7 @@ log's identity. If it has a name and later lacks the winner, it must therefore h
 
 import random
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from raftkv.pb import log_pb2
 from raftkv.raft import EntryKind, NodeId, RaftNode
@@ -19,38 +20,34 @@ SEARCHED_ENTRIES = 1000
 """Maximum number of unapplied entries that are searched for a name. Names are among the first entries of a log."""
 
 
+@dataclass(eq=False, repr=False)
 class Founding:
     """One member's part in the agreement. It implements `Agreement` for the member's authenticator."""
 
-    def __init__(self, node: RaftNode, state: ReplicatedState, rng: random.Random, history: str | None) -> None:
-        """Begin with what the log and the store hold.
+    node: RaftNode
+    state: ReplicatedState
+    rng: random.Random
+    history: str | None
+    """The history ID in the log's identity; None: this replica needs none."""
 
-        Args:
-            node: the Raft node, whose log is only read.
-            state: holds the winner once it has been applied.
-            rng: draws the candidate.
-            history: the history ID in the log's identity; None: this replica needs none.
-        """
-        self._node = node
-        self._state = state
-        self._rng = rng
-        self._history = history or ""
-        self._recorded_after = -1 if history is None or histories.is_agreed(history) else None
+    def __post_init__(self) -> None:
+        self._history = self.history or ""
+        self._recorded_after = -1 if self.history is None or histories.is_agreed(self.history) else None
         """The last index of the log when the winner was added to its identity; None until then."""
 
     @property
     def delays_name(self) -> bool:
         """Whether this member was restored, and the winner may not be durable in its log's identity yet."""
-        is_durable = self._recorded_after is not None and self._node.log.durable > self._recorded_after
+        is_durable = self._recorded_after is not None and self.node.log.durable > self._recorded_after
         return self._history.startswith(histories.RESTORED) and not is_durable
 
     def candidate(self) -> str:
         """Return a history ID to propose; empty if the log has a winner."""
         if self._recorded_after is None:
-            return histories.candidate_id(self._history, self._rng.randbytes(8))
+            return histories.candidate_id(self._history, self.rng.randbytes(8))
         # A sole founder has drawn its ID before its first entry.
         return (
-            self._history if self._history.startswith(histories.FOUNDED) and not self._state.membership.history else ""
+            self._history if self._history.startswith(histories.FOUNDED) and not self.state.membership.history else ""
         )
 
     def take_identity_suffix(self) -> bytes:
@@ -59,29 +56,29 @@ class Founding:
             return b""
         # A late founder receives the winner together with writes of clients. If it waited until the winner is applied,
         # a crash could leave it with those writes but without a history.
-        applied = self._state.membership.history
-        winner = applied if histories.is_agreed(applied) else self._first_candidate(self._node.log.commit)
+        applied = self.state.membership.history
+        winner = applied if histories.is_agreed(applied) else self._first_candidate(self.node.log.commit)
         if winner:
-            self._recorded_after = self._node.log.last_index
+            self._recorded_after = self.node.log.last_index
         return log_pb2.Identity(history=winner).SerializeToString()
 
     def claim(self) -> str:
         """Return what a member that has not applied the winner tells the others about its history."""
-        log = self._node.log
-        if not self._history or self._state.index < log.snapshot_index:
+        log = self.node.log
+        if not self._history or self.state.index < log.snapshot_index:
             return self._history
         return histories.claim(self._history, self._first_candidate(log.last_index), log.last_term)
 
     def took_part(self, member: NodeId) -> bool:
         """Return whether a member was restored with this one, and is known to have recorded the winner, or is gone."""
-        membership, applied = self._state.membership, self._state.index
+        membership, applied = self.state.membership, self.state.index
         if not self._history.startswith(histories.RESTORED) or all(
             member != one.ID for one in membership.initial_members
         ):
             return False
         if membership.is_removed(member) or any(member == one.ID and one.name for one in membership.members):
             return True
-        last = min(self._node.log.last_index, applied + SEARCHED_ENTRIES)
+        last = min(self.node.log.last_index, applied + SEARCHED_ENTRIES)
         return any(attributes.member_id == member for _, attributes in self._unapplied(last))
 
     def _first_candidate(self, last: int) -> str:
@@ -92,7 +89,7 @@ class Founding:
 
     def _unapplied(self, last: int) -> Iterator[tuple[int, log_pb2.MemberAttributes]]:
         """Yield what members have published in the unapplied entries up to `last`, with the term of each entry."""
-        log, applied = self._node.log, self._state.index
+        log, applied = self.node.log, self.state.index
         if applied < log.snapshot_index:
             # The snapshot that is being installed may hold an earlier candidate.
             return

@@ -6,6 +6,7 @@ the member.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from raftkv import errors
@@ -21,69 +22,52 @@ class _Delayed(NamedTuple):
     message: Propose
 
 
+@dataclass(eq=False, repr=False)
 class Inbox:
     """Steps the Raft node with the input from other members."""
 
-    def __init__(
-        self,
-        node: RaftNode,
-        leadership: Leadership,
-        fail_stop: FailStop,
-        wakeup: Wakeup,
-        *,
-        max_unapplied_bytes: int,
-        max_delay_ticks: int,
-        memory: MemoryBudget,
-    ) -> None:
-        """Create the inbox of a node.
+    node: RaftNode
+    leadership: Leadership
+    fail_stop: FailStop
+    wakeup: Wakeup
+    max_unapplied_bytes: int
+    """The size of the committed entries that wait to be applied, above which no further entries are accepted."""
+    max_delay_ticks: int
+    """The time after which nobody waits for a forwarded proposal any more."""
+    memory: MemoryBudget
+    """Counts the forwarded proposals that wait for room in the log."""
 
-        Args:
-            node: the Raft node.
-            leadership: records which peers are reachable.
-            fail_stop: stops the member after an unexpected error.
-            wakeup: wakes the Ready loop.
-            max_unapplied_bytes: the size of the committed entries that wait to be applied, above which no further
-                entries are accepted.
-            max_delay_ticks: the time after which nobody waits for a forwarded proposal any more.
-            memory: counts the forwarded proposals that wait for room in the log.
-        """
-        self._memory = memory
+    def __post_init__(self) -> None:
         self._delayed: deque[_Delayed] = deque()
         """Forwarded proposals that wait for room in the log."""
         self._ticks = 0
-        self._max_delay_ticks = max_delay_ticks
-        self._delayed_memory = Holding(self._memory)
-        self._max_unapplied_bytes = max_unapplied_bytes
+        self._delayed_memory = Holding(self.memory)
         self._unchecked_bytes = 0
         """Size of the entries that have arrived since those that wait were last found to be below their limit."""
-        self._node = node
-        self._leadership = leadership
-        self._fail_stop = fail_stop
-        self._wakeup = wakeup
 
     def receive(self, *messages: Message) -> None:
         """Process messages from a peer that arrived together."""
-        self._fail_stop.run(self._step, messages)
+        self.fail_stop.run(self._step, messages)
 
     def _step(self, messages: Sequence[Message]) -> None:
         # A leader needs no other trigger: the proposer answers its entries and heartbeats.
         while self._delayed and self._has_room(self._delayed[0].message):
-            self._node.step(self._take_delayed())
+            self.node.step(self._take_delayed())
         for message in messages:
             # Skip InstallSnapshot: `offer_snapshot` processes it once the snapshot's data has arrived.
             if not isinstance(message, InstallSnapshot):
-                self._leadership.heard_from(message.sender)
+                self.leadership.heard_from(message.sender)
                 if self._has_room(message):
-                    self._node.step(message)
+                    self.node.step(message)
                 elif isinstance(message, Propose):
                     self._delay(message)
-        self._wakeup.set()
+        self.wakeup.set()
 
     def _delay(self, message: Propose) -> None:
         """Keep a forwarded proposal if memory allows, because it is sent only once."""
         size, held = sum(map(len, message.data)), self._delayed_memory.size_bytes
-        if held < self._max_unapplied_bytes or self._memory.has_room(size):
-            self._delayed.append(_Delayed(self._ticks + self._max_delay_ticks, message))
+        if held < self.max_unapplied_bytes or self.memory.has_room(size):
+            self._delayed.append(_Delayed(self._ticks + self.max_delay_ticks, message))
             self._delayed_memory.resize(held + size)
 
     def _take_delayed(self) -> Propose:
@@ -112,11 +96,11 @@ class Inbox:
             for data in message.data:
                 size += len(data)
         self._unchecked_bytes += size
-        if size and self._unchecked_bytes > self._max_unapplied_bytes // 8:
-            log = self._node.log
+        if size and self._unchecked_bytes > self.max_unapplied_bytes // 8:
+            log = self.node.log
             last = log.last_index if isinstance(message, Propose) else log.commit
             unapplied = log.slice(log.applied + 1, last + 1)
-            if sum([len(entry.data) for entry in unapplied]) > self._max_unapplied_bytes:
+            if sum([len(entry.data) for entry in unapplied]) > self.max_unapplied_bytes:
                 return False
             self._unchecked_bytes = 0
         return True
@@ -127,24 +111,24 @@ class Inbox:
         Raises:
             Stopped: this member has failed or is closed.
         """
-        self._pass_on(lambda: self._node.step(message))
-        if self._fail_stop.stopped:
+        self._pass_on(lambda: self.node.step(message))
+        if self.fail_stop.stopped:
             raise errors.Stopped
-        return self._node.installing
+        return self.node.installing
 
     def unreachable(self, peer: NodeId) -> None:
         """Report that messages to a peer are being lost."""
-        self._leadership.lost_contact(peer)
-        self._fail_stop.run(self._node.report_unreachable, peer)
+        self.leadership.lost_contact(peer)
+        self.fail_stop.run(self.node.report_unreachable, peer)
 
     def down(self, peer: NodeId) -> None:
         """Report that a peer's stream has closed and that it refuses a new connection."""
-        self._pass_on(lambda: self._node.report_down(peer))
+        self._pass_on(lambda: self.node.report_down(peer))
 
     def snapshot_sent(self, peer: NodeId, ok: bool) -> None:
         """Report how the transfer of a snapshot to a peer ended."""
-        self._pass_on(lambda: self._node.report_snapshot(peer, ok=ok))
+        self._pass_on(lambda: self.node.report_snapshot(peer, ok=ok))
 
     def _pass_on(self, step: Callable[[], None]) -> None:
-        self._fail_stop.run(step)
-        self._fail_stop.run(self._wakeup.set)
+        self.fail_stop.run(step)
+        self.fail_stop.run(self.wakeup.set)

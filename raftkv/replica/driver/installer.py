@@ -7,6 +7,7 @@ and the applied index all change in one event loop iteration. `snapshot_files` e
 import asyncio
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -19,32 +20,20 @@ from raftkv.store.engine import Backend
 logger = logging.getLogger(__name__)
 
 
+@dataclass(eq=False, repr=False)
 class SnapshotInstaller:
     """Installs received snapshots. The caller passes one at a time."""
 
-    def __init__(
-        self,
-        state: ReplicatedState,
-        writer: LogWriter,
-        *,
-        offer: Callable[[InstallSnapshot], bool],
-        on_received: Callable[[], None],
-        on_restored: Callable[[Backend], None],
-    ) -> None:
-        """Create the installer of one replica.
+    state: ReplicatedState
+    writer: LogWriter
+    offer: Callable[[InstallSnapshot], bool]
+    """Passes the message to Raft, and returns whether the snapshot is needed."""
+    on_received: Callable[[], None]
+    """Called before `offer`."""
+    on_restored: Callable[[Backend], None]
+    """Called with the previous backend, in the event loop iteration in which `state` changes."""
 
-        Args:
-            state: the replicated state, which a snapshot replaces.
-            writer: records the snapshot in the log.
-            offer: passes the message to Raft, and returns whether the snapshot is needed.
-            on_received: called before `offer`.
-            on_restored: called with the previous backend, in the event loop iteration in which `state` changes.
-        """
-        self._state = state
-        self._writer = writer
-        self._offer = offer
-        self._on_received = on_received
-        self._on_restored = on_restored
+    def __post_init__(self) -> None:
         self._installed: asyncio.Future[None] | None = None
 
     async def install(self, message: InstallSnapshot, loaded: LoadedStore) -> bool:
@@ -53,23 +42,23 @@ class SnapshotInstaller:
         Raises:
             Stopped: this member has failed or was closed before the installation was complete.
         """
-        self._on_received()
-        if not self._offer(message):
+        self.on_received()
+        if not self.offer(message):
             return False
         installed = self._installed = asyncio.get_running_loop().create_future()
-        move = partial(loaded.move_into_place, self._state.store.backend)
-        self._writer.expect_snapshot(move, partial(self._switch, message, loaded, installed))
+        move = partial(loaded.move_into_place, self.state.store.backend)
+        self.writer.expect_snapshot(move, partial(self._switch, message, loaded, installed))
         await installed
         return True
 
     def _switch(self, message: InstallSnapshot, loaded: LoadedStore, installed: asyncio.Future[None]) -> None:
         """Continue from the installed store, which has replaced the previous one on disk."""
-        previous = self._state.store.backend
-        self._state.restore(loaded.store, loaded.leases)
-        self._on_restored(previous)
+        previous = self.state.store.backend
+        self.state.restore(loaded.store, loaded.leases)
+        self.on_restored(previous)
         if not installed.done():
             installed.set_result(None)
-        logger.info("member %x continues from a snapshot at index %d", message.to, self._state.index)
+        logger.info("member %x continues from a snapshot at index %d", message.to, self.state.index)
 
     def stop(self) -> None:
         """End a waiting `install` with `Stopped`."""

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from typing import Any
 
 from raftkv import errors
@@ -17,37 +18,23 @@ DOUBT_TICKS = 3
 """Ticks without a sign of a quorum after which the leader is in doubt. A heartbeat is due at every tick."""
 
 
+@dataclass(eq=False, repr=False)
 class Leadership:
     """Tracks the current leader."""
 
-    def __init__(
-        self,
-        node: RaftNode,
-        wake: Callable[[], None],
-        until: Until,
-        scheduler: Scheduler,
-        *,
-        timeout_seconds: float,
-        election_ticks: int,
-    ) -> None:
-        """Start without a known leader.
+    node: RaftNode
+    wake: Callable[[], None]
+    until: Until
+    scheduler: Scheduler
+    timeout_seconds: float
+    """The timeout of a request."""
+    election_ticks: int
+    """The election timeout in ticks."""
 
-        Args:
-            node: the Raft node, which is read and asked to transfer leadership.
-            wake: wakes the Ready loop.
-            until: waits for a condition.
-            scheduler: ends and wakes calls.
-            timeout_seconds: the timeout of a request.
-            election_ticks: the election timeout in ticks.
-        """
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._node = node
-        self._wake = wake
-        self._until = until
-        self._scheduler = scheduler
-        self._timeout_seconds = timeout_seconds
         # etcd ends streams that require a leader after three election timeouts without one.
-        self._max_leaderless_ticks = 3 * election_ticks
+        self._max_leaderless_ticks = 3 * self.election_ticks
         self.changes = 0
         """Leaders seen, for metrics."""
         self.in_doubt = False
@@ -70,12 +57,12 @@ class Leadership:
             NoLeader: there has been no leader for too long.
             Timeout: there has been no leader since this member started.
         """
-        if not self._node.leader:
+        if not self.node.leader:
             await self._wait(indefinitely)
 
     async def wait_for_quorum(self) -> None:
         """Wait until a leader is known, and not `in_doubt`."""
-        if not self._node.leader or self.in_doubt:
+        if not self.node.leader or self.in_doubt:
             await self._wait(True)
 
     async def _wait(self, indefinitely: bool) -> None:
@@ -92,14 +79,14 @@ class Leadership:
         if leader:
             self.changes += 1
             self._leaderless_ticks = 0
-            if leader == self._node.id:
-                logger.info("member %x became the leader in term %d", leader, self._node.term)
+            if leader == self.node.id:
+                logger.info("member %x became the leader in term %d", leader, self.node.term)
             else:
-                logger.info("member %x follows leader %x in term %d", self._node.id, leader, self._node.term)
+                logger.info("member %x follows leader %x in term %d", self.node.id, leader, self.node.term)
             self._wake_waiters()
         else:
             self._lost_at = self._loop.time()
-            logger.info("member %x has no leader in term %d", self._node.id, self._node.term)
+            logger.info("member %x has no leader in term %d", self.node.id, self.node.term)
         self._led_by = leader
 
     def lost_contact(self, peer: NodeId) -> None:
@@ -111,10 +98,10 @@ class Leadership:
         self._silent.discard(peer)
 
     def _wake_waiters(self) -> None:
-        self._scheduler.end_calls(list(self._waiters), self._wake_waiter)
+        self.scheduler.end_calls(list(self._waiters), self._wake_waiter)
 
     def _wake_waiter(self, waiter: asyncio.Future[None]) -> None:
-        if self._node.leader and not waiter.done():
+        if self.node.leader and not waiter.done():
             waiter.set_result(None)
 
     def tick(self) -> None:
@@ -125,7 +112,7 @@ class Leadership:
         # Test `_led_by` rather than `node.leader`, which is already cleared in the tick that starts an election.
         # `changed` is only called after that tick.
         if self._led_by:
-            self.in_doubt = self._node.ticks_since_quorum() >= DOUBT_TICKS
+            self.in_doubt = self.node.ticks_since_quorum() >= DOUBT_TICKS
             if not self.in_doubt:
                 # This also covers a leader that was lost and returned between two runs of the Ready loop, for which
                 # `changed` is not called.
@@ -137,9 +124,9 @@ class Leadership:
         ends = list(self.calls)
         self.calls.clear()
         error = self._leaderless_error()
-        self._scheduler.end_calls(ends, lambda end: end(error()))
+        self.scheduler.end_calls(ends, lambda end: end(error()))
         impatient = [future for future, indefinitely in self._waiters.items() if not indefinitely]
-        self._scheduler.end_calls(impatient, self._give_up)
+        self.scheduler.end_calls(impatient, self._give_up)
 
     def _give_up(self, waiter: asyncio.Future[None]) -> None:
         if not self._led_by and not waiter.done():
@@ -152,7 +139,7 @@ class Leadership:
 
     def timeout_error(self) -> errors.EtcdError:
         """Return the error for a proposal whose time is up."""
-        if self._loop.time() - self._lost_at < self._timeout_seconds:
+        if self._loop.time() - self._lost_at < self.timeout_seconds:
             return errors.TimeoutDueToLeaderFail()
         return errors.Timeout()
 
@@ -164,11 +151,11 @@ class Leadership:
             BadLeaderTransferee: the target is not a voter.
             TimeoutLeaderTransfer: the target did not take over within the timeout of a request.
         """
-        if self._node.role is not Role.LEADER:
+        if self.node.role is not Role.LEADER:
             raise errors.NotLeader
-        if target not in self._node.conf_state.voters:
+        if target not in self.node.conf_state.voters:
             raise errors.BadLeaderTransferee
-        if not await self._transfer(target, lambda leader: leader == target, self._timeout_seconds):
+        if not await self._transfer(target, lambda leader: leader == target, self.timeout_seconds):
             raise errors.TimeoutLeaderTransfer
 
     async def transfer_leadership(self, among: Collection[NodeId] | None = None) -> None:
@@ -176,7 +163,7 @@ class Leadership:
 
         A voter whose disk is stalled comes last. `among` limits the choice.
         """
-        node = self._node
+        node = self.node
         followers, limit = node.followers(), node.config.election_ticks
         # Exclude unreachable voters: their logs may still be complete, but they cannot take over.
         candidates = sorted({*node.conf_state.voters} - {node.id, *self._silent})
@@ -188,6 +175,6 @@ class Leadership:
 
     async def _transfer(self, target: NodeId, done: Callable[[NodeId], bool], seconds: float) -> bool:
         """Transfer leadership, and wait until `done` accepts the current leader. Return False if the time is up."""
-        self._node.transfer_leader(target)
-        self._wake()
-        return await self._until(lambda: done(self._node.leader), seconds)
+        self.node.transfer_leader(target)
+        self.wake()
+        return await self.until(lambda: done(self.node.leader), seconds)

@@ -1,5 +1,7 @@
 """The policy for compacting the log."""
 
+from dataclasses import dataclass
+
 from raftkv.load.memory import Holding
 from raftkv.raft import RaftNode, SnapshotMetadata
 
@@ -13,6 +15,7 @@ HELD_BYTES = 512 << 20
 """Growth of the log after which it is compacted even during a snapshot transfer."""
 
 
+@dataclass(eq=False, repr=False)
 class LogRetention:
     """Decides when the log is compacted and how much of it stays.
 
@@ -21,20 +24,16 @@ class LogRetention:
     from the log, and needs no snapshot.
     """
 
-    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int, memory: Holding) -> None:
-        """Create the policy for one log.
+    node: RaftNode
+    snapshot_count: int
+    """The number of new entries after which the log is compacted."""
+    catch_up_entries: int
+    """The number of entries that stay."""
+    memory: Holding
+    """Counts the log. A small allowance lowers this module's limits in bytes."""
 
-        Args:
-            node: the Raft node, which is only read.
-            snapshot_count: the number of new entries after which the log is compacted.
-            catch_up_entries: the number of entries that stay.
-            memory: counts the log. A small allowance lowers this module's limits in bytes.
-        """
-        self._memory = memory
-        self._node = node
-        self._snapshot_count = snapshot_count
-        self._catch_up_entries = catch_up_entries
-        self._allowance = memory.allowance()
+    def __post_init__(self) -> None:
+        self._allowance = self.memory.allowance()
         """Bytes that the log may take, as of the last call of `point`."""
         self._grown_bytes = 0
         self._latest_index = 0
@@ -43,13 +42,13 @@ class LogRetention:
     def logged(self, size_bytes: int) -> None:
         """Record that the log has grown."""
         self._grown_bytes += size_bytes
-        self._memory.resize(self._memory.size_bytes + size_bytes)
+        self.memory.resize(self.memory.size_bytes + size_bytes)
 
     def is_due(self, durable_index: int, *, disk_full: bool) -> bool:
         """Return whether the log is long enough for `point` to compact it."""
-        entries, allowance = durable_index - self._node.log.snapshot_index, self._allowance
-        most = 1 if disk_full else self._catch_up_entries + self._snapshot_count
-        is_large = self._grown_bytes >= min(LOG_BYTES, allowance // 4) or self._memory.size_bytes >= allowance // 2
+        entries, allowance = durable_index - self.node.log.snapshot_index, self._allowance
+        most = 1 if disk_full else self.catch_up_entries + self.snapshot_count
+        is_large = self._grown_bytes >= min(LOG_BYTES, allowance // 4) or self.memory.size_bytes >= allowance // 2
         return entries > 0 and (entries >= most or is_large)
 
     def point(self, durable_index: int, *, disk_full: bool, sending: bool) -> SnapshotMetadata | None:
@@ -61,8 +60,8 @@ class LogRetention:
         While this member is `sending` a snapshot, the compaction waits until the log has grown by `HELD_BYTES`, because
         the follower needs the entries after the snapshot. On a full disk, a compaction is always due and never waits.
         """
-        node = self._node
-        self._allowance = self._memory.allowance()
+        node = self.node
+        self._allowance = self.memory.allowance()
         quarter = self._allowance // 4
         if not self.is_due(durable_index, disk_full=disk_full):
             return None
@@ -70,10 +69,10 @@ class LogRetention:
             return None
         keeps_few = len(node.conf_state.members()) <= 1 or disk_full
         kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter)
-        point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=kept_bytes)
+        point = node.snapshot_point(durable_index, max_entries=self.catch_up_entries, max_bytes=kept_bytes)
         # More entries may stay than last time, but an earlier point would leave a gap in the log on disk.
         if point.index <= max(node.log.snapshot_index, self._latest_index):
             return None
         self._grown_bytes, self._latest_index = 0, point.index
-        self._memory.resize(sum(len(entry.data) for entry in node.log.slice(point.index + 1, node.log.last_index + 1)))
+        self.memory.resize(sum(len(entry.data) for entry in node.log.slice(point.index + 1, node.log.last_index + 1)))
         return point

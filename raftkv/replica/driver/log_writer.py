@@ -6,6 +6,7 @@ that fsync. The log's thread sees only the encoded records, which it owns.
 
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -34,6 +35,7 @@ class _Installation(NamedTuple):
     then: Callable[[], None]
 
 
+@dataclass(eq=False, repr=False)
 class LogWriter:
     """The only writer of a member's log.
 
@@ -44,56 +46,28 @@ class LogWriter:
     3. Nothing is advanced or sent after the member has stopped.
     """
 
-    def __init__(
-        self,
-        node: RaftNode,
-        wal: Log,
-        retention: LogRetention,
-        *,
-        send: Callable[[Sequence[Message]], None],
-        jobs: BackgroundJobs,
-        thread: Blocking,
-        fail_stop: FailStop,
-        wakeup: Wakeup,
-        timer: WriteTimer,
-        clock: Callable[[], float],
-        on_synced: Callable[[float], None],
-        on_compacted: Callable[[int], None],
-        on_retired: Callable[[], None],
-        take_identity_suffix: Callable[[], bytes] = bytes,
-    ) -> None:
-        """Create a writer with an empty queue.
+    node: RaftNode
+    wal: Log
+    retention: LogRetention
+    send: Callable[[Sequence[Message]], None]
+    """Sends Raft messages to other members."""
+    jobs: BackgroundJobs
+    thread: Blocking
+    """Writes the log."""
+    fail_stop: FailStop
+    wakeup: Wakeup
+    timer: WriteTimer
+    clock: Callable[[], float]
+    on_synced: Callable[[float], None]
+    """Called with the duration of each write (seconds)."""
+    on_compacted: Callable[[int], None]
+    """Called with the last index that was dropped from the log."""
+    on_retired: Callable[[], None]
+    """Called when the log has retired segments."""
+    take_identity_suffix: Callable[[], bytes] = bytes
+    """Returns bytes to append to the log's identity with the next Ready, usually none."""
 
-        Args:
-            node: the Raft node, which is advanced once a Ready is durable.
-            wal: the write-ahead log.
-            retention: decides when the log is compacted.
-            send: sends Raft messages to other members.
-            jobs: tracks work in threads, so that shutdown can wait for it.
-            thread: writes the log.
-            fail_stop: stops the member after an unexpected error.
-            wakeup: runs the Ready loop after each write.
-            timer: times each write, to detect a stalled disk.
-            clock: returns monotonic time in seconds.
-            on_synced: called with the duration of each write (seconds).
-            on_compacted: called with the last index that was dropped from the log.
-            on_retired: called when the log has retired segments.
-            take_identity_suffix: returns bytes to append to the log's identity with the next Ready, usually none.
-        """
-        self._node = node
-        self._wal = wal
-        self._retention = retention
-        self._send = send
-        self._jobs = jobs
-        self._wal_thread = thread
-        self._fail_stop = fail_stop
-        self._wakeup = wakeup
-        self._timer = timer
-        self._clock = clock
-        self._on_synced = on_synced
-        self._on_compacted = on_compacted
-        self._on_retired = on_retired
-        self._take_identity_suffix = take_identity_suffix
+    def __post_init__(self) -> None:
         self._unsynced: list[Unsynced] = []
         self._installation: _Installation | None = None
         self._started_at = 0.0
@@ -106,7 +80,7 @@ class LogWriter:
 
     def add(self, ready: Ready) -> None:
         """Queue a Ready for the next `sync`, if it has something to persist or to send afterwards."""
-        suffix = self._take_identity_suffix()
+        suffix = self.take_identity_suffix()
         group = self._encode(ready, suffix) if ready.must_sync or suffix else None
         if group is not None or (ready.messages_after_persist and len(self._unsynced) < LONG_QUEUE):
             self._unsynced.append((ready, group))
@@ -121,12 +95,12 @@ class LogWriter:
 
     def compact(self, durable_index: int, *, disk_full: bool, sending: bool) -> None:
         """Compact the log if it has grown enough. The arguments are those of `LogRetention.point`."""
-        if self._fail_stop.closed:
+        if self.fail_stop.closed:
             return
-        point = self._retention.point(durable_index, disk_full=disk_full, sending=sending)
+        point = self.retention.point(durable_index, disk_full=disk_full, sending=sending)
         if point is not None:
-            self._unsynced.append((point, self._wal.encode(None, (), snapshot=_recorded(point))))
-            self._wakeup.set()
+            self._unsynced.append((point, self.wal.encode(None, (), snapshot=_recorded(point))))
+            self.wakeup.set()
 
     def sync(self) -> bool:
         """Start to write everything that is queued, unless a write is in progress.
@@ -141,16 +115,16 @@ class LogWriter:
             self._persisted(batch)
             return True
         self.writing = True
-        self._timer.begin()
-        self._started_at = self._clock()
+        self.timer.begin()
+        self._started_at = self.clock()
         installs = any(isinstance(ready, Ready) and ready.snapshot is not None for ready, _ in batch)
         move = self._installation.move_into_place if installs and self._installation is not None else None
-        self._jobs.run(self._wal_thread, partial(self._write, groups, move), partial(self._written, batch))
+        self.jobs.run(self.thread, partial(self._write, groups, move), partial(self._written, batch))
         return False
 
     def when_durable(self, index: int, then: Callable[[], None]) -> None:
         """Call `then` as soon as the committed entry at `index` is durable here, or a snapshot that contains it."""
-        if index <= max(self._node.log.durable, self._final_index):
+        if index <= max(self.node.log.durable, self._final_index):
             then()
         else:
             self._waiting.append((index, then))
@@ -160,7 +134,7 @@ class LogWriter:
 
         Nothing is written after a failed write, or while a snapshot is being installed.
         """
-        if applied <= self._node.log.durable or self.writing or self._node.installing:
+        if applied <= self.node.log.durable or self.writing or self.node.installing:
             return
 
         def written() -> None:
@@ -170,7 +144,7 @@ class LogWriter:
         batch, self._unsynced = self._unsynced, []
         if groups := [group for _, group in batch if group is not None]:
             self.writing = True
-            self._jobs.run(self._wal_thread, partial(self._write, groups, None), written)
+            self.jobs.run(self.thread, partial(self._write, groups, None), written)
         else:
             written()
 
@@ -181,7 +155,7 @@ class LogWriter:
 
     def _encode(self, ready: Ready, identity_suffix: bytes) -> RecordGroup:
         state = ready.hard_state
-        group = self._wal.encode(
+        group = self.wal.encode(
             None if state is None else (state.term, state.voted_for, state.commit),
             ready.entries,
             snapshot=None if ready.snapshot is None else _recorded(ready.snapshot),
@@ -189,22 +163,22 @@ class LogWriter:
             recovered=state is not None and not state.recovering,
             identity_suffix=identity_suffix,
         )
-        self._retention.logged(len(group.records))
+        self.retention.logged(len(group.records))
         return group
 
     def _write(self, groups: list[RecordGroup], move_into_place: Work | None) -> None:
         """Write to the log, and then replace the store if the log has recorded a snapshot. Runs in a thread."""
-        self._wal.write(groups)
+        self.wal.write(groups)
         if move_into_place is not None:
             move_into_place()
 
     def _written(self, batch: list[Unsynced]) -> None:
-        self._on_synced(self._clock() - self._started_at)
+        self.on_synced(self.clock() - self._started_at)
         self.writing = False
-        self._timer.end()
-        if not self._fail_stop.stopped:
+        self.timer.end()
+        if not self.fail_stop.stopped:
             self._persisted(batch)
-            self._wakeup.run()
+            self.wakeup.run()
 
     def _persisted(self, batch: list[Unsynced]) -> None:
         for ready, _ in batch:
@@ -216,24 +190,24 @@ class LogWriter:
                 then = self._installation.then
                 self._installation = None
                 then()
-            self._node.advance(ready)
+            self.node.advance(ready)
             if ready.messages_after_persist:
-                self._send(ready.messages_after_persist)
+                self.send(ready.messages_after_persist)
         if self._waiting:
             self._release_waiting()
 
     def _drop_entries(self, index: int) -> None:
         failpoint("log-point-recorded")
-        self._node.compact(index)
-        self._on_compacted(index)
+        self.node.compact(index)
+        self.on_compacted(index)
         logger.info("compacted the log up to %d", index)
         retired: list[bool] = []
 
         def released() -> None:
             if retired[0]:
-                self._on_retired()
+                self.on_retired()
 
-        self._jobs.run(self._wal_thread, lambda: retired.append(self._wal.release(index)), released)
+        self.jobs.run(self.thread, lambda: retired.append(self.wal.release(index)), released)
 
 
 def _recorded(point: SnapshotMetadata) -> tuple[int, int, bytes]:

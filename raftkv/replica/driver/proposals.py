@@ -13,6 +13,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv.load.allocations import ResponseAllocation
@@ -50,6 +51,7 @@ class _Call:
         """The value of `Proposals._submitted_bytes` after this proposal was submitted."""
 
 
+@dataclass(eq=False, repr=False)
 class Proposals:
     """The proposals made through this member that have not been applied yet.
 
@@ -59,40 +61,28 @@ class Proposals:
     3. `pending_bytes` is the size of all proposals in `_waiting`.
     """
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        member_id: int,
-        rng: random.Random,
-        timings: Timings | None = None,
-        *,
-        timeout_seconds: float,
-        max_pending_bytes: int = MAX_PROPOSED_BYTES,
-        memory: MemoryBudget,
-    ) -> None:
-        """Create an empty queue.
+    loop: asyncio.AbstractEventLoop
+    """Provides futures and the time."""
+    member_id: int
+    """This member's ID, whose low 16 bits begin each proposal ID."""
+    rng: random.Random
+    timeout_seconds: float
+    """The timeout of a request."""
+    memory: MemoryBudget
+    """Counts the waiting proposals, and bounds those that are submitted at a time."""
+    max_pending_bytes: int = MAX_PROPOSED_BYTES
+    """The maximum total size of the waiting proposals."""
+    timings: Timings = field(default_factory=Timings)
 
-        Args:
-            loop: provides futures and the time.
-            member_id: this member's ID, whose low 16 bits begin each proposal ID.
-            rng: chooses the first proposal ID.
-            timings: the histograms and counters to update.
-            timeout_seconds: the timeout of a request.
-            max_pending_bytes: the maximum total size of the waiting proposals.
-            memory: counts them, and bounds those that are submitted at a time.
-        """
-        self._memory = memory
+    def __post_init__(self) -> None:
         self._submitted_bytes = 0
         """Size of all proposals that were ever submitted."""
         self._settled_bytes = 0
         """The highest offset of a call that has ended. Proposals keep their order, so none before it is on its way."""
         self._probe_at = 0.0
-        self._loop = loop
-        self._timings = timings or Timings()
-        self.timeout_seconds = timeout_seconds
         # 16 bits of the member ID, then a random start for each run of the process: when entries of an earlier run are
         # applied again, they must not answer calls of this one.
-        self._next_id = (member_id & 0xFFFF) << 48 | rng.getrandbits(47)
+        self._next_id = (self.member_id & 0xFFFF) << 48 | self.rng.getrandbits(47)
         self._oldest: _Call | None = None
         """The oldest call answered since the last report."""
         self._applying = 0.0
@@ -103,7 +93,6 @@ class Proposals:
         self._submitted: deque[tuple[bytes, list[Proposal]]] = deque()
         """Cache of the batches submitted since the last tick, encoded and decoded."""
         self.pending_bytes = 0
-        self.max_pending_bytes = max_pending_bytes
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -128,9 +117,9 @@ class Proposals:
     def has_room(self, size: int) -> bool:
         """Return whether there is memory for a proposal of `size` bytes."""
         # A small one was admitted with its call, and may be a deletion.
-        if size <= SMALL_PROPOSAL_BYTES or self.pending_bytes + size <= self._memory.limits.window_bytes:
+        if size <= SMALL_PROPOSAL_BYTES or self.pending_bytes + size <= self.memory.limits.window_bytes:
             return True
-        return self._memory.has_room(COPIES * size)
+        return self.memory.has_room(COPIES * size)
 
     def add(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
         """Queue a prepared proposal. The future returns the chunks of the encoded response once it is applied.
@@ -143,11 +132,11 @@ class Proposals:
         if pending_bytes > self.max_pending_bytes:
             raise Overloaded("bytes of proposals are waiting")
         if not self.has_room(size):
-            raise self._memory.refusal("bytes of proposals are waiting")
+            raise self.memory.refusal("bytes of proposals are waiting")
         self.pending_bytes = pending_bytes
-        self._memory.reserve(COPIES * size)
-        future: asyncio.Future[list[bytes]] = self._loop.create_future()
-        call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)
+        self.memory.reserve(COPIES * size)
+        future: asyncio.Future[list[bytes]] = self.loop.create_future()
+        call = self._waiting[proposal.id] = _Call(proposal, future, self.loop.time() + self.timeout_seconds)
         if proposal.operation == URGENT_OPERATION:
             self._queued.insert(self._urgent_end(), call)
         else:
@@ -173,7 +162,7 @@ class Proposals:
     def throttled(self) -> bool:
         """Whether only probes and urgent proposals are submitted until earlier proposals have ended."""
         in_flight = self._submitted_bytes - self._settled_bytes
-        return in_flight > min(self._memory.limits.submitted_bytes, MAX_SUBMITTED_BYTES)
+        return in_flight > min(self.memory.limits.submitted_bytes, MAX_SUBMITTED_BYTES)
 
     def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
         """Submit the queued proposals to the leader of `term`, in batches.
@@ -194,7 +183,7 @@ class Proposals:
                 self._queued.extendleft(reversed(batch))
                 return
             self._submitted.append((data, proposals))
-            now = self._loop.time()
+            now = self.loop.time()
             self._probe_at = now + PROBE_SECONDS
             for call in batch:
                 self._submitted_bytes += len(call.proposal.framed)
@@ -204,7 +193,7 @@ class Proposals:
                     call.proposal.phases.submitted = now
 
     def _may_exceed_limit(self) -> bool:
-        return self._loop.time() >= self._probe_at or self._queued[0].proposal.operation == URGENT_OPERATION
+        return self.loop.time() >= self._probe_at or self._queued[0].proposal.operation == URGENT_OPERATION
 
     def _take_batch(self, max_bytes: int) -> list[_Call]:
         batch: list[_Call] = []
@@ -279,11 +268,11 @@ class Proposals:
             size = len(call.proposal.framed)
             self.pending_bytes -= size
             self._settled_bytes = max(self._settled_bytes, call.offset)
-            self._memory.release(COPIES * size)
+            self.memory.release(COPIES * size)
             if answered and call.proposal.phases is not None:
                 call.proposal.phases.applying = self._applying
-            seconds = self._loop.time() - call.deadline + self.timeout_seconds
-            self._timings.requests[call.proposal.operation, answered].observe(seconds)
+            seconds = self.loop.time() - call.deadline + self.timeout_seconds
+            self.timings.requests[call.proposal.operation, answered].observe(seconds)
         return call
 
     def applying(self, now: float) -> None:
@@ -294,7 +283,7 @@ class Proposals:
         """Count the applied batch as slow if one of its calls has taken longer than `slow_seconds` by `clock`."""
         call, self._oldest, self._applying = self._oldest, None, 0.0
         if call is not None and clock() - (call.deadline - self.timeout_seconds) > slow_seconds:
-            self._timings.slow_applies += 1
+            self.timings.slow_applies += 1
 
     def entries_skipped(self, error: Callable[[], StatusError]) -> None:
         """End all submitted calls, because a snapshot replaces entries that were never seen here.

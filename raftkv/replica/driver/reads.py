@@ -14,6 +14,7 @@ import random
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Final
 
 from raftkv import errors
@@ -48,6 +49,7 @@ class _Round:
         self.waiters = waiters
 
 
+@dataclass(eq=False, repr=False)
 class LinearizableReads:
     """The linearizable reads that wait on this member.
 
@@ -57,32 +59,18 @@ class LinearizableReads:
     2. `_rounds` is ordered by number, and holds at most `MAX_ROUNDS`.
     """
 
-    def __init__(
-        self,
-        node: RaftNode,
-        rng: random.Random,
-        timings: Timings,
-        timeout_seconds: float,
-        wake: Callable[[], None],
-        scheduler: Scheduler,
-    ) -> None:
-        """Start without any waiting read.
+    node: RaftNode
+    rng: random.Random
+    timings: Timings
+    timeout_seconds: float
+    """The timeout of a request."""
+    wake: Callable[[], None]
+    scheduler: Scheduler
 
-        Args:
-            node: the Raft node, which is only asked for its leader and for read indexes.
-            rng: chooses the ID that distinguishes this process's rounds from those before a restart.
-            timings: the histograms to update.
-            timeout_seconds: the timeout of a request.
-            wake: schedules a call of `start_round`.
-            scheduler: spreads a backlog of confirmed reads over iterations.
-        """
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._node = node
-        self._timings = timings
-        self._timeout = timeout_seconds
-        self._life = rng.getrandbits(64)
-        self._wake = wake
-        self._group = scheduler.confirmed_reads
+        self._life = self.rng.getrandbits(64)
+        self._group = self.scheduler.confirmed_reads
         self._number = 0
         """Number of the last request."""
         self._sent_at = 0.0
@@ -109,12 +97,12 @@ class LinearizableReads:
         The future raises `Timeout` if leadership could not be confirmed in time.
         """
         future = self._loop.create_future()
-        self._waiting.append((self._loop.time() + self._timeout, future))
+        self._waiting.append((self._loop.time() + self.timeout_seconds, future))
         return future
 
     def start_round(self) -> None:
         """Start a round for the waiting reads, if a leader is known and the rounds in flight allow another one."""
-        if not self._waiting or not self._node.leader:
+        if not self._waiting or not self.node.leader:
             return
         distant = self._long_rounds >= LONG_ROUNDS
         if self._rounds and (not distant or self._spacing or len(self._rounds) >= MAX_ROUNDS):
@@ -129,13 +117,13 @@ class LinearizableReads:
     def _end_spacing(self) -> None:
         self._spacing = False
         if self._waiting:
-            self._wake()
+            self.wake()
 
     def _send(self) -> None:
         """Ask the leader, which must be known, for a read index."""
         self._number += 1
         self._sent_at = self._loop.time()
-        self._node.read_index(_CONTEXT.pack(self._life, self._number))
+        self.node.read_index(_CONTEXT.pack(self._life, self._number))
 
     def confirmed(self, states: Iterable[ReadState], applied: int) -> None:
         """Process responses. Each confirms the rounds that were started no later than its request."""
@@ -182,7 +170,7 @@ class LinearizableReads:
 
     def leader_changed(self) -> None:
         """Repeat the request for the rounds in flight: the previous leader may never respond."""
-        if self._rounds and self._node.leader:
+        if self._rounds and self.node.leader:
             self._send()
 
     def tick(self) -> None:
@@ -195,7 +183,7 @@ class LinearizableReads:
             one.waiters = self._expire(one.waiters, now)
         self._rounds = deque([one for one in self._rounds if one.waiters])
         self._applying = [(index, left) for index, waiters in self._applying if (left := self._expire(waiters, now))]
-        if self._rounds and self._node.leader and now - self._sent_at >= RETRY_SECONDS:
+        if self._rounds and self.node.leader and now - self._sent_at >= RETRY_SECONDS:
             self.slow_rounds += 1
             self._send()
 
@@ -222,6 +210,6 @@ class LinearizableReads:
         for deadline, future in waiters:
             if deadline <= now and not future.done():
                 self.failed += 1
-                self._timings.requests["range", False].observe(self._timeout)
+                self.timings.requests["range", False].observe(self.timeout_seconds)
                 future.set_exception(errors.Timeout())
         return [(deadline, future) for deadline, future in waiters if deadline > now]

@@ -7,6 +7,7 @@ one message per follower. Messages that are safe to send go out before the fsync
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from raftkv.raft import Message, NodeId, RaftNode, Ready, Role
 from raftkv.replica.driver.applier import Applier
@@ -20,47 +21,25 @@ BATCH_BYTES = 256 << 10
 """Maximum size of an entry with several proposals. On a slow link, its first proposal waits for its last one."""
 
 
+@dataclass(eq=False, repr=False)
 class ReadyLoop:
     """Moves requests into the Raft node, and its output to the other components."""
 
-    def __init__(
-        self,
-        node: RaftNode,
-        state: ReplicatedState,
-        *,
-        proposals: Proposals,
-        reads: LinearizableReads,
-        writer: LogWriter,
-        applier: Applier,
-        leadership: Leadership,
-        send: Callable[[Sequence[Message]], None],
-        is_connected: Callable[[NodeId], bool],
-        on_not_leading: Callable[[], None],
-    ) -> None:
-        """Connect the Raft node to the components around it.
+    node: RaftNode
+    state: ReplicatedState
+    proposals: Proposals
+    reads: LinearizableReads
+    writer: LogWriter
+    applier: Applier
+    leadership: Leadership
+    send: Callable[[Sequence[Message]], None]
+    """Sends Raft messages to other members."""
+    is_connected: Callable[[NodeId], bool]
+    """Returns whether messages reach a member."""
+    on_not_leading: Callable[[], None]
+    """Called when the leader changes to another member or to none."""
 
-        Args:
-            node: the Raft node.
-            state: the replicated state, which is only read.
-            proposals: the queue of writes.
-            reads: the queue of linearizable reads.
-            writer: persists each Ready.
-            applier: applies committed entries.
-            leadership: records changes of the leader.
-            send: sends Raft messages to other members.
-            is_connected: returns whether messages reach a member.
-            on_not_leading: called when the leader changes to another member or to none.
-        """
-        self._node = node
-        self._state = state
-        self._proposals = proposals
-        self._reads = reads
-        self._writer = writer
-        self._applier = applier
-        self._leadership = leadership
-        self._send = send
-        self._is_connected = is_connected
-        self._on_not_leading = on_not_leading
+    def __post_init__(self) -> None:
         self._batch_index = 0
         """End of the log after the last submission. On a leader, that is the index of its own latest batch."""
 
@@ -71,45 +50,45 @@ class ReadyLoop:
 
     def _run_once(self) -> bool:
         """Return whether applying has made room for queued proposals. Nothing else would submit them before a tick."""
-        if self._proposals.queued and self._may_submit():
-            self._proposals.submit_batch(self._node.term, BATCH_BYTES, self._propose)
-        throttled = self._proposals.queued and self._proposals.throttled
-        self._reads.start_round()
-        messages = self._node.take_messages()
+        if self.proposals.queued and self._may_submit():
+            self.proposals.submit_batch(self.node.term, BATCH_BYTES, self._propose)
+        throttled = self.proposals.queued and self.proposals.throttled
+        self.reads.start_round()
+        messages = self.node.take_messages()
         if messages:
-            self._send(messages)
+            self.send(messages)
         else:
             self._handle_readys()
-        while self._writer.sync():
+        while self.writer.sync():
             self._handle_readys()
-        return throttled and not self._proposals.throttled
+        return throttled and not self.proposals.throttled
 
     def _propose(self, batch: bytes) -> None:
-        self._node.propose([batch])
-        self._batch_index = self._node.log.last_index
+        self.node.propose([batch])
+        self._batch_index = self.node.log.last_index
 
     def _may_submit(self) -> bool:
-        if self._node.role is Role.LEADER:
+        if self.node.role is Role.LEADER:
             # Proposals accumulate during an fsync: they become one entry. But if the followers commit the previous
             # batch first, they set the pace.
-            return not self._writer.writing or self._node.log.commit >= self._batch_index
+            return not self.writer.writing or self.node.log.commit >= self._batch_index
         # A forwarded proposal is sent only once, so it waits for a stream to the leader.
-        return bool(self._node.leader) and self._is_connected(self._node.leader)
+        return bool(self.node.leader) and self.is_connected(self.node.leader)
 
     def _handle_readys(self) -> None:
-        while self._node.has_ready():
-            self._handle(self._node.ready())
+        while self.node.has_ready():
+            self._handle(self.node.ready())
 
     def _handle(self, ready: Ready) -> None:
         if ready.leader is not None:
-            self._leadership.changed(ready.leader)
-            self._reads.leader_changed()
-            if ready.leader != self._node.id:
-                self._on_not_leading()
+            self.leadership.changed(ready.leader)
+            self.reads.leader_changed()
+            if ready.leader != self.node.id:
+                self.on_not_leading()
         if ready.messages:
-            self._send(ready.messages)
-        self._writer.add(ready)
-        self._applier.add(ready.committed)
+            self.send(ready.messages)
+        self.writer.add(ready)
+        self.applier.add(ready.committed)
         if ready.read_states:
-            self._reads.confirmed(ready.read_states, self._state.index)
-            self._reads.start_round()
+            self.reads.confirmed(ready.read_states, self.state.index)
+            self.reads.start_round()

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 
 from raftkv import errors
@@ -19,68 +20,52 @@ from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Body, StoreReplacedError
 
 
+@dataclass(eq=False, repr=False)
 class Responder(ResultListener):
     """Responds to waiting calls, and records how long each operation took to apply."""
 
-    def __init__(
-        self,
-        proposals: Proposals,
-        headers: HeaderEncoder,
-        *,
-        scheduler: ReadScheduler,
-        on_damage: Callable[[StoreDamaged], None] = lambda _: None,
-        timings: Timings | None = None,
-        clock: Callable[[], float] = time.perf_counter,
-    ) -> None:
-        """Create the listener for one `ReplicatedState`.
+    proposals: Proposals
+    headers: HeaderEncoder
+    scheduler: ReadScheduler
+    on_damage: Callable[[StoreDamaged], None] = lambda _: None
+    """Called if such a range is damaged. It must stop the member."""
+    clock: Callable[[], float] = time.perf_counter
+    timings: Timings = field(default_factory=Timings)
 
-        Args:
-            proposals: the waiting calls.
-            headers: encodes the header of each response.
-            scheduler: reads the ranges that belong to the response of a transaction.
-            on_damage: called if such a range is damaged. It must stop the member.
-            timings: the histograms to update.
-            clock: returns monotonic time in seconds.
-        """
-        self._proposals = proposals
-        self._headers = headers
-        self._scheduler = scheduler
-        self._on_damage = on_damage
-        self._timings = timings or Timings()
-        self._clock = clock
+    def __post_init__(self) -> None:
         self._started_at = 0.0
 
     def term_started(self, term: int) -> None:
-        self._proposals.term_applied(term)
+        self.proposals.term_applied(term)
 
     def decode(self, data: bytes) -> list[Proposal]:
-        return self._proposals.take_decoded(data) or decode_proposals(data)
+        return self.proposals.take_decoded(data) or decode_proposals(data)
 
     def started(self) -> None:
-        self._started_at = self._clock()
+        self._started_at = self.clock()
 
     def succeeded(self, proposal: Proposal, body: Body, revision: int, term: int) -> None:
-        if self._proposals.awaits(proposal.id):
-            self._respond(proposal.id, self._headers.encode(revision, term), body)
-        self._timings.applied[proposal.operation, True].observe(self._clock() - self._started_at)
+        if self.proposals.awaits(proposal.id):
+            self._respond(proposal.id, self.headers.encode(revision, term), body)
+        self.timings.applied[proposal.operation, True].observe(self.clock() - self._started_at)
 
     def failed(self, proposal: Proposal, error: StatusError) -> None:
-        self._proposals.reject(proposal.id, error)
-        self._timings.applied[proposal.operation, False].observe(self._clock() - self._started_at)
+        self.proposals.reject(proposal.id, error)
+        self.timings.applied[proposal.operation, False].observe(self.clock() - self._started_at)
 
     def lease_granted(self, ttl: int) -> None:
-        self._timings.lease_ttl.observe(ttl)
+        self.timings.lease_ttl.observe(ttl)
 
     def _respond(self, proposal_id: int, header: bytes, body: Body) -> None:
         """Answer a call. A body that must be read from the store goes to the scheduler, so no later entry waits."""
         if isinstance(body, bytes):
-            self._proposals.resolve(proposal_id, [header, body])
+            self.proposals.resolve(proposal_id, [header, body])
             return
-        allocation = self._proposals.allocation_of(proposal_id)
-        if (future := self._proposals.take_applied(proposal_id)) is not None:
+        allocation = self.proposals.allocation_of(proposal_id)
+        if (future := self.proposals.take_applied(proposal_id)) is not None:
             # The member's own proposals belong to no connection.
-            owner = Account(self._scheduler.memory) if allocation is None else allocation
-            self._scheduler.start(partial(self._read_response, header, body), future, owner, required=True)
+            owner = Account(self.scheduler.memory) if allocation is None else allocation
+            self.scheduler.start(partial(self._read_response, header, body), future, owner, required=True)
 
     def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Task[None]]) -> Task[list[bytes]]:
         """Return the chunks of the response to a write that has been applied."""
@@ -94,7 +79,7 @@ class Responder(ResultListener):
             # Report an unknown outcome: the write has been applied, and DATA_LOSS would suggest that it failed.
             if error.may_be_transient:
                 raise errors.Timeout from None
-            self._on_damage(error)
+            self.on_damage(error)
             raise errors.Stopped from None
         chunks = [header]
         for chunk in body.chunks():

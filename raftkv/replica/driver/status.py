@@ -1,5 +1,7 @@
 """A read-only view of a member, for the services and for health checks."""
 
+from dataclasses import dataclass
+
 from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.headers import HeaderEncoder
@@ -8,80 +10,62 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.store.mvcc import Store
 
 
+@dataclass(eq=False, repr=False)
 class MemberStatus:
     """The current state of this member. It changes none of the components that it reads."""
 
-    def __init__(
-        self,
-        node: RaftNode,
-        store: Store,
-        headers: HeaderEncoder,
-        conf_changes: ConfChanges,
-        disk: DiskMonitor,
-        fail_stop: FailStop,
-    ) -> None:
-        """Create a view of the given components.
-
-        Args:
-            node: the Raft node.
-            store: provides the current revision.
-            headers: encodes the headers of this member's responses.
-            conf_changes: shows whether this member is a learner.
-            disk: shows whether the disk is stalled or lacks space.
-            fail_stop: shows whether this member has failed.
-        """
-        self._node = node
-        self._store = store
-        self._headers = headers
-        self._conf_changes = conf_changes
-        self._disk = disk
-        self._fail_stop = fail_stop
+    node: RaftNode
+    store: Store
+    headers: HeaderEncoder
+    conf_changes: ConfChanges
+    disk: DiskMonitor
+    fail_stop: FailStop
 
     def header(self, revision: int | None = None) -> bytes:
         """Encode a response header with the current term, and the given or the current revision."""
-        return self._headers.encode(self._store.revision if revision is None else revision, self._node.term)
+        return self.headers.encode(self.store.revision if revision is None else revision, self.node.term)
 
     @property
     def id(self) -> NodeId:
         """ID of this member."""
-        return self._node.id
+        return self.node.id
 
     @property
     def term(self) -> int:
         """The current term."""
-        return self._node.term
+        return self.node.term
 
     @property
     def role(self) -> Role:
         """This member's role in that term."""
-        return self._node.role
+        return self.node.role
 
     @property
     def voted_for(self) -> NodeId:
         """ID of the member that got this member's vote in that term; 0: none."""
-        return self._node.voted_for
+        return self.node.voted_for
 
     @property
     def leader(self) -> NodeId:
         """ID of the leader; 0: none is known."""
-        return self._node.leader
+        return self.node.leader
 
     @property
     def commit_index(self) -> int:
         """Index of the last entry that is known to be committed."""
-        return self._node.log.commit
+        return self.node.log.commit
 
     @property
     def learner(self) -> bool:
         """Whether this member is a learner."""
-        return self._conf_changes.learner
+        return self.conf_changes.learner
 
     @property
     def disk_problem(self) -> str:
         """Why the disk keeps this member from applying entries: it is stalled, or has no room. Otherwise empty."""
-        return self._disk.problem or self._disk.shortage
+        return self.disk.problem or self.disk.shortage
 
     @property
     def failed(self) -> bool:
         """Whether an error has stopped this member."""
-        return self._fail_stop.failed.done()
+        return self.fail_stop.failed.done()

@@ -17,6 +17,7 @@ gives up its turn, and continues in a later one.
 import asyncio
 import enum
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 from raftkv.load.policy import EAGER_PROGRESS_BUDGET, EAGER_PROGRESS_RATE, FAN_OUT_RATE, WATCH_BUDGET
@@ -39,6 +40,7 @@ class _NextSync(enum.Enum):
     WAITS_FOR_DISK = enum.auto()
 
 
+@dataclass(eq=False, repr=False)
 class Watches:
     """Decides when the hub's tasks run, and when the applier must wait for them.
 
@@ -48,27 +50,25 @@ class Watches:
     3. While the applier waits, a `sync` starts only directly after a `notify`.
     """
 
-    def __init__(
-        self, hub: WatchHub, unsynced: Wakeup, *, run_job: RunJob, fail_stop: FailStop, budget: int = WATCH_BUDGET
-    ) -> None:
-        """Subscribe to `unsynced`.
+    hub: WatchHub
+    unsynced: Wakeup
+    run_job: RunJob
+    """Runs the disk reads of a task in a thread."""
+    fail_stop: FailStop
+    budget: int = WATCH_BUDGET
+    """The cost that a task may spend in one event loop iteration."""
 
-        Args:
-            hub: creates the tasks.
-            unsynced: set by the hub when it has history to send, or a chore.
-            run_job: runs the disk reads of a task in a thread.
-            fail_stop: stops the member if a task fails.
-            budget: the cost that a task may spend in one event loop iteration.
-        """
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._hub = hub
-        self._unsynced = unsynced
-        self._run_job = run_job
-        self._fail_stop = fail_stop
-        self._budget = budget
-        self._fan_out = FanOut(lambda: hub.can_fan_out, hub.fan_out, fail_stop, budget, FAN_OUT_RATE)
+        self._fan_out = FanOut(
+            lambda: self.hub.can_fan_out, self.hub.fan_out, self.fail_stop, self.budget, FAN_OUT_RATE
+        )
         self._eager_progress = FanOut(
-            hub.has_eager_progress, hub.send_eager_progress, fail_stop, EAGER_PROGRESS_BUDGET, EAGER_PROGRESS_RATE
+            self.hub.has_eager_progress,
+            self.hub.send_eager_progress,
+            self.fail_stop,
+            EAGER_PROGRESS_BUDGET,
+            EAGER_PROGRESS_RATE,
         )
         self._task: Task[None] | None = None
         """The task that has the turn. Callbacks check it, because their own task may have been parked or abandoned."""
@@ -80,8 +80,8 @@ class Watches:
         """Loop time (seconds) from which the current `sync` may be parked."""
         self._resume_applier: Callable[[], None] | None = None
         """The applier's callback, while it waits for its turn."""
-        unsynced.subscribe(self._request_sync)
-        unsynced.subscribe(self._fan_out.start)
+        self.unsynced.subscribe(self._request_sync)
+        self.unsynced.subscribe(self._fan_out.start)
 
     @property
     def busy(self) -> bool:
@@ -95,7 +95,7 @@ class Watches:
     def notify(self, *, overloaded: bool) -> None:
         """Start `WatchHub.notify` for the entries that were just applied. Do not call this while `busy`."""
         assert not self.busy, "entries were applied out of turn"
-        self._start_turn(self._hub.notify(overloaded=overloaded), is_notify=True)
+        self._start_turn(self.hub.notify(overloaded=overloaded), is_notify=True)
 
     def store_replaced(self) -> None:
         """Abandon all tasks, because a snapshot has replaced the store that they read, and inform the hub."""
@@ -105,7 +105,7 @@ class Watches:
         self._parked = None
         if self._next_sync is _NextSync.WAITS_FOR_DISK:
             self._next_sync = _NextSync.NOT_REQUESTED
-        self._hub.store_replaced()
+        self.hub.store_replaced()
         self._end_turn()
 
     # Turns
@@ -127,27 +127,27 @@ class Watches:
     def _end_turn(self) -> None:
         self._task = None
         if self._resume_applier is not None:
-            self._loop.call_soon(self._fail_stop.run, self._run_applier)
-        elif self._hub.can_sync:
-            self._unsynced.set()
+            self._loop.call_soon(self.fail_stop.run, self._run_applier)
+        elif self.hub.can_sync:
+            self.unsynced.set()
 
     def _run_applier(self) -> None:
         resume, self._resume_applier = self._resume_applier, None
         if resume is not None:
             resume()
-        if self._next_sync is _NextSync.WAITS_FOR_TURN or self._hub.can_sync:
-            self._unsynced.set()
+        if self._next_sync is _NextSync.WAITS_FOR_TURN or self.hub.can_sync:
+            self.unsynced.set()
 
     # New events
 
     def _advance_notify(self, task: Task[None]) -> None:
-        left, job = advance(task, self._budget)
+        left, job = advance(task, self.budget)
         self._fan_out.start()
         self._eager_progress.start()
         if job is not None:
-            self._run_job(job, lambda: self._fail_stop.run(self._continue, task))
+            self.run_job(job, lambda: self.fail_stop.run(self._continue, task))
         elif left is None:
-            self._loop.call_soon(self._fail_stop.run, self._continue, task)
+            self._loop.call_soon(self.fail_stop.run, self._continue, task)
         elif self._next_sync is _NextSync.WAITS_FOR_TURN:
             self._start_sync()
         else:
@@ -164,19 +164,19 @@ class Watches:
             self._next_sync = _NextSync.WAITS_FOR_TURN
 
     def _start_sync(self) -> None:
-        task = self._parked or self._hub.sync()
+        task = self._parked or self.hub.sync()
         self._parked, self._next_sync = None, _NextSync.NOT_REQUESTED
         self._park_at = self._loop.time() + PARK_AFTER_SECONDS
         self._start_turn(task, is_notify=False)
 
     def _advance_sync(self, task: Task[None]) -> None:
-        left, job = advance(task, self._budget)
+        left, job = advance(task, self.budget)
         if job is not None:
             delay = max(0.0, self._park_at - self._loop.time())
-            timer = self._loop.call_later(delay, self._fail_stop.run, self._park, task, _NextSync.WAITS_FOR_DISK)
-            self._run_job(job, lambda: self._fail_stop.run(self._history_read, task, timer))
+            timer = self._loop.call_later(delay, self.fail_stop.run, self._park, task, _NextSync.WAITS_FOR_DISK)
+            self.run_job(job, lambda: self.fail_stop.run(self._history_read, task, timer))
         elif left is None:
-            self._loop.call_soon(self._fail_stop.run, self._continue, task)
+            self._loop.call_soon(self.fail_stop.run, self._continue, task)
         else:
             self._end_turn()
 

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from itertools import count
 from typing import NamedTuple
 
@@ -55,46 +56,26 @@ class Comparison(NamedTuple):
         return len(set(self.digests.values())) > 1 and self.majority() is None
 
 
+@dataclass(eq=False, repr=False)
 class ConsistencyChecker:
     """Compares the state of this member with that of the others."""
 
-    def __init__(
-        self,
-        node: RaftView,
-        alarms: Alarms,
-        hashes: StateHashes,
-        *,
-        is_damaged: Callable[[], bool],
-        wait_for_leader: Callable[[], Awaitable[None]],
-        peers: PeerClient,
-        propose: Proposer,
-        fail: Callable[[StateDiffers], None],
-    ) -> None:
-        """Create a checker, which is idle until `run` or `follow` is called.
-
-        Args:
-            node: the Raft node.
-            alarms: the active alarms, which are only read.
-            hashes: proposes state checks, and hashes the state at each.
-            is_damaged: returns whether this member's store has known damage.
-            wait_for_leader: waits until a leader is known.
-            peers: calls other members.
-            propose: replicates an operation through the log.
-            fail: stops this member if its state differs from that of a majority.
-        """
-        self._node = node
-        self._alarms = alarms
-        self._hashes = hashes
-        self._is_damaged = is_damaged
-        self._wait_for_leader = wait_for_leader
-        self._peers = peers
-        self._propose = propose
-        self._fail = fail
+    node: RaftView
+    alarms: Alarms
+    hashes: StateHashes
+    is_damaged: Callable[[], bool]
+    """Returns whether this member's store has known damage."""
+    wait_for_leader: Callable[[], Awaitable[None]]
+    """Waits until a leader is known."""
+    peers: PeerClient
+    propose: Proposer
+    fail: Callable[[StateDiffers], None]
+    """Stops this member if its state differs from that of a majority."""
 
     async def answer(self, index: int) -> peer_pb2.StateHash:
         """Return this member's hash at a state check, with the errors of `StateHashes.at`."""
-        found = await self._hashes.at(index)
-        return peer_pb2.StateHash(version=found.version, digest=found.digest, damaged=self._is_damaged())
+        found = await self.hashes.at(index)
+        return peer_pb2.StateHash(version=found.version, digest=found.digest, damaged=self.is_damaged())
 
     async def compare(self, index: int, enough: Callable[[Comparison], object] = Comparison.majority) -> Comparison:
         """Collect hashes at a state check until they are `enough`. Stop this member if it differs from a majority.
@@ -102,7 +83,7 @@ class ConsistencyChecker:
         Raises:
             StatusError: this member has no hash there.
         """
-        own_id, conf_state = self._node.id, self._node.conf_state
+        own_id, conf_state = self.node.id, self.node.conf_state
         request = peer_pb2.StateHashRequest(index=index)
         others = [member for member in conf_state.members() if member != own_id]
         answers: asyncio.Queue[tuple[NodeId, peer_pb2.StateHash | None]] = asyncio.Queue()
@@ -127,7 +108,7 @@ class ConsistencyChecker:
             for task in asking:
                 task.cancel()
         if comparison.majority() not in (None, own.digest):
-            self._fail(StateDiffers(f"its state at index {index} differs from that of a majority"))
+            self.fail(StateDiffers(f"its state at index {index} differs from that of a majority"))
         return comparison
 
     async def agreed_hash(self) -> StateHash | None:
@@ -136,12 +117,12 @@ class ConsistencyChecker:
         Raises:
             StatusError: the check is not committed, or this member has no hash there.
         """
-        own = await self._hashes.at(await self._hashes.check())
+        own = await self.hashes.at(await self.hashes.check())
         return own if (await self.compare(own.applied_index)).majority() == own.digest else None
 
     async def _ask(self, member: NodeId, request: peer_pb2.StateHashRequest) -> peer_pb2.StateHash | None:
         try:
-            return await self._peers.hash_state(member, request, timeout=HASH_CALL_SECONDS)
+            return await self.peers.hash_state(member, request, timeout=HASH_CALL_SECONDS)
         except NoAnswer as error:
             logger.debug("no hash from member %x: %s", member, error)
             return None
@@ -149,7 +130,7 @@ class ConsistencyChecker:
     async def follow(self) -> None:
         """Compare this member's hash with those of its peers at every state check in the log, until cancelled."""
         while True:
-            index = await self._hashes.next_check()
+            index = await self.hashes.next_check()
             try:
                 await self.compare(index)
             except StatusError as error:
@@ -164,20 +145,20 @@ class ConsistencyChecker:
             await self._check(logging.INFO)
         while interval_seconds:
             await asyncio.sleep(interval_seconds)
-            if self._node.role is Role.LEADER:
+            if self.node.role is Role.LEADER:
                 await self._check(logging.DEBUG)
 
     async def _check(self, log_level: int) -> None:
         """Compare until a majority agrees, or CORRUPT has been raised."""
         backoff = Backoff(*PAUSE_SECONDS)
         for attempt in count():
-            await self._wait_for_leader()
-            if self._node.conf_state.members() == (self._node.id,):
+            await self.wait_for_leader()
+            if self.node.conf_state.members() == (self.node.id,):
                 return
             try:
-                found = await self.compare(await self._hashes.check())
+                found = await self.compare(await self.hashes.check())
                 heard = len(found.digests.keys() & found.voters)
-                if found.majority() == found.digests[self._node.id]:
+                if found.majority() == found.digests[self.node.id]:
                     text = "the store's hash was compared with %d of %d voters at index %d, and a majority agrees"
                     logger.log(log_level, text, heard, len(found.voters), found.applied_index)
                 if found.majority() is not None:
@@ -191,10 +172,10 @@ class ConsistencyChecker:
 
     async def _raise_alarms(self, found: Comparison) -> None:
         for member in sorted(found.digests):
-            if not self._alarms.is_on(CORRUPT, member):
+            if not self.alarms.is_on(CORRUPT, member):
                 logger.error(
                     "the members differ at index %d, and no majority agrees with member %x. Save a snapshot of each "
                     "(`raftctl snapshot save`), and restore all from the one that you want to keep",
                     *(found.applied_index, member),
                 )
-                await raise_alarm(self._propose, CORRUPT, member)
+                await raise_alarm(self.propose, CORRUPT, member)

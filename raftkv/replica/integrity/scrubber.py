@@ -5,6 +5,7 @@ import contextlib
 import logging
 import math
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -23,13 +24,15 @@ RESULT_SECONDS = 300.0
 """Time for which `scrub_now` may reuse a scrub that has ended while no caller was waiting."""
 
 
+@dataclass(eq=False, repr=False)
 class Scrubber:
     """Reads and verifies all files of the store, again and again. `Backend.damage` then names what it has found."""
 
-    def __init__(self, store: Store, *, jobs: BackgroundJobs, thread: Blocking) -> None:
-        self._store = store
-        self._jobs = jobs
-        self._thread = thread
+    store: Store
+    jobs: BackgroundJobs
+    thread: Blocking
+
+    def __post_init__(self) -> None:
         self.scrubbed_bytes = 0
         self.scrubs = 0
         """Number of completed scrubs."""
@@ -43,7 +46,7 @@ class Scrubber:
             await asyncio.sleep(pause)
             pause = interval_seconds
             try:
-                await self._scrub(self._store.backend, bytes_per_second)
+                await self._scrub(self.store.backend, bytes_per_second)
             except errors.Stopped:
                 return
 
@@ -56,7 +59,7 @@ class Scrubber:
 
         async def scrub() -> float:
             with contextlib.suppress(errors.Stopped):
-                await self._scrub(self._store.backend, math.inf)
+                await self._scrub(self.store.backend, math.inf)
             return clock()
 
         if self._requested and self._requested.done() and clock() - self._requested.result() > RESULT_SECONDS:
@@ -71,7 +74,7 @@ class Scrubber:
     async def _scrub(self, backend: Backend, bytes_per_second: float) -> None:
         # Scrub one segment at a time, so that a slow scrub does not keep other segments from being removed.
         first, end = 0, backend.history.end
-        while backend is self._store.backend and first < end and (scrub := backend.begin_scrub(first)) is not None:
+        while backend is self.store.backend and first < end and (scrub := backend.begin_scrub(first)) is not None:
             first = scrub.end
             # Ignore the result: any damage has been logged, and is recorded in the segment.
             await self._verify(backend, scrub, bytes_per_second)
@@ -94,12 +97,12 @@ class Scrubber:
         return damage
 
     async def _verify_damaged(self) -> StoreDamaged | None:
-        backend = self._store.backend
+        backend = self.store.backend
         try:
-            while backend is self._store.backend and (scrub := backend.begin_scrub_of_damage()) is not None:
+            while backend is self.store.backend and (scrub := backend.begin_scrub_of_damage()) is not None:
                 if (damage := await self._verify(backend, scrub, math.inf)) is not None:
                     # A file that was rewritten or replaced meanwhile no longer matters.
-                    return damage if scrub.segment in self._store.backend.history.segments else None
+                    return damage if scrub.segment in self.store.backend.history.segments else None
         except errors.Stopped:
             pass
         return None
@@ -112,7 +115,7 @@ class Scrubber:
         except StoreDamaged as error:
             return error
         except FileNotFoundError:
-            if backend is self._store.backend:
+            if backend is self.store.backend:
                 backend.report_missing(scrub)
             return StoreDamaged(file.path, "is missing")
         except OSError as error:
@@ -123,6 +126,6 @@ class Scrubber:
 
     async def _read(self, chunks: Iterator[int], bytes_per_second: float) -> None:
         rate = ByteRate(bytes_per_second, asyncio.get_running_loop().time)
-        while size_bytes := await self._jobs.in_thread(self._thread, partial(next, chunks, 0)):
+        while size_bytes := await self.jobs.in_thread(self.thread, partial(next, chunks, 0)):
             self.scrubbed_bytes += size_bytes
             await asyncio.sleep(rate.pause_after(size_bytes))

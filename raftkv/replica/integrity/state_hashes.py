@@ -6,6 +6,7 @@ Members apply entries at different times, so they can be compared only at an ind
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.persistence.maintenance import Maintenance
@@ -20,38 +21,25 @@ from raftkv.system.timeouts import BEHIND_SECONDS
 KEPT_CHECKS = 8
 
 
+@dataclass(eq=False, repr=False)
 class StateHashes:
     """Proposes state checks, and hashes on demand the state at the last `KEPT_CHECKS` that were applied here."""
 
-    def __init__(
-        self,
-        state: ReplicatedState,
-        maintenance: Maintenance,
-        propose: Proposer,
-        until: Until,
-        durable: Callable[[], int],
-    ) -> None:
-        """Subscribe to the checks of `state`.
+    state: ReplicatedState
+    maintenance: Maintenance
+    propose: Proposer
+    until: Until
+    durable: Callable[[], int]
+    """Returns the index up to which this member's log is durable."""
 
-        Args:
-            state: the replicated state, which is only read.
-            maintenance: provides a view of the store, and the thread that hashes it.
-            propose: replicates an operation through the log.
-            until: waits for a condition.
-            durable: returns the index up to which this member's log is durable.
-        """
-        self._state = state
-        self._maintenance = maintenance
-        self._propose = propose
-        self._until = until
-        self._durable = durable
+    def __post_init__(self) -> None:
         self._checks: dict[int, Tables | asyncio.Task[StateHash | None]] = {}
         """By index: the tables until the hash is first needed, and then its computation."""
         self._applied = asyncio.Event()
-        state.subscribe_to_checks(self._record)
+        self.state.subscribe_to_checks(self._record)
 
     def _record(self) -> None:
-        self._checks[self._state.index] = self._state.store.tables()
+        self._checks[self.state.index] = self.state.store.tables()
         if len(self._checks) > KEPT_CHECKS:
             del self._checks[min(self._checks)]
         self._applied.set()
@@ -61,10 +49,10 @@ class StateHashes:
 
         Return its index once it is applied here. Errors are those of `propose`.
         """
-        *_, encoded = await self._propose("state_check", b"", MEMBER)
+        *_, encoded = await self.propose("state_check", b"", MEMBER)
         index = int.from_bytes(encoded, "big")
         # Wait for the end of the entry, which may hold further proposals after the check.
-        await self._until(lambda: self._state.index >= index, BEHIND_SECONDS)
+        await self.until(lambda: self.state.index >= index, BEHIND_SECONDS)
         return index
 
     async def next_check(self) -> int:
@@ -81,7 +69,7 @@ class StateHashes:
                 history since, or has stopped.
         """
         # A damaged member leaves once a majority of the others gives a hash, so a hash must prove that our disk works.
-        reached = await self._until(lambda: min(self._state.index, self._durable()) >= index, BEHIND_SECONDS)
+        reached = await self.until(lambda: min(self.state.index, self.durable()) >= index, BEHIND_SECONDS)
         check = self._checks.get(index) if reached else None
         if isinstance(check, Tables):
             check = self._checks[index] = asyncio.get_running_loop().create_task(self._hash(check, index))
@@ -96,6 +84,6 @@ class StateHashes:
             return hash_state(view, index, tables) if stored_compaction(view) == stored_compaction(tables) else None
 
         try:
-            return await self._maintenance.read_view(compute)
+            return await self.maintenance.read_view(compute)
         except StatusError:
             return None

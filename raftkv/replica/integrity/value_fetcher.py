@@ -6,6 +6,7 @@ checksum. docs/decisions/0026 has the rules.
 """
 
 import logging
+from dataclasses import dataclass
 
 from raftkv.pb import peer_pb2
 from raftkv.raft import NodeId
@@ -17,12 +18,14 @@ from raftkv.transport.peer.client import NoAnswer, PeerClient
 logger = logging.getLogger(__name__)
 
 
+@dataclass(eq=False, repr=False)
 class ValueFetcher:
     """Asks the other members for values that are damaged here."""
 
-    def __init__(self, node: RaftView, peers: PeerClient) -> None:
-        self._node = node
-        self._peers = peers
+    node: RaftView
+    peers: PeerClient
+
+    def __post_init__(self) -> None:
         self._last_source: NodeId = 0
         """The member that had the last value. It is asked first, so that a silent one delays only one value."""
 
@@ -33,10 +36,10 @@ class ValueFetcher:
             StoreDamaged: no member that responds has an intact copy.
         """
         request = peer_pb2.ValueRequest(revision=wanted.revision, sub_revision=wanted.sub_revision)
-        others = [member for member in self._node.conf_state.members() if member != self._node.id]
+        others = [member for member in self.node.conf_state.members() if member != self.node.id]
         for member in sorted(others, key=lambda member: member != self._last_source):
             try:
-                value = (await self._peers.read_value(member, request, timeout=VALUE_CALL_SECONDS)).value
+                value = (await self.peers.read_value(member, request, timeout=VALUE_CALL_SECONDS)).value
             except NoAnswer as error:
                 logger.debug("no value of revision %d from member %x: %s", wanted.revision, member, error)
                 continue

@@ -5,6 +5,7 @@ next vote request. `raftkv.server.repair.log_voter` implements the voter's side.
 """
 
 from collections.abc import AsyncIterable
+from dataclasses import dataclass
 
 from google.protobuf.message import DecodeError
 
@@ -18,22 +19,14 @@ from raftkv.system.timeouts import DURABLE_SECONDS
 from raftkv.transport.peer import codec
 
 
+@dataclass(eq=False, repr=False)
 class VoteExchange:
     """Exchanges vote requests and responses with members whose replica is stopped for a repair."""
 
-    def __init__(self, node: RaftNode, fail_stop: FailStop, wakeup: Wakeup, until: Until) -> None:
-        """Create the candidate's side.
-
-        Args:
-            node: the Raft node.
-            fail_stop: stops the member after an unexpected error.
-            wakeup: wakes the Ready loop.
-            until: waits for a condition.
-        """
-        self._node = node
-        self._fail_stop = fail_stop
-        self._wakeup = wakeup
-        self._until = until
+    node: RaftNode
+    fail_stop: FailStop
+    wakeup: Wakeup
+    until: Until
 
     async def exchange(self, voter: NodeId, batches: AsyncIterable[bytes]) -> bytes:
         """Process the messages of a voter, and return the `MessageBatch` with the request that it should answer next.
@@ -49,18 +42,18 @@ class VoteExchange:
             except DecodeError as error:
                 raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: malformed messages: {error}") from error
             for message in messages:
-                if (message.sender, message.to) == (voter, self._node.id):
-                    self._fail_stop.run(self._step, message)
-        node = self._node
-        await self._until(lambda: node.role is not Role.CANDIDATE or node.vote_is_durable, DURABLE_SECONDS)
-        if self._fail_stop.stopped:
+                if (message.sender, message.to) == (voter, self.node.id):
+                    self.fail_stop.run(self._step, message)
+        node = self.node
+        await self.until(lambda: node.role is not Role.CANDIDATE or node.vote_is_durable, DURABLE_SECONDS)
+        if self.fail_stop.stopped:
             raise errors.Stopped
         request = node.vote_request(voter)
         return b"" if request is None else codec.encode_framed(request)
 
     def _step(self, message: Message) -> None:
         if isinstance(message, RequestVoteResponse):
-            self._node.step(message)
+            self.node.step(message)
         elif isinstance(message, AppendEntries):
-            self._node.extend_log(message)
-        self._wakeup.set()
+            self.node.extend_log(message)
+        self.wakeup.set()

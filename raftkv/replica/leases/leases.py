@@ -14,6 +14,7 @@ import logging
 import math
 import random
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -49,6 +50,7 @@ ARRIVAL_ITERATIONS = 6
 """Number of event loop iterations from a socket to the lessor, for a renewal on a new stream that is not paced."""
 
 
+@dataclass(eq=False, repr=False)
 class LeaseManager:
     """The lease requests of one member, and the expiry of leases if it leads.
 
@@ -57,61 +59,31 @@ class LeaseManager:
     2. At most one batch of expired leases and one entry of checkpoints are in progress, apart from `checkpoint_all`.
     """
 
-    def __init__(
-        self,
-        node: RaftView,
-        store: LeaseStore,
-        lessor: Lessor,
-        *,
-        propose: Proposer,
-        linearizable: Linearizable,
-        apply_committed: Callable[[float], Awaitable[bool]],
-        peers: PeerClient,
-        forwarder: Forwarder,
-        scheduler: ReadScheduler,
-        between_entries: Callable[[Callable[[], None]], None],
-        log_is_slow: Callable[[], bool],
-        counts: StoreCounters,
-        rng: random.Random,
-        election_seconds: float,
-    ) -> None:
-        """Create the lease manager of one replica.
+    node: RaftView
+    store: LeaseStore
+    lessor: Lessor
+    propose: Proposer
+    linearizable: Linearizable
+    apply_committed: Callable[[float], Awaitable[bool]]
+    """Waits for the commit index to be applied, as `Consensus.apply_committed` does."""
+    peers: PeerClient
+    forwarder: Forwarder
+    scheduler: ReadScheduler
+    between_entries: Callable[[Callable[[], None]], None]
+    """Calls a function once no entry is partly applied."""
+    log_is_slow: Callable[[], bool]
+    """Returns whether entries take long to be committed."""
+    counts: StoreCounters
+    rng: random.Random
+    election_seconds: float
+    """The election timeout."""
 
-        Args:
-            node: the Raft node.
-            store: the replicated leases, which are only read.
-            lessor: observes `store`, and tracks the deadlines of its leases.
-            propose: replicates an operation through the log.
-            linearizable: waits until a read of the local state is linearizable.
-            apply_committed: waits for the commit index to be applied, as `Consensus.apply_committed` does.
-            peers: calls other members.
-            forwarder: finds the leader.
-            scheduler: encodes the keys of a large lease over several event loop iterations.
-            between_entries: calls a function once no entry is partly applied.
-            log_is_slow: returns whether entries take long to be committed.
-            counts: shows how fast clients write.
-            rng: chooses lease IDs.
-            election_seconds: the election timeout.
-        """
-        self._node = node
-        self._store = store
-        self._lessor = lessor
-        self._propose = propose
-        self._linearizable = linearizable
-        self._apply_committed = apply_committed
-        self._peers = peers
-        self._forwarder = forwarder
-        self._scheduler = scheduler
-        self._between_entries = between_entries
-        self._log_is_slow = log_is_slow
-        self._counts = counts
-        self._rng = rng
-        self._election_seconds = election_seconds
-        self._call_seconds = 2 * election_seconds
+    def __post_init__(self) -> None:
+        self._call_seconds = 2 * self.election_seconds
         self._loop = asyncio.get_running_loop()
         # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
-        self.min_ttl_seconds = math.ceil(1.5 * election_seconds)
-        self._renewals = RenewalBatcher(self._ask_leader, lambda: len(store))
+        self.min_ttl_seconds = math.ceil(1.5 * self.election_seconds)
+        self._renewals = RenewalBatcher(self._ask_leader, lambda: len(self.store))
         self._collect_until = -math.inf
         """Loop time (seconds) until which a periodic renewal can expect others to follow."""
         self.renewed = 0
@@ -127,74 +99,74 @@ class LeaseManager:
 
         The lessor is primary while this member leads and has applied an entry of its own term.
         """
-        node = self._node
-        self._forwarder.redirect()
+        node = self.node
+        self.forwarder.redirect()
         leading = node.role is Role.LEADER and applied_term == node.term
-        if leading and self._lessor.term != node.term:
-            self._lessor.promote(node.term, self._store)
+        if leading and self.lessor.term != node.term:
+            self.lessor.promote(node.term, self.store)
             self._take_up()
-        elif not leading and self._lessor.term:
-            self._lessor.demote()
+        elif not leading and self.lessor.term:
+            self.lessor.demote()
             self._settle()
 
     def _take_up(self) -> None:
-        if self._lessor.start_timers(LEASES_TAKEN_UP):
+        if self.lessor.start_timers(LEASES_TAKEN_UP):
             self._loop.call_later(BATCH_PAUSE_SECONDS, self._take_up)
 
     def tick(self) -> None:
         """Expire leases that are due, and checkpoint those not renewed for a while."""
-        self._lessor.checkpoints_paused = self._log_is_slow()
+        self.lessor.checkpoints_paused = self.log_is_slow()
         if self._expiry is None or self._expiry.done():
-            self._lessor.postpone_renewed()
-            if self._lessor.has_due():
+            self.lessor.postpone_renewed()
+            if self.lessor.has_due():
                 self._expiry = self._loop.create_task(self._process_due())
-            elif self._lessor.clock_is_due(self._store):
+            elif self.lessor.clock_is_due(self.store):
                 self._expiry = self._loop.create_task(self._checkpoint([]))
 
     def close(self) -> None:
         """End every waiting renewal with `Stopped`."""
-        self._lessor.demote()
+        self.lessor.demote()
         self._renewals.close()
 
     # Time across starts
 
     def keep_clock_with(self, keeper: ClockKeeper) -> None:
         """Let `keeper` carry the lease clock across starts. Call it before this member leads."""
-        assert not self._lessor.term, "the timers run already"
-        self._lessor.keeper = keeper
+        assert not self.lessor.term, "the timers run already"
+        self.lessor.keeper = keeper
 
     @property
     def checkpoints_paused(self) -> bool:
         """Whether the log is too slow for checkpoints that can wait."""
-        return self._lessor.checkpoints_paused
+        return self.lessor.checkpoints_paused
 
     async def checkpoint_all(self) -> None:
         """If this member leads, log the deadline of each lease and the lease clock. Give up after an error."""
-        lease_ids = list(self._store.leases)
+        lease_ids = list(self.store.leases)
         for start in range(0, len(lease_ids), EXPIRY_BATCH_KEYS):
             if not self._is_primary():
                 return
-            marks = self._lessor.take_checkpoints_of(lease_ids[start : start + EXPIRY_BATCH_KEYS])
+            marks = self.lessor.take_checkpoints_of(lease_ids[start : start + EXPIRY_BATCH_KEYS])
             if (marks or start == 0) and not await self._checkpoint(marks):
                 return
             await asyncio.sleep(0)
 
     def has_work(self) -> bool:
         """Return whether an expiry or a checkpoint is due or in progress."""
-        return self._lessor.has_due() or (self._expiry is not None and not self._expiry.done())
+        return self.lessor.has_due() or (self._expiry is not None and not self._expiry.done())
 
     # Requests of clients
 
     def unused_id(self) -> int:
         """Return a random ID that no lease has."""
         while True:
-            lease_id = self._rng.getrandbits(63)
-            if lease_id and not self._store.exists(lease_id):
+            lease_id = self.rng.getrandbits(63)
+            if lease_id and not self.store.exists(lease_id):
                 return lease_id
 
     def soonest_first(self) -> tasks.Task[Ranking[tuple[float, int]]]:
         """Sort all leases, as `Lessor.soonest_first` does."""
-        return self._lessor.soonest_first(self._store.leases)
+        return self.lessor.soonest_first(self.store.leases)
 
     def renew(
         self, lease_id: int, period_seconds: float = 0.0, on_deferred: Callable[[], None] | None = None
@@ -206,7 +178,7 @@ class LeaseManager:
         `on_deferred` is called, and the future waits for as long as the leader confirms other renewals.
         """
         # Record the renewal before it waits for a batch, so that the lease cannot expire meanwhile.
-        self._lessor.renew(lease_id)
+        self.lessor.renew(lease_id)
         return self._renewals.add(lease_id, on_deferred, collect=self._may_wait(lease_id, period_seconds))
 
     async def time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest, account: Account) -> bytes:
@@ -215,9 +187,9 @@ class LeaseManager:
         Raises:
             NoLeader, Timeout: no leader has answered in time.
         """
-        return await self._forwarder.at_leader(
+        return await self.forwarder.at_leader(
             lambda: self.time_to_live_here(request, account),
-            lambda leader, _: self._peers.lease_time_to_live(leader, request, timeout=self._call_seconds),
+            lambda leader, _: self.peers.lease_time_to_live(leader, request, timeout=self._call_seconds),
             repeatable=True,
         )
 
@@ -232,27 +204,27 @@ class LeaseManager:
             NotLeader: this member does not lead, or lost leadership before the renewal was confirmed.
         """
         term = await self._primary_term()
-        checkpointed = {lease_id for lease_id in lease_ids if self._lessor.renew(lease_id)}
+        checkpointed = {lease_id for lease_id in lease_ids if self.lessor.renew(lease_id)}
         if wait_for_log and checkpointed:
             # Reset the checkpoints, or the next leader would use the shorter time in the log.
             reset = self._propose_checkpoints([(lease_id, 0) for lease_id in checkpointed])
-            await asyncio.gather(self._linearizable(), reset)
+            await asyncio.gather(self.linearizable(), reset)
             checkpointed.clear()
         else:
-            await self._linearizable()
-        while wait_for_log and self._lessor.term == term and any(map(self._lessor.is_expiring, lease_ids)):
+            await self.linearizable()
+        while wait_for_log and self.lessor.term == term and any(map(self.lessor.is_expiring, lease_ids)):
             await asyncio.shield(self._settled)
         self._check_still_primary(term)
         return [NEEDS_LOG if lease_id in checkpointed else self._confirm(lease_id) for lease_id in lease_ids]
 
     def _confirm(self, lease_id: int) -> int:
-        lease = self._store.get(lease_id)
+        lease = self.store.get(lease_id)
         if lease is None:
             return 0
-        if self._lessor.is_expiring(lease_id):
+        if self.lessor.is_expiring(lease_id):
             return NEEDS_LOG
         # Clients count the TTL from the response, and etcd-cpp-apiv3 renews only a second before its end.
-        self._lessor.renew(lease_id)
+        self.lessor.renew(lease_id)
         self.renewed += 1
         return lease.ttl
 
@@ -267,13 +239,13 @@ class LeaseManager:
         """
         term = await self._primary_term()
         # A follower may already have acknowledged a revocation that is not applied here yet.
-        if not await self._apply_committed(self._election_seconds) or not self._store.exists(request.ID):
-            await self._linearizable()
+        if not await self.apply_committed(self.election_seconds) or not self.store.exists(request.ID):
+            await self.linearizable()
         self._check_still_primary(term)
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
-        lease = self._store.get(request.ID)
+        lease = self.store.get(request.ID)
         if lease is not None:
-            response.TTL = int(self._lessor.remaining(lease))
+            response.TTL = int(self.lessor.remaining(lease))
             response.grantedTTL = lease.ttl
         if lease is None or not request.keys:
             return response.SerializeToString()
@@ -285,31 +257,31 @@ class LeaseManager:
 
         def start() -> None:
             if not future.done():
-                self._scheduler.start(partial(_with_keys, response, self._store), future, account)
+                self.scheduler.start(partial(_with_keys, response, self.store), future, account)
 
-        self._between_entries(start)
+        self.between_entries(start)
         return future
 
     async def _primary_term(self) -> int:
-        if not self._lessor.term and self._node.role is Role.LEADER:
+        if not self.lessor.term and self.node.role is Role.LEADER:
             # A new leader becomes primary with its first entry, which this read waits for.
-            await self._linearizable()
+            await self.linearizable()
         if not self._is_primary():
             raise errors.NotLeader
-        return self._lessor.term
+        return self.lessor.term
 
     def _is_primary(self) -> bool:
-        return self._node.role is Role.LEADER and self._node.term == self._lessor.term
+        return self.node.role is Role.LEADER and self.node.term == self.lessor.term
 
     def _check_still_primary(self, term: int) -> None:
-        if not self._is_primary() or self._lessor.term != term:
+        if not self._is_primary() or self.lessor.term != term:
             raise errors.NotLeader
 
     # Routing to the leader
 
     def _may_wait(self, lease_id: int, period_seconds: float) -> bool:
         """Return whether a renewal is periodic, leaves its lease ample time, and closely follows another such one."""
-        lease = self._store.get(lease_id)
+        lease = self.store.get(lease_id)
         if lease is None or not MIN_PERIOD_SECONDS <= period_seconds <= lease.ttl / 2:
             return False
         now = self._loop.time()
@@ -319,29 +291,29 @@ class LeaseManager:
     async def _ask_leader(self, lease_ids: Sequence[int], *, wait_for_log: bool) -> list[int]:
         async def there(leader: NodeId, _: float) -> list[int]:
             request = peer_pb2.LeaseRenewRequest(ids=lease_ids, wait_for_log=wait_for_log)
-            return list((await self._peers.lease_renew(leader, request, timeout=self._call_seconds)).ttls)
+            return list((await self.peers.lease_renew(leader, request, timeout=self._call_seconds)).ttls)
 
         here = partial(self.renew_here, lease_ids, wait_for_log=wait_for_log)
-        return await self._forwarder.at_leader(here, there, repeatable=True)
+        return await self.forwarder.at_leader(here, there, repeatable=True)
 
     # Expiry and checkpoints
 
     async def _process_due(self) -> None:
         """Propose expiries and checkpoints, one entry at a time, until nothing is due."""
         created, due_at = self._created(), -math.inf
-        while self._is_primary() and self._lessor.has_due():
-            if not self._lessor.has_due(due_at):
+        while self._is_primary() and self.lessor.has_due():
+            if not self.lessor.has_due(due_at):
                 # After a long iteration, renewals that arrived in time may still be in their sockets. Let them in.
-                due_at = self._lessor.now()
+                due_at = self.lessor.now()
                 await self._let_renewals_arrive()
                 continue
             before, created = created, self._created()
             size = min(EXPIRY_BATCH_KEYS + 2 * (created - before), MAX_EXPIRY_BATCH_KEYS)
-            lease_ids = self._lessor.take_expired(size, looks=size, due_at=due_at)
+            lease_ids = self.lessor.take_expired(size, looks=size, due_at=due_at)
             if lease_ids and not await self._expire(lease_ids):
                 return
-            marks = self._lessor.take_checkpoints(size, looks=size)
-            if (marks or self._lessor.clock_is_due(self._store)) and not await self._checkpoint(marks):
+            marks = self.lessor.take_checkpoints(size, looks=size)
+            if (marks or self.lessor.clock_is_due(self.store)) and not await self._checkpoint(marks):
                 return
             await asyncio.sleep(BATCH_PAUSE_SECONDS)
 
@@ -350,22 +322,22 @@ class LeaseManager:
         # Yield twice, because the first sleep may return before the event loop has read any socket.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        await self._scheduler.groups.input.admit(0)
+        await self.scheduler.groups.input.admit(0)
         for _ in range(ARRIVAL_ITERATIONS):
             await asyncio.sleep(0)
 
     def _created(self) -> int:
         """Return the number of puts and grants that were applied here."""
-        return self._counts.puts + self._store.granted_here
+        return self.counts.puts + self.store.granted_here
 
     async def _expire(self, lease_ids: list[int]) -> bool:
         """Expire leases, and return whether that succeeded."""
-        expiry = log_pb2.LeaseExpiry(term=self._lessor.term, grants=self._store.grants, ids=lease_ids)
+        expiry = log_pb2.LeaseExpiry(term=self.lessor.term, grants=self.store.grants, ids=lease_ids)
         try:
-            await self._propose("lease_expiry", expiry.SerializeToString())
+            await self.propose("lease_expiry", expiry.SerializeToString())
         except StatusError as error:
             logger.warning("could not expire %d leases, will retry: %s", len(lease_ids), error)
-            self._lessor.revocations_failed(lease_ids)
+            self.lessor.revocations_failed(lease_ids)
             return False
         finally:
             self._settle()
@@ -382,26 +354,26 @@ class LeaseManager:
         try:
             proposed = self._propose_checkpoints(marks)
         except StatusError:
-            self._lessor.checkpoints_refused(lease_ids)
+            self.lessor.checkpoints_refused(lease_ids)
             return False
         try:
             await proposed
         except StatusError as error:
             logger.warning("could not checkpoint %d leases, will retry: %s", len(marks), error)
-            self._lessor.checkpoints_failed(lease_ids)
+            self.lessor.checkpoints_failed(lease_ids)
             return False
         return True
 
     def _propose_checkpoints(self, marks: Sequence[tuple[int, int]]) -> "asyncio.Future[list[bytes]]":
         """Propose the lease clock with checkpoints, given as pairs of lease ID and deadline; 0: none."""
         message = log_pb2.LeaseCheckpoints(
-            term=self._lessor.term,
-            grants=self._store.grants,
-            clock=int(self._lessor.now()),
+            term=self.lessor.term,
+            grants=self.store.grants,
+            clock=int(self.lessor.now()),
             ids=[lease_id for lease_id, _ in marks],
             deadlines=[deadline for _, deadline in marks],
         )
-        return self._propose("lease_checkpoints", message.SerializeToString())
+        return self.propose("lease_checkpoints", message.SerializeToString())
 
 
 def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> tasks.Task[bytes]:

@@ -5,6 +5,7 @@ they waited until it has caught up.
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -19,41 +20,19 @@ from raftkv.store.auth.permissions import NOBODY
 from raftkv.transport.peer.client import PeerClient
 
 
+@dataclass(eq=False, repr=False)
 class RenewalAccess:
     """Both sides of `Peer.CheckRenewal`."""
 
-    def __init__(
-        self,
-        store: AuthStore,
-        authorizer: Authorizer,
-        authenticator: Authenticator,
-        *,
-        linearizable: Linearizable,
-        scheduler: ReadScheduler,
-        forwarder: Forwarder,
-        peers: PeerClient,
-        call_seconds: float,
-    ) -> None:
-        """Create the checker of one replica.
-
-        Args:
-            store: the users and roles, which are only read.
-            authorizer: checks permissions.
-            authenticator: identifies callers.
-            linearizable: waits until a read of the local state is linearizable.
-            scheduler: checks the keys of a large lease over several event loop iterations.
-            forwarder: finds the leader.
-            peers: calls other members.
-            call_seconds: the time limit of one call to the leader.
-        """
-        self._store = store
-        self._authorizer = authorizer
-        self._authenticator = authenticator
-        self._linearizable = linearizable
-        self._scheduler = scheduler
-        self._forwarder = forwarder
-        self._peers = peers
-        self._call_seconds = call_seconds
+    store: AuthStore
+    authorizer: Authorizer
+    authenticator: Authenticator
+    linearizable: Linearizable
+    scheduler: ReadScheduler
+    forwarder: Forwarder
+    peers: PeerClient
+    call_seconds: float
+    """The time limit of one call to the leader."""
 
     async def ask_leader(
         self, lease_id: int, metadata: Mapping[str, str | bytes], certificate_user: str
@@ -65,9 +44,9 @@ class RenewalAccess:
         """
         tokens = {name: str(metadata[name]) for name in TOKEN_NAMES if name in metadata}
         request = peer_pb2.RenewalCheck(id=lease_id, metadata=tokens, certificate_user=certificate_user)
-        return await self._forwarder.at_leader(
+        return await self.forwarder.at_leader(
             partial(self.answer, request),
-            lambda leader, _: self._peers.check_renewal(leader, request, timeout=self._call_seconds),
+            lambda leader, _: self.peers.check_renewal(leader, request, timeout=self.call_seconds),
             repeatable=True,
         )
 
@@ -77,13 +56,13 @@ class RenewalAccess:
         Raises:
             Stopped, Timeout: this member cannot confirm that they are current.
         """
-        await self._linearizable()
-        if not self._store.enabled:
+        await self.linearizable()
+        if not self.store.enabled:
             return peer_pb2.RenewalVerdict()
         caller = NOBODY
         try:
-            caller = await self._authenticator.identify(dict(request.metadata), request.certificate_user) or NOBODY
-            await self._scheduler.run_check(partial(self._authorizer.check_renewal, caller, request.id))
+            caller = await self.authenticator.identify(dict(request.metadata), request.certificate_user) or NOBODY
+            await self.scheduler.run_check(partial(self.authorizer.check_renewal, caller, request.id))
         except (errors.InvalidAuthToken, errors.UserEmpty, errors.AuthOldRevision, errors.PermissionDenied) as error:
             return peer_pb2.RenewalVerdict(code=error.code, message=error.message, user=caller.user)
         return peer_pb2.RenewalVerdict(user=caller.user)

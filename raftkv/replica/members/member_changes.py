@@ -12,6 +12,7 @@ import logging
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -45,6 +46,7 @@ SCRUB_WAIT_SECONDS = 3.0
 """Longest wait for the scrub before a second voter is added. It is shorter than the default timeout of etcdctl."""
 
 
+@dataclass(eq=False, repr=False)
 class MemberChanges:
     """The membership changes that go through one member.
 
@@ -52,65 +54,33 @@ class MemberChanges:
     1. At most one change proposed by this leader has not been applied yet.
     """
 
-    def __init__(
-        self,
-        node: RaftNode,
-        membership: Membership,
-        conf_changes: ConfChanges,
-        *,
-        linearizable: Linearizable,
-        transfer_leadership: Callable[[], Awaitable[None]],
-        wake: Callable[[], None],
-        until: Until,
-        peers: PeerClient,
-        forwarder: Forwarder,
-        is_connected: Callable[[NodeId], bool],
-        is_damaged: Callable[[], bool],
-        index_bytes: Callable[[], int],
-        scrub: Callable[[float], Awaitable[bool]],
-        rng: random.Random,
-        timeout_seconds: float,
-        strict: bool,
-        max_learners: int,
-    ) -> None:
-        """Start without a change in progress.
+    node: RaftNode
+    membership: Membership
+    conf_changes: ConfChanges
+    linearizable: Linearizable
+    transfer_leadership: Callable[[], Awaitable[None]]
+    """Transfers leadership before this member is removed or moved."""
+    wake: Callable[[], None]
+    until: Until
+    peers: PeerClient
+    forwarder: Forwarder
+    is_connected: Callable[[NodeId], bool]
+    """Returns whether messages reach a member."""
+    is_damaged: Callable[[], bool]
+    """Returns whether this member's store has known damage."""
+    index_bytes: Callable[[], int]
+    """Returns the memory of this member's index, but at most its limit."""
+    scrub: Callable[[float], Awaitable[bool]]
+    """Verifies the store, and returns whether that has ended within the given seconds."""
+    rng: random.Random
+    timeout_seconds: float
+    """The timeout of a request."""
+    strict: bool
+    """Whether to refuse changes that could cost the quorum."""
+    max_learners: int
+    """The maximum number of learners."""
 
-        Args:
-            node: the Raft node.
-            membership: the applied members, which are only read.
-            conf_changes: reports when a proposed change has been applied.
-            linearizable: waits until a read of the local state is linearizable.
-            transfer_leadership: transfers leadership before this member is removed or moved.
-            wake: wakes the Ready loop.
-            until: waits for a condition.
-            peers: calls other members.
-            forwarder: finds the leader.
-            is_connected: returns whether messages reach a member.
-            is_damaged: returns whether this member's store has known damage.
-            index_bytes: returns the memory of this member's index, but at most its limit.
-            scrub: verifies the store, and returns whether that has ended within the given seconds.
-            rng: chooses the IDs of members and of changes.
-            timeout_seconds: the timeout of a request.
-            strict: whether to refuse changes that could cost the quorum.
-            max_learners: the maximum number of learners.
-        """
-        self._node = node
-        self._membership = membership
-        self._conf_changes = conf_changes
-        self._linearizable = linearizable
-        self._transfer_leadership = transfer_leadership
-        self._wake = wake
-        self._until = until
-        self._peers = peers
-        self._forwarder = forwarder
-        self._is_connected = is_connected
-        self._is_damaged = is_damaged
-        self._index_bytes = index_bytes
-        self._scrub = scrub
-        self._rng = rng
-        self._timeout_seconds = timeout_seconds
-        self._strict = strict
-        self._max_learners = max_learners
+    def __post_init__(self) -> None:
         self._lock = asyncio.Lock()
         self.promoted = 0
         """Number of learners promoted while this member led."""
@@ -128,24 +98,24 @@ class MemberChanges:
             EtcdError: the change is refused.
             Timeout, TimeoutDueToConnectionLost: the outcome is unknown, or there was no leader.
         """
-        return await self._forwarder.at_leader(
+        return await self.forwarder.at_leader(
             partial(self.change_here, wanted), partial(self._ask, wanted), repeatable=False
         )
 
     async def _ask(self, wanted: peer_pb2.MemberChange, leader: NodeId, timeout: float) -> peer_pb2.MemberChanged:
         cut_off = self._cuts_off(wanted)
-        changed = await self._peers.change_members(leader, wanted, timeout=timeout)
+        changed = await self.peers.change_members(leader, wanted, timeout=timeout)
         if changed.code:
             raise StatusError(Code(changed.code), changed.error)
         if not cut_off:
-            await self._linearizable()
+            await self.linearizable()
         return changed
 
     def _cuts_off(self, wanted: peer_pb2.MemberChange) -> bool:
         """Whether this member receives no messages after a change: it is removed, or keeps none of its URLs."""
-        own = self._node.id
+        own = self.node.id
         if own == wanted.update.ID:
-            return {*wanted.update.peerURLs}.isdisjoint(self._membership.peers.get(own, ()))
+            return {*wanted.update.peerURLs}.isdisjoint(self.membership.peers.get(own, ()))
         return own == wanted.remove.ID
 
     async def answer(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
@@ -175,22 +145,22 @@ class MemberChanges:
             async with self._lock:
                 change = await self._decided(wanted)
                 if self._cuts_off(wanted):
-                    await self._transfer_leadership()
+                    await self.transfer_leadership()
                     change = await self._decided(wanted)
                     if wanted.HasField("remove"):
                         # The transfer failed, so the caller tries again. If this member committed its own removal and
                         # stopped, the others might never learn of the commit, and wait for its vote for ever.
                         raise errors.NotLeader
-                if as_of not in (None, self._membership.changed_at):
+                if as_of not in (None, self.membership.changed_at):
                     raise StatusError(Code.ABORTED, "raftkv: another membership change came first")
                 await self._through_the_log(change)
-                members = self._membership.members
+                members = self.membership.members
         except StatusError as error:
             if promotes and not isinstance(error, errors.NotLeader):
                 self.not_promoted[error.message] += 1
             raise
         self.promoted += promotes
-        logger.info("the members have changed (%s): %s", change.WhichOneof("change"), self._membership.conf_state)
+        logger.info("the members have changed (%s): %s", change.WhichOneof("change"), self.membership.conf_state)
         return peer_pb2.MemberChanged(member=change.add if change.HasField("add") else None, members=members)
 
     async def replace(self, request: peer_pb2.RejoinRequest) -> NodeId:
@@ -205,7 +175,7 @@ class MemberChanges:
         """
         async with self._lock:
             await self._wait_for_earlier_changes()
-            old = replacement.choose(self._node, self._membership, request)
+            old = replacement.choose(self.node, self.membership, request)
             change = log_pb2.Replacement(old=old, new=self._unused_id(), name=request.name)
             await self._through_the_log(log_pb2.ConfChange(replace=change))
         failpoint("rejoin-applied")
@@ -214,10 +184,10 @@ class MemberChanges:
 
     async def confirm_majority(self) -> bool:
         """Return whether the leader confirms that a healthy majority of the voters holds every committed entry."""
-        if self._node.leader in (NOBODY, self._node.id):
-            return replacement.has_healthy_majority(self._node)
+        if self.node.leader in (NOBODY, self.node.id):
+            return replacement.has_healthy_majority(self.node)
         try:
-            return await self._peers.has_healthy_majority(self._node.leader, timeout=self._timeout_seconds)
+            return await self.peers.has_healthy_majority(self.node.leader, timeout=self.timeout_seconds)
         except NoAnswer:
             return False
 
@@ -230,42 +200,40 @@ class MemberChanges:
         """
         # Commit the history ID and this member's name first. A second voter needs both to start, and later commits
         # need its vote.
-        if not await self._until(lambda: not self._membership.serves_unnamed(self._node.id), self._timeout_seconds):
+        if not await self.until(lambda: not self.membership.serves_unnamed(self.node.id), self.timeout_seconds):
             raise errors.Timeout
         await self._wait_for_earlier_changes()
         adds_voter = wanted.HasField("add") and not wanted.add.isLearner
-        if self._strict and adds_voter and len(self._node.conf_state.voters) == 1:
+        if self.strict and adds_voter and len(self.node.conf_state.voters) == 1:
             # Scrub first. If damage only showed while the snapshot is sent, the second voter could not catch up, and
             # the cluster would lose its quorum.
-            if not await self._scrub(SCRUB_WAIT_SECONDS):
+            if not await self.scrub(SCRUB_WAIT_SECONDS):
                 raise StatusError(Code.UNAVAILABLE, _STILL_SCRUBBING)
             await self._wait_for_earlier_changes()
         return self._decide(wanted)
 
     async def _wait_for_earlier_changes(self) -> None:
-        await self._until(
-            lambda: self._node.role is not Role.LEADER or self._node.may_change_conf, self._timeout_seconds
-        )
-        if self._node.role is not Role.LEADER:
+        await self.until(lambda: self.node.role is not Role.LEADER or self.node.may_change_conf, self.timeout_seconds)
+        if self.node.role is not Role.LEADER:
             raise errors.NotLeader
-        if not self._node.may_change_conf:
+        if not self.node.may_change_conf:
             raise errors.Timeout
 
     async def _through_the_log(self, change: log_pb2.ConfChange) -> None:
-        self._membership.versions.require(change.WhichOneof("change") or "")
-        change.id = self._rng.getrandbits(63) | 1
-        applied = self._conf_changes.expect(change.id)
+        self.membership.versions.require(change.WhichOneof("change") or "")
+        change.id = self.rng.getrandbits(63) | 1
+        applied = self.conf_changes.expect(change.id)
         try:
-            self._node.propose_conf_change(change.SerializeToString())
-            self._wake()
-            async with asyncio.timeout(self._timeout_seconds):
+            self.node.propose_conf_change(change.SerializeToString())
+            self.wake()
+            async with asyncio.timeout(self.timeout_seconds):
                 await applied
         except ProposalDropped as error:
             raise errors.NotLeader from error
         except TimeoutError as error:
             raise errors.Timeout from error
         finally:
-            self._conf_changes.forget(change.id)
+            self.conf_changes.forget(change.id)
 
     # Checks
 
@@ -274,7 +242,7 @@ class MemberChanges:
 
         The follower's own index shows that too late, because it acknowledges entries before it has applied them.
         """
-        return 0 < self._node.followers()[follower].max_index_bytes < self._index_bytes()
+        return 0 < self.node.followers()[follower].max_index_bytes < self.index_bytes()
 
     def _decide(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
         kind = wanted.WhichOneof("change")
@@ -290,35 +258,35 @@ class MemberChanges:
 
     def _decide_add(self, request: rpc_pb2.MemberAddRequest) -> log_pb2.ConfChange:
         urls = _checked(request.peerURLs)
-        conf_state = self._node.conf_state
-        if self._strict:
+        conf_state = self.node.conf_state
+        if self.strict:
             voters = conf_state.voters
             after = len(voters) + (0 if request.isLearner else 1)
-            if not request.isLearner and after == 2 and self._is_damaged():
+            if not request.isLearner and after == 2 and self.is_damaged():
                 raise StatusError(Code.FAILED_PRECONDITION, _CANNOT_GROW)
             # Skip both checks for the second voter: a majority of two includes the new member, which has not started.
             if not request.isLearner and after > 2:
                 self._check_started(voters, after)
             if after != 2:
                 self._check_reached(voters, after)
-        self._membership.check_urls(urls)
-        if request.isLearner and len(conf_state.learners) >= self._max_learners:
+        self.membership.check_urls(urls)
+        if request.isLearner and len(conf_state.learners) >= self.max_learners:
             raise errors.TooManyLearners
         return log_pb2.ConfChange(add=rpc_pb2.Member(ID=self._unused_id(), peerURLs=urls, isLearner=request.isLearner))
 
     def _unused_id(self) -> NodeId:
-        used = {0, *self._node.conf_state.members(), *self._membership.removed}
-        while (chosen := self._rng.getrandbits(64)) in used:
+        used = {0, *self.node.conf_state.members(), *self.membership.removed}
+        while (chosen := self.rng.getrandbits(64)) in used:
             pass
         return chosen
 
     def _decide_remove(self, member: NodeId) -> log_pb2.ConfChange:
-        self._membership.get(member)
-        voters = self._node.conf_state.voters
+        self.membership.get(member)
+        voters = self.node.conf_state.voters
         others = [voter for voter in voters if voter != member]
         if not others:
             raise errors.MemberNotEnoughStarted
-        if self._strict and member in voters:
+        if self.strict and member in voters:
             self._check_started(others, len(others))
             # An unreachable voter does not contribute to the quorum, so removing it is safe.
             if self._reached(member):
@@ -326,38 +294,38 @@ class MemberChanges:
         return log_pb2.ConfChange(remove=member)
 
     def _decide_promote(self, member: NodeId) -> log_pb2.ConfChange:
-        found = self._membership.get(member)
+        found = self.membership.get(member)
         if not found.isLearner:
             raise errors.MemberNotLearner
-        if not found.name or self._matched(member) < READY_SHARE * self._node.log.last_index:
+        if not found.name or self._matched(member) < READY_SHARE * self.node.log.last_index:
             raise errors.LearnerNotReady
         # Refuse a learner that lacks a snapshot, or has not told this leader that it has room. It would not help a
         # quorum, and as a voter with a full disk or index it could stop all puts with NOSPACE.
-        progress = self._node.followers()[member]
+        progress = self.node.followers()[member]
         if (
             not progress.has_capacity
             or self.lacks_memory(member)
-            or progress.needs_snapshot(self._node.log.snapshot_index)
+            or progress.needs_snapshot(self.node.log.snapshot_index)
         ):
             raise errors.LearnerNotReady
-        if self._strict:
+        if self.strict:
             # An unreachable learner would count towards the quorum from now on, however complete its log is.
             if not self._reached(member):
                 raise errors.LearnerNotReady
-            voters = [*self._node.conf_state.voters, member]
+            voters = [*self.node.conf_state.voters, member]
             self._check_started(voters, len(voters))
             self._check_reached(voters, len(voters))
         return log_pb2.ConfChange(promote=member)
 
     def _decide_update(self, request: rpc_pb2.MemberUpdateRequest) -> log_pb2.ConfChange:
         urls = _checked(request.peerURLs)
-        self._membership.get(request.ID)
-        self._membership.check_urls(urls, request.ID)
+        self.membership.get(request.ID)
+        self.membership.check_urls(urls, request.ID)
         return log_pb2.ConfChange(update=rpc_pb2.Member(ID=request.ID, peerURLs=urls))
 
     def _check_started(self, voters: Sequence[NodeId], count: int) -> None:
         """Check that a majority of `count` voters has started."""
-        if sum(bool(self._membership.get(voter).name) for voter in voters) * 2 <= count:
+        if sum(bool(self.membership.get(voter).name) for voter in voters) * 2 <= count:
             raise errors.MemberNotEnoughStarted
 
     def _check_reached(self, voters: Sequence[NodeId], count: int) -> None:
@@ -366,10 +334,10 @@ class MemberChanges:
             raise errors.Unhealthy
 
     def _reached(self, member: NodeId) -> bool:
-        return member == self._node.id or self._is_connected(member)
+        return member == self.node.id or self.is_connected(member)
 
     def _matched(self, member: NodeId) -> int:
-        return self._node.match_indexes().get(member, 0)
+        return self.node.match_indexes().get(member, 0)
 
     # Automatic promotion
 
@@ -377,8 +345,8 @@ class MemberChanges:
         """As the leader, promote each learner that has replaced a voter once it has caught up. Runs until cancelled."""
         logged: dict[NodeId, str] = {}
         while True:
-            await self._until(lambda: any(map(self._awaits_promotion, self._node.conf_state.learners)), lazy=True)
-            for learner in filter(self._awaits_promotion, self._node.conf_state.learners):
+            await self.until(lambda: any(map(self._awaits_promotion, self.node.conf_state.learners)), lazy=True)
+            for learner in filter(self._awaits_promotion, self.node.conf_state.learners):
                 try:
                     await self.change_here(peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner)))
                 except StatusError as error:
@@ -388,9 +356,9 @@ class MemberChanges:
             await asyncio.sleep(PROMOTE_SECONDS)
 
     def _awaits_promotion(self, learner: NodeId) -> bool:
-        if self._node.role is not Role.LEADER or not self._membership.lineage(learner).promote:
+        if self.node.role is not Role.LEADER or not self.membership.lineage(learner).promote:
             return False
-        return self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self._node.log.last_index
+        return self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self.node.log.last_index
 
 
 def _checked(urls: Sequence[str]) -> list[str]:

@@ -8,6 +8,7 @@ process that exchanges Raft messages with the leader now can complete one.
 import asyncio
 import random
 from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import IntEnum, auto
 from typing import NamedTuple
 
@@ -51,26 +52,17 @@ class Finding(NamedTuple):
     """Whether a process answers that lacks the member's log."""
 
 
+@dataclass(eq=False, repr=False)
 class Prober:
     """Makes and answers the calls of `Peer.Probe`."""
 
-    def __init__(
-        self, node: RaftNode, membership: Membership, linearizable: Linearizable, peers: PeerClient, rng: random.Random
-    ) -> None:
-        """Create a prober.
+    node: RaftNode
+    membership: Membership
+    linearizable: Linearizable
+    peers: PeerClient
+    rng: random.Random
 
-        Args:
-            node: the Raft node, which is only read.
-            membership: the applied members, which are only read.
-            linearizable: waits until a read of the local state is linearizable.
-            peers: calls other members.
-            rng: chooses nonces.
-        """
-        self._node = node
-        self._membership = membership
-        self._linearizable = linearizable
-        self._peers = peers
-        self._rng = rng
+    def __post_init__(self) -> None:
         self._nonces: set[int] = set()
         """The probes in progress. They tell this process from a copy of a sole voter, which leads and reads too."""
 
@@ -80,12 +72,12 @@ class Prober:
 
     async def _probe(self, member: NodeId, url: str) -> Finding:
         # Read the progress before the call, because the member may acknowledge more after it has answered.
-        progress = self._node.followers().get(member)
+        progress = self.node.followers().get(member)
         losses, match = (0, 0) if progress is None else (progress.losses, progress.match)
-        term, nonce = self._node.log.term(match) or 0, self._rng.getrandbits(64)
+        term, nonce = self.node.log.term(match) or 0, self.rng.getrandbits(64)
         self._nonces.add(nonce)
         try:
-            found = await self._peers.probe(member, ProbeRequest(nonce=nonce), timeout=CALL_SECONDS, url=url)
+            found = await self.peers.probe(member, ProbeRequest(nonce=nonce), timeout=CALL_SECONDS, url=url)
         except NoAnswer as error:
             is_stopped = error.status is not None and error.status.message == errors.Stopped.TEXT
             if is_stopped and await self._lacks_data(member, url):
@@ -109,14 +101,14 @@ class Prober:
     async def _lacks_data(self, member: NodeId, url: str) -> bool:
         """Return whether a process without a replica lacks a member's log. It may only be starting, or in repair."""
         try:
-            found = await self._peers.describe(url, timeout=CALL_SECONDS)
+            found = await self.peers.describe(url, timeout=CALL_SECONDS)
         except (NoAnswer, errors.NotLeader):
             return False
         return found.empty or found.identity.member_id != member
 
     async def answer(self, sender: NodeId, request: ProbeRequest) -> ProbeResponse:
         """Describe this process to the leader `sender`."""
-        node = self._node
+        node = self.node
         if sender == node.id:
             connected = request.nonce in self._nonces
         else:
@@ -131,9 +123,9 @@ class Prober:
         try:
             async with asyncio.timeout(READ_SECONDS):
                 # Read again after a membership change, which may have moved the leader out of reach.
-                while as_of != self._membership.changed_at:
-                    as_of = self._membership.changed_at
-                    await self._linearizable()
+                while as_of != self.membership.changed_at:
+                    as_of = self.membership.changed_at
+                    await self.linearizable()
         except (TimeoutError, StatusError):
             return False
         return True

@@ -6,6 +6,7 @@ has come in between. It keeps nothing between calls, so callers and leaders may 
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv import errors
@@ -25,47 +26,22 @@ OBSERVE_SECONDS = 1.0
 """Time in which a healthy member acknowledges the entries that were committed before."""
 
 
+@dataclass(eq=False, repr=False)
 class Reconciler:
     """Answers `Members.Reconcile` on one member."""
 
-    def __init__(
-        self,
-        node: RaftNode,
-        membership: Membership,
-        changes: MemberChanges,
-        prober: Prober,
-        *,
-        until: Until,
-        linearizable: Linearizable,
-        transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
-        peers: PeerClient,
-        forwarder: Forwarder,
-        max_learners: int,
-    ) -> None:
-        """Create a reconciler.
-
-        Args:
-            node: the Raft node, which is only read.
-            membership: the applied members, which are only read.
-            changes: checks and proposes a change.
-            prober: finds out what runs at a URL.
-            until: waits for a condition.
-            linearizable: waits until a read of the local state is linearizable.
-            transfer_leadership: transfers leadership to one of the given voters.
-            peers: calls other members.
-            forwarder: finds the leader.
-            max_learners: the maximum number of learners.
-        """
-        self._node = node
-        self._membership = membership
-        self._changes = changes
-        self._prober = prober
-        self._until = until
-        self._linearizable = linearizable
-        self._transfer_leadership = transfer_leadership
-        self._peers = peers
-        self._forwarder = forwarder
-        self._max_learners = max_learners
+    node: RaftNode
+    membership: Membership
+    changes: MemberChanges
+    prober: Prober
+    until: Until
+    linearizable: Linearizable
+    transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]]
+    """Transfers leadership to one of the given voters."""
+    peers: PeerClient
+    forwarder: Forwarder
+    max_learners: int
+    """The maximum number of learners."""
 
     async def step(self, request: ReconcileRequest) -> ReconcileResponse:
         """Make at most one change, through the leader.
@@ -75,15 +51,15 @@ class Reconciler:
                 caller should try again.
         """
         plan.check_list(request.members)
-        if not self._node.leader:
+        if not self.node.leader:
             # Do not wait for an election: the caller repeats this call anyway, and shows why.
             raise errors.NoLeader
-        return await self._forwarder.at_leader(
+        return await self.forwarder.at_leader(
             partial(self._step_here, request), partial(self._ask, request), repeatable=False
         )
 
     async def _ask(self, request: ReconcileRequest, leader: NodeId, timeout: float) -> ReconcileResponse:
-        reconciled = await self._peers.reconcile(leader, request, timeout=timeout)
+        reconciled = await self.peers.reconcile(leader, request, timeout=timeout)
         if reconciled.code:
             raise StatusError(Code(reconciled.code), reconciled.error)
         return reconciled.response
@@ -104,21 +80,21 @@ class Reconciler:
 
     async def _step_here(self, request: ReconcileRequest) -> ReconcileResponse:
         # A deposed leader must not report success or a refusal from an old list.
-        await self._linearizable()
-        as_of, steps = self._membership.changed_at, self._needed_steps(request)
+        await self.linearizable()
+        as_of, steps = self.membership.changed_at, self._needed_steps(request)
         plan.check_not_opposed(steps, request.expected)
         if not steps:
             return ReconcileResponse()
         seen = await self._observe(steps)
-        if as_of != self._membership.changed_at:
+        if as_of != self.membership.changed_at:
             return ReconcileResponse(remaining=steps)
         step, successors, obstacle = plan.decide(steps, seen)
         if successors and not request.dry_run:
-            await self._transfer_leadership(successors)
+            await self.transfer_leadership(successors)
         if step is None or request.dry_run:
             return ReconcileResponse(remaining=steps, obstacle=obstacle, lost=plan.lost_voters(seen))
         try:
-            changed = await self._changes.change_here(_change(step), as_of=as_of)
+            changed = await self.changes.change_here(_change(step), as_of=as_of)
         except errors.NotLeader:
             raise
         except StatusError as error:
@@ -129,7 +105,7 @@ class Reconciler:
 
     def _needed_steps(self, request: ReconcileRequest) -> list[ReconcileStep]:
         allow_removal = request.allow_removal or request.remove_only
-        steps = plan.needed_steps(self._membership.members, request.members, allow_removal=allow_removal)
+        steps = plan.needed_steps(self.membership.members, request.members, allow_removal=allow_removal)
         return plan.only_removals(steps) if request.remove_only else steps
 
     async def _observe(self, steps: Sequence[ReconcileStep]) -> plan.Observation:
@@ -137,8 +113,8 @@ class Reconciler:
 
         Every member is probed, because Raft's record of a member that has just stopped still looks healthy.
         """
-        node, clock = self._node, asyncio.get_running_loop().time
-        commit, deadline, members = node.log.commit, clock() + OBSERVE_SECONDS, self._membership.members
+        node, clock = self.node, asyncio.get_running_loop().time
+        commit, deadline, members = node.log.commit, clock() + OBSERVE_SECONDS, self.membership.members
         moving = {step.member.ID: step.member for step in steps if step.action == plan.UPDATE}
         listed = [one for one in members if node.id != one.ID or one.ID in moving]
         at_listed, at_wanted = await asyncio.gather(self._probe(listed), self._probe(moving.values()))
@@ -152,7 +128,7 @@ class Reconciler:
         def settled() -> bool:
             return node.role is not Role.LEADER or not any(self._problem(one, commit) for one in answering)
 
-        await self._until(settled, deadline - clock())
+        await self.until(settled, deadline - clock())
         if node.role is not Role.LEADER:
             raise errors.NotLeader
         for one in members:
@@ -166,22 +142,22 @@ class Reconciler:
             problems=problems,
             at_listed=at_listed,
             at_wanted=at_wanted,
-            max_learners=self._max_learners,
+            max_learners=self.max_learners,
         )
 
     async def _probe(self, members: Collection[rpc_pb2.Member]) -> dict[NodeId, Finding]:
-        findings = await asyncio.gather(*(self._prober.probe(one.ID, one.peerURLs) for one in members))
+        findings = await asyncio.gather(*(self.prober.probe(one.ID, one.peerURLs) for one in members))
         return {one.ID: finding for one, finding in zip(members, findings, strict=True)}
 
     def _problem(self, member: NodeId, commit: int) -> str:
         """Return why Raft could not rely on a member; empty if it could."""
-        node = self._node
+        node = self.node
         if member == node.id:
             return _disk_problem(full=node.disk.full, stalled=node.disk.stalled, damaged=node.disk.damaged)
         progress = node.followers().get(member)
         if progress is None or progress.silent_ticks >= node.config.election_ticks:
             return "does not respond to heartbeats"
-        if self._changes.lacks_memory(member) and member in node.conf_state.learners:
+        if self.changes.lacks_memory(member) and member in node.conf_state.learners:
             return "has too little memory for the index"
         stalled = progress.disk_ticks >= node.config.election_ticks
         problem = _disk_problem(full=progress.disk_full, stalled=stalled, damaged=progress.damaged)

@@ -7,6 +7,7 @@ the other's wish, withdraws its own, and tries again after a random pause. This 
 import asyncio
 import logging
 import random
+from dataclasses import dataclass
 
 from raftkv.pb.peer_pb2 import RestartState
 from raftkv.raft import NodeId, RaftNode
@@ -24,32 +25,25 @@ LEADERLESS_SECONDS = 10.0
 """Time without a leader after which a restart can do no harm. New settings may be what the cluster lacks."""
 
 
+@dataclass(eq=False, repr=False)
 class RollingRestart:
     """Makes and answers the calls of `Peer.DescribeRestart`."""
 
-    def __init__(self, node: RaftNode, prober: Prober, peers: PeerClient, until: Until, rng: random.Random) -> None:
-        """Begin without a wish to restart.
+    node: RaftNode
+    prober: Prober
+    peers: PeerClient
+    until: Until
+    rng: random.Random
 
-        Args:
-            node: the Raft node, which is only read.
-            prober: tests whether this member serves.
-            peers: calls other members.
-            until: waits for a condition.
-            rng: chooses the pauses.
-        """
-        self._node = node
-        self._prober = prober
-        self._peers = peers
-        self._until = until
-        self._rng = rng
+    def __post_init__(self) -> None:
         self._restarting = False
 
     async def wait_until_dispensable(self) -> None:
         """Wait until the cluster can spare this member. The caller must then stop it, because others now wait."""
-        node, clock = self._node, asyncio.get_running_loop().time
+        node, clock = self.node, asyncio.get_running_loop().time
         served_at: dict[NodeId, float] = {}
         reported = ""
-        while await self._until(lambda: bool(node.leader), LEADERLESS_SECONDS) and node.id in node.conf_state.voters:
+        while await self.until(lambda: bool(node.leader), LEADERLESS_SECONDS) and node.id in node.conf_state.voters:
             self._restarting = True
             others = [voter for voter in node.conf_state.voters if voter != node.id]
             states = dict(zip(others, await asyncio.gather(*map(self._ask, others)), strict=True))
@@ -64,21 +58,21 @@ class RollingRestart:
             if awaited and reported != (names := ", ".join(f"{voter:x}" for voter in awaited)):
                 logger.warning("the restart waits until these members serve or are removed: %s", names)
                 reported = names
-            await asyncio.sleep(self._rng.uniform(0, MAX_PAUSE_SECONDS))
+            await asyncio.sleep(self.rng.uniform(0, MAX_PAUSE_SECONDS))
         self._restarting = True
 
     async def _ask(self, voter: NodeId) -> RestartState:
         try:
-            return await self._peers.describe_restart(voter, timeout=CALL_SECONDS)
+            return await self.peers.describe_restart(voter, timeout=CALL_SECONDS)
         except NoAnswer:
             return RestartState()
 
     async def answer(self) -> RestartState:
         """Return whether this member serves, and whether it is about to restart."""
         # A member reads even while its log is stalled, but cannot take the caller's place in a quorum then.
-        log, commit = self._node.log, self._node.log.commit
+        log, commit = self.node.log, self.node.log.commit
         reads, writes = await asyncio.gather(
-            self._prober.can_read(), self._until(lambda: log.durable >= commit, READ_SECONDS)
+            self.prober.can_read(), self.until(lambda: log.durable >= commit, READ_SECONDS)
         )
-        serving = reads and writes and not self._node.recovering
+        serving = reads and writes and not self.node.recovering
         return RestartState(serving=serving, restarting=self._restarting)

@@ -11,6 +11,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
@@ -36,36 +37,24 @@ RECORDS_PER_PUT = 3
 """Additional changes in a step for each put since the previous one, so that a compaction ends before the next."""
 
 
+@dataclass(eq=False, repr=False)
 class CompactionTask:
     """Removes compacted history. At most one task runs, until nothing is left to remove."""
 
-    def __init__(
-        self,
-        store: Store,
-        timings: Timings,
-        *,
-        clock: Callable[[], float],
-        fail: Callable[[BaseException], None],
-    ) -> None:
-        """Create a task that is idle until `start`.
+    store: Store
+    timings: Timings
+    clock: Callable[[], float]
+    fail: Callable[[BaseException], None]
+    """Stops the member with the error of a step."""
 
-        Args:
-            store: the store whose compacted history is removed.
-            timings: the histograms to update.
-            clock: returns monotonic time in seconds.
-            fail: stops the member with the error of a step.
-        """
-        self._store = store
-        self._timings = timings
+    def __post_init__(self) -> None:
         self._released = asyncio.Event()
-        store.on_release = self._released.set
-        self._clock = clock
-        self._fail = fail
+        self.store.on_release = self._released.set
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start if there is something to remove, unless a task is running."""
-        if self._store.compacting and (self._task is None or self._task.done()):
+        if self.store.compacting and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(self._remove())
             self._task.add_done_callback(self._finished)
 
@@ -80,7 +69,7 @@ class CompactionTask:
             self._task.cancel()
 
     async def _remove(self) -> None:
-        store, times, clock = self._store, self._timings, self._clock
+        store, times, clock = self.store, self.timings, self.clock
         started, puts = clock(), store.counts.puts
         # Another compaction may start during a pause, and belongs to this task as well.
         while store.compacting:
@@ -101,7 +90,7 @@ class CompactionTask:
     def _finished(self, task: "asyncio.Future[None]") -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
-            self._fail(error)
+            self.fail(error)
 
 
 HOUR_SECONDS = 3600.0
@@ -109,6 +98,7 @@ SAMPLES_PER_INTERVAL = 10
 REVISION_INTERVAL_SECONDS = 300.0
 
 
+@dataclass(eq=False, repr=False)
 class AutoCompactor:
     """Compacts the keyspace periodically while this member leads.
 
@@ -117,27 +107,23 @@ class AutoCompactor:
     after every period (at most an hour), each to the revision of one period before the last sample.
     """
 
-    def __init__(self, node: RaftView, store: Store, propose: Proposer, mode: str, retention: str) -> None:
-        """Create a compactor, whose schedule begins now.
+    node: RaftView
+    store: Store
+    propose: Proposer
+    mode: str
+    """The value of `--auto-compaction-mode`."""
+    retention: str
+    """The value of `--auto-compaction-retention`."""
 
-        Args:
-            node: the Raft node, which is only read.
-            store: the source of revisions.
-            propose: replicates a compaction.
-            mode, retention: the values of `--auto-compaction-mode` and `--auto-compaction-retention`.
-        """
-        self._node = node
-        self._store = store
-        self._propose = propose
+    def __post_init__(self) -> None:
         self._now = asyncio.get_running_loop().time
-        self._mode = mode
-        self._kept_revisions = int(retention) if mode == "revision" else 0
-        self._period = 0.0 if mode == "revision" else _period_seconds(retention)
+        self._kept_revisions = int(self.retention) if self.mode == "revision" else 0
+        self._period = 0.0 if self.mode == "revision" else _period_seconds(self.retention)
         self._interval = min(self._period, HOUR_SECONDS)
         self._pause = self._interval / SAMPLES_PER_INTERVAL if self._period else REVISION_INTERVAL_SECONDS
         """Seconds between two steps. Each takes a sample, and compacts if that is due."""
         self._max_samples = int(self._period / self._pause + 1e-9) + 1
-        self._samples = deque([store.revision], maxlen=self._max_samples)
+        self._samples = deque([self.store.revision], maxlen=self._max_samples)
         self._step_at = self._now() + self._pause
         self._due = self._now() + self._period
         self._target = 0
@@ -179,7 +165,7 @@ class AutoCompactor:
             self._step_at = self._now() + self._pause
 
     def _sample(self) -> None:
-        store = self._store
+        store = self.store
         if self._period:
             self._target = self._samples[0]
         else:
@@ -188,13 +174,13 @@ class AutoCompactor:
 
     async def _compact(self, revision: int) -> bool:
         """Compact to a revision if this member leads. Return whether that was successful."""
-        if self._node.role is not Role.LEADER:
+        if self.node.role is not Role.LEADER:
             return False
-        mode, started = self._mode, self._now()
+        mode, started = self.mode, self._now()
         logger.info("starting auto %s compaction at revision %d", mode, revision)
         request = rpc_pb2.CompactionRequest(revision=revision)
         try:
-            await self._propose("compaction", request.SerializeToString(), MEMBER)
+            await self.propose("compaction", request.SerializeToString(), MEMBER)
         except errors.Compacted:
             # Another client has compacted further.
             logger.debug("revision %d is already compacted", revision)

@@ -5,6 +5,7 @@ Permissions are checked when the read takes place, against the same state that i
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 
 from raftkv.load.accounts import Account
@@ -33,38 +34,22 @@ Read = RangeRequest | TxnRequest
 Encoded = list[bytes] | ChunkedMessage | SharedMessage
 
 
+@dataclass(eq=False, repr=False)
 class KeyReader:
     """Serves ranges and read-only transactions."""
 
-    def __init__(
-        self,
-        state: ReplicatedState,
-        consensus: Consensus,
-        status: MemberStatus,
-        scheduler: ReadScheduler,
-        *,
-        timings: Timings,
-        clock: Callable[[], float],
-    ) -> None:
-        """Create the reader of one replica.
+    state: ReplicatedState
+    consensus: Consensus
+    status: MemberStatus
+    scheduler: ReadScheduler
+    timings: Timings
+    clock: Callable[[], float]
 
-        Args:
-            state: the replicated state, which is only read.
-            consensus: makes reads linearizable.
-            status: encodes response headers.
-            scheduler: spreads large reads over event loop iterations.
-            timings: the histograms to update.
-            clock: returns monotonic time in seconds.
-        """
-        self._store = state.store
-        self._auth = state.auth
-        self._authorizer = state.authorizer
-        self._consensus = consensus
-        self._status = status
-        self._scheduler = scheduler
-        self._timings = timings
-        self._clock = clock
-        self.shared = SharedRanges(state.store, scheduler, status.header, clock)
+    def __post_init__(self) -> None:
+        self._store = self.state.store
+        self._auth = self.state.auth
+        self._authorizer = self.state.authorizer
+        self.shared = SharedRanges(self.state.store, self.scheduler, self.status.header, self.clock)
         """Serves the ranges that are requested repeatedly."""
 
     def read(
@@ -84,8 +69,8 @@ class KeyReader:
         Raises:
             Stopped: the read is not `serializable`, and this member has failed or is closed.
         """
-        requested = self._clock()
-        ready = self._consensus.current if serializable else self._consensus.linearizable()
+        requested = self.clock()
+        ready = self.consensus.current if serializable else self.consensus.linearizable()
         if isinstance(request, RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
             # Compiled, a lambda is cheaper than `partial`.
@@ -93,7 +78,7 @@ class KeyReader:
         if isinstance(request, RangeRequest) and request.range_end:
             return Deferred(ready, partial(self._list, request, caller, requested, allocation))
         begin = partial(self._read_task, request, caller, requested)
-        return Deferred(ready, partial(self._scheduler.run, begin, allocation))
+        return Deferred(ready, partial(self.scheduler.run, begin, allocation))
 
     def may_be_too_large(self, bounded_bytes: int, intervals: int) -> bool:
         """Return whether a write needs `check_response`, without looking at any key.
@@ -104,7 +89,7 @@ class KeyReader:
         """
         store = self._store
         whole = store.history.live_bytes + store.position * (KEY_ONLY_BYTES + VERSION_BYTES)
-        return bounded_bytes + intervals * whole > self._scheduler.memory.max_response_bytes
+        return bounded_bytes + intervals * whole > self.scheduler.memory.max_response_bytes
 
     async def check_response(self, request: TxnRequest, caller: Caller | None) -> None:
         """Wait until this member has the memory for the response to a write, before the write is proposed.
@@ -112,9 +97,9 @@ class KeyReader:
         It raises RESOURCE_EXHAUSTED if the response is too large, `Overloaded` if the wait is too long, and the
         errors of a linearizable `read`.
         """
-        await self._consensus.linearizable()
+        await self.consensus.linearizable()
         # Use a separate account, so that the connection's other calls cannot delay this check.
-        await self._scheduler.run(partial(self._check_task, request, caller), Account(self._scheduler.memory))
+        await self.scheduler.run(partial(self._check_task, request, caller), Account(self.scheduler.memory))
 
     def _check_task(self, request: TxnRequest, caller: Caller | None) -> Task[None]:
         size = yield from estimate.response_bytes(self._store, request, partial(self._authorize, caller=caller))
@@ -135,11 +120,11 @@ class KeyReader:
             call = RangeCall(future, partial(self._authorize, request, caller), record, allocation)
             self.shared.serve(encoded, request, call)
         else:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation)
+            self.scheduler.start(partial(self._read_task, request, caller, requested), future, allocation)
         return future
 
     def _record_shared(self, request: Read, requested: float, took: float, response: SharedMessage | None) -> None:
-        self._record(request, requested, self._clock() - took, response)
+        self._record(request, requested, self.clock() - took, response)
 
     def _authorize(self, request: RangeRequest, caller: Caller | None) -> None:
         if self._auth.enabled:
@@ -180,13 +165,13 @@ class KeyReader:
             future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
             return
         if response is None:
-            self._scheduler.start(partial(self._read_task, request, caller, requested), future, allocation)
+            self.scheduler.start(partial(self._read_task, request, caller, requested), future, allocation)
         else:
             future.set_result(response)
 
     def _cached(self, request: RangeRequest, caller: Caller | None, requested: float) -> list[bytes] | None:
         """Return the response to a plain get; None if that needs the disk."""
-        started = self._clock()
+        started = self.clock()
         try:
             self._authorize(request, caller)
             body = self._store.cached_get(request.key)
@@ -195,13 +180,13 @@ class KeyReader:
             raise
         if body is None:
             return None
-        body.insert(0, self._status.header())
+        body.insert(0, self.status.header())
         self._record(request, requested, started, body)
         return body
 
     def _read_task(self, request: Read, caller: Caller | None, requested: float) -> Task[Response]:
-        response = ChunkedMessage(self._status.header())
-        started, ok = self._clock(), False
+        response = ChunkedMessage(self.status.header())
+        started, ok = self.clock(), False
         try:
             if isinstance(request, RangeRequest):
                 self._authorize(request, caller)
@@ -222,10 +207,10 @@ class KeyReader:
         response: Encoded | None,
     ) -> None:
         """Record the time of a read. `response` is None if it has failed."""
-        ended, ok = self._clock(), response is not None
+        ended, ok = self.clock(), response is not None
         took = ended - started
         if isinstance(request, RangeRequest):
-            self._timings.ranges[ok].observe(took)
-            self._timings.requests["range", ok].observe(ended - requested)
+            self.timings.ranges[ok].observe(took)
+            self.timings.requests["range", ok].observe(ended - requested)
         else:
-            self._timings.requests["readonly_txn", ok].observe(took)
+            self.timings.requests["readonly_txn", ok].observe(took)

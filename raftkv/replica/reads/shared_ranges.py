@@ -9,6 +9,7 @@ returned at that moment, which lies between the call's arrival and its response.
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -112,6 +113,7 @@ class _Range:
         self.body = self.allocation = None
 
 
+@dataclass(eq=False, repr=False)
 class SharedRanges:
     """Serves repeated ranges from one body each, and spreads the responses over event loop iterations.
 
@@ -121,32 +123,20 @@ class SharedRanges:
     2. `_kept_bytes` is the size of the bodies of the ranges that are not busy, and at most `MAX_KEPT_BYTES`.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        scheduler: ReadScheduler,
-        header: Callable[[], bytes],
-        clock: Callable[[], float],
-    ) -> None:
-        """Start without any shared range.
+    store: Store
+    scheduler: ReadScheduler
+    header: Callable[[], bytes]
+    """Encodes the current response header."""
+    clock: Callable[[], float]
 
-        Args:
-            store: the keys, which are only read.
-            scheduler: runs the reads.
-            header: encodes the current response header.
-            clock: returns monotonic time in seconds.
-        """
-        self._memory = scheduler.memory
+    def __post_init__(self) -> None:
+        self._memory = self.scheduler.memory
         self._memory.reclaimers.append(self._drop_kept)
-        self._clock = clock
         self._loop = asyncio.get_running_loop()
-        self._store = store
-        self._scheduler = scheduler
-        self._header = header
         self._remembered: set[bytes] = set()
         self._ranges: dict[bytes, _Range] = {}
         """The shared ranges, by their encoded request."""
-        self._turns = scheduler.groups.shared_ranges
+        self._turns = self.scheduler.groups.shared_ranges
         """The busy ranges that are not being read. They take turns, one response each."""
         self._kept_bytes = 0
         self._forgot_at = self._loop.time()
@@ -191,7 +181,7 @@ class SharedRanges:
         for shared in self._ranges.values():
             if shared.reading is not None:
                 shared.arrived = [call for call in shared.arrived if not call.future.done()]
-                may_be_capped = shared.account is not None and self._scheduler.waiting_for_memory > 0
+                may_be_capped = shared.account is not None and self.scheduler.waiting_for_memory > 0
                 if may_be_capped and any(call.account is not shared.account for call in shared.arrived):
                     shared.reading.cancel()
         if self._remembered or self._ranges:
@@ -264,10 +254,10 @@ class SharedRanges:
                 shared.admitted.append(call)
         if not shared.admitted:
             return
-        store = self._store
+        store = self.store
         if shared.body is not None and not self._is_current(shared):
             shared.drop_body()
-        shared.header, shared.generation, shared.position = self._header(), store.generation, store.position
+        shared.header, shared.generation, shared.position = self.header(), store.generation, store.position
         # `Store.read_range` counts one call itself.
         store.counts.ranges += len(shared.admitted) - (1 if shared.body is None else 0)
         if shared.body is None:
@@ -277,7 +267,7 @@ class SharedRanges:
             shared.account = first if all(call.account is first for call in calls) else None
             shared.allocation = ResponseAllocation(shared.account or Account(self._memory))
             # The scheduler runs the first step now, which opens the view at this position.
-            shared.reading = self._scheduler.run(partial(self._read, shared), shared.allocation)
+            shared.reading = self.scheduler.run(partial(self._read, shared), shared.allocation)
             if shared.reading.done():
                 self._take_result(shared, shared.reading)
             else:
@@ -297,7 +287,7 @@ class SharedRanges:
 
     def _is_current(self, shared: _Range) -> bool:
         """Return whether a new read would certainly return the same body."""
-        store, request = self._store, shared.request
+        store, request = self.store, shared.request
         if shared.generation != store.generation:
             return False
         if request.revision > 0:
@@ -307,13 +297,13 @@ class SharedRanges:
         )
 
     def _read(self, shared: _Range) -> Task[SharedBody]:
-        message, started = ChunkedMessage(), self._clock()
-        yield from self._store.read_range(shared.request, message)
+        message, started = ChunkedMessage(), self.clock()
+        yield from self.store.read_range(shared.request, message)
         chunks: list[bytes] = []
         for chunk in message.chunks():
             chunks.append(chunk)
             yield len(chunk) // BYTES_PER_UNIT
-        shared.read_seconds = self._clock() - started
+        shared.read_seconds = self.clock() - started
         return SharedBody(chunks)
 
     def _read_ended(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
@@ -326,7 +316,7 @@ class SharedRanges:
     def _take_result(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
         shared.reading = shared.account = None
         error = None if reading.cancelled() else reading.exception()
-        if reading.cancelled() or shared.generation != self._store.generation:
+        if reading.cancelled() or shared.generation != self.store.generation:
             # After a snapshot, the scheduler has read the new store, which matches neither header nor permissions.
             shared.postpone()
         elif error is not None:

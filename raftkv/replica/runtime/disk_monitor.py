@@ -6,6 +6,7 @@ notices a stall only at its next write.
 """
 
 import logging
+from dataclasses import dataclass
 
 from raftkv.raft import DiskStatus
 
@@ -56,17 +57,19 @@ class WriteTimer:
         return max(self.current_ticks, self.last_ticks if self.ticks_since_last <= within_ticks else 0)
 
 
+@dataclass(eq=False, repr=False)
 class DiskMonitor:
     """Decides whether this member's disk is stalled, and logs when that changes.
 
     The disk is stalled when a write is late by an election timeout.
     """
 
-    def __init__(self, *, election_ticks: int, tick_seconds: float, max_index_bytes: int = 0) -> None:
-        """`max_index_bytes` is only passed on to the leader; 0: no limit."""
-        self.max_index_bytes = max_index_bytes
-        self._election_ticks = election_ticks
-        self._tick_seconds = tick_seconds
+    election_ticks: int
+    tick_seconds: float
+    max_index_bytes: int = 0
+    """Limit of the index, which is only passed on to the leader; 0: none."""
+
+    def __post_init__(self) -> None:
         self.log = WriteTimer()
         self.store = WriteTimer()
         self.problem = ""
@@ -91,7 +94,7 @@ class DiskMonitor:
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""
-        self.store.begin(int((FLUSH_SECONDS + size_bytes / FLUSH_BYTES_PER_SECOND) / self._tick_seconds))
+        self.store.begin(int((FLUSH_SECONDS + size_bytes / FLUSH_BYTES_PER_SECOND) / self.tick_seconds))
 
     @property
     def blocked_ticks(self) -> int:
@@ -108,7 +111,7 @@ class DiskMonitor:
         elif self.problem and not problem:
             logger.info("the disk is no longer stalled")
         self.problem = problem
-        memory = MEMORY_ELECTIONS * self._election_ticks
+        memory = MEMORY_ELECTIONS * self.election_ticks
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
         recently, limit = self._remembered_ticks > 0, self.max_index_bytes
@@ -117,10 +120,10 @@ class DiskMonitor:
         )
 
     def _find_problem(self) -> str:
-        limit = self._election_ticks
+        limit = self.election_ticks
         if (ticks := self.log.recent_ticks(SETTLE_ELECTIONS * limit)) >= limit:
-            return f"the disk is stalled: a sync of the log has taken {ticks * self._tick_seconds:.1f} s"
+            return f"the disk is stalled: a sync of the log has taken {ticks * self.tick_seconds:.1f} s"
         if (ticks := self.store.recent_ticks(SETTLE_ELECTIONS * limit)) >= limit:
-            seconds = FLUSH_SECONDS + ticks * self._tick_seconds
+            seconds = FLUSH_SECONDS + ticks * self.tick_seconds
             return f"the disk is stalled: a flush of the store has taken at least {seconds:.1f} s"
         return ""

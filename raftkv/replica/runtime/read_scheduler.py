@@ -6,6 +6,7 @@ Heartbeats, lease renewals and writes are served between two iterations, however
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
@@ -60,6 +61,7 @@ class _Read:
         self.task = begin()
 
 
+@dataclass(eq=False, repr=False)
 class ReadScheduler:
     """Starts each read at once, and continues the unfinished ones round-robin.
 
@@ -70,38 +72,27 @@ class ReadScheduler:
     3. `_queued` is empty unless `_reading` holds `MAX_JOBS` reads.
     """
 
-    def __init__(
-        self,
-        budget: int | None = None,
-        run_job: RunJob = _at_once,
-        *,
-        memory: MemoryBudget,
-        groups: Scheduler,
-    ) -> None:
-        """Start without any read.
+    memory: MemoryBudget
+    groups: Scheduler
+    budget: int | None = None
+    """Replaces the shares of reads, for tests and the simulation."""
+    run_job: RunJob = _at_once
+    """Runs disk reads. The default blocks the event loop."""
 
-        Args:
-            budget: replaces the shares of reads, for tests and the simulation.
-            run_job: runs disk reads. The default blocks the event loop.
-            memory: the member's budget.
-            groups: the member's scheduler.
-        """
-        self._run_job = run_job
+    def __post_init__(self) -> None:
         self._reading: dict[_Read, None] = {}
         """The reads whose jobs have been passed to the threads."""
         self._queued: OrderedDict[_Read, Job] = OrderedDict()
         """The reads whose jobs wait for a place in `_reading`. They are dropped as soon as they are cancelled."""
-        self.groups = groups
-        if budget is not None:
+        if self.budget is not None:
             for group in (self.groups.new_reads, self.groups.checks, self.groups.long_reads):
-                group.share, group.left = Share(budget, growth=group.share.growth), budget
+                group.share, group.left = Share(self.budget, growth=group.share.growth), self.budget
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
         self._waiting = FairQueue[_Read]()
         """The reads that wait for a place in `_large`. Accounts take turns."""
         self._starved: dict[_Read, None] = {}
         """The reads that wait for memory."""
-        self.memory = memory
 
     @property
     def waiting_for_memory(self) -> int:
@@ -243,7 +234,7 @@ class ReadScheduler:
     def _submit(self, read: _Read, job: Job) -> None:
         if len(self._reading) < MAX_JOBS:
             self._reading[read] = None
-            self._run_job(job, partial(self._resume, read))
+            self.run_job(job, partial(self._resume, read))
         else:
             self._queued[read] = job
             read.future.add_done_callback(partial(self._drop, read))

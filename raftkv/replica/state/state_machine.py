@@ -11,6 +11,7 @@ An entry may delete a million keys, or compare values on a cold disk, so it is a
 import struct
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -138,6 +139,7 @@ class StateSnapshot(NamedTuple):
     """The changes since that snapshot. After `changes.write()`, pass them to `backend.end_flush`."""
 
 
+@dataclass(eq=False, repr=False)
 class ReplicatedState:
     """Everything that follows from the log: keys, leases, users, members and alarms.
 
@@ -149,37 +151,25 @@ class ReplicatedState:
     3. `_applying` is set from the first step of an entry to its last, and for good if one of them fails.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        membership: Membership,
-        results: ResultListener | None = None,
-        *,
-        tokens: SimpleTokens | None = None,
-        lease_observer: LeaseObserver | None = None,
-        on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None,
-    ) -> None:
-        """Load the state that a store holds.
+    store: Store
+    """The keys and their history."""
+    membership: Membership
+    results: ResultListener = field(default_factory=ResultListener)
+    """Receives the result of each operation."""
+    tokens: SimpleTokens | None = None
+    """Follows logins and changes of users. None if tokens are signed, and so need no state."""
+    lease_observer: LeaseObserver | None = None
+    """Follows grants and revocations."""
+    on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None
+    """Gets each membership change with its index, and with its error if it was refused."""
 
-        Args:
-            store: the keys, and the tables of all other state.
-            membership: the members, loaded from the same store.
-            results: receives the result of each operation.
-            tokens: follows logins and changes of users. None if tokens are signed, and so need no state.
-            lease_observer: follows grants and revocations.
-            on_conf_change: gets each membership change with its index, and with its error if it was refused.
-        """
-        self.store = store
-        """The keys and their history."""
-        self.leases = leases = LeaseStore(store, lease_observer)
-        self.auth = auth = AuthStore(store) if tokens is None else AuthStore(store, tokens.revoke)
+    def __post_init__(self) -> None:
+        self.leases = leases = LeaseStore(self.store, self.lease_observer)
+        self.auth = auth = AuthStore(self.store) if self.tokens is None else AuthStore(self.store, self.tokens.revoke)
         """Users and roles."""
-        self.membership = membership
-        self.alarms = Alarms(store)
+        self.alarms = Alarms(self.store)
         self.authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
         """Checks requests against `auth`."""
-        self._results = results or ResultListener()
-        self._on_conf_change = on_conf_change
         self._checked_index = 0
         """Index of the last entry with a `state_check`."""
         self._applying: Entry | None = None
@@ -188,13 +178,13 @@ class ReplicatedState:
         self._check_listeners: list[Callable[[], None]] = []
         self._load()
         short: dict[str, Callable[[Any], bytes | None]] = {
-            "compaction": lambda request: store.compact(request.revision),
+            "compaction": lambda request: self.store.compact(request.revision),
             "lease_checkpoints": self._checkpoint_leases,
             "member_attributes": self._publish,
             "cluster_version_confirmation": self._confirm_cluster_version,
             "state_check": self._check_state,
             "timeline_marker": self._store_timeline_marker,
-            "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
+            "log_in": lambda request: apply_login(auth, self.tokens, request, self.index + 1).encode(),
             "auth_enable": lambda _: auth.enable(),
             "auth_disable": lambda _: auth.disable(),
             "user_add": lambda request: auth.user_add(request, decode_hash(request.hashedPassword)),
@@ -212,13 +202,13 @@ class ReplicatedState:
             ),
         }
         self._operations: dict[str, Callable[[Proposal], Task[Any]]] = {
-            "put": lambda proposal: store.write_put(proposal.request),
-            "delete_range": lambda proposal: store.write_delete_range(proposal.request),
-            "txn": lambda proposal: store.write_txn(proposal.request),
+            "put": lambda proposal: self.store.write_put(proposal.request),
+            "delete_range": lambda proposal: self.store.write_delete_range(proposal.request),
+            "txn": lambda proposal: self.store.write_txn(proposal.request),
             "lease_grant": lambda proposal: _finished(self._grant_lease(proposal)),
             "lease_revoke": lambda proposal: leases.revoke(proposal.request.ID),
             "lease_expiry": lambda proposal: self._expire_leases(proposal.request),
-            "alarm": lambda proposal: _finished(self.alarms.apply_proposal(proposal.message, membership.removed)),
+            "alarm": lambda proposal: _finished(self.alarms.apply_proposal(proposal.message, self.membership.removed)),
         }
         """Creates the task for each operation. Its result is the response without a header: a `Body`, or None."""
         for name, operation in short.items():
@@ -292,11 +282,11 @@ class ReplicatedState:
         if self._listeners:
             store.backend.begin_journal()
         if entry.term > self.term:
-            self._results.term_started(entry.term)
+            self.results.term_started(entry.term)
         if entry.kind is EntryKind.CONF_CHANGE:
             self._change_members(entry)
         else:
-            yield from self._apply_batch(self._results.decode(entry.data), entry.term)
+            yield from self._apply_batch(self.results.decode(entry.data), entry.term)
         self.index, self.term = entry.index, entry.term
         journal = store.backend.end_journal() if self._listeners else None
         set_applied_position(store, entry.index, entry.term)
@@ -312,7 +302,7 @@ class ReplicatedState:
             self._after_entry.pop(0)()
 
     def _apply_batch(self, proposals: Sequence[Proposal], term: int) -> Task[None]:
-        store, results = self.store, self._results
+        store, results = self.store, self.results
         cost = 0
         for proposal in proposals:
             if cost:
@@ -355,7 +345,7 @@ class ReplicatedState:
                 self.store.leave_gap(change.force.skipped_revisions)
         except StatusError as refused:
             error = refused
-        self._on_conf_change(change, entry.index, error)
+        self.on_conf_change(change, entry.index, error)
 
     def _publish(self, attributes: log_pb2.MemberAttributes) -> None:
         assert self._applying is not None, "no entry is in progress"
@@ -378,7 +368,7 @@ class ReplicatedState:
     def _grant_lease(self, proposal: Proposal) -> bytes:
         lease = self.leases.grant(proposal.request.ID, proposal.request.TTL)
         lease.creator = sys.intern(proposal.message.caller.user)
-        self._results.lease_granted(lease.ttl)
+        self.results.lease_granted(lease.ttl)
         return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
 
     def _expire_leases(self, request: log_pb2.LeaseExpiry) -> Task[None]:

@@ -22,7 +22,7 @@ def describe(current: CurrentState, replica: Replica, *, ready: bool) -> str:
         return f"serving no keys or leases, because its history is superseded by {successor.history}"
     if not node.leader:
         voters = node.conf_state.voters
-        missing = {one for one in voters if one != node.id and not components.is_connected(one)}
+        missing = {one for one in voters if one != node.id and not components.environment.is_connected(one)}
         goal = "an election" if node.conf_state.has_quorum({*voters} - missing) else "a quorum"
         parts = [f"waiting for {goal}: {len(voters) - len(missing)} of {len(voters)} voters can be reached"]
         if missing:

@@ -227,7 +227,7 @@ class Metrics:
         timings, prefix = self._components.timings, "etcd_debugging_mvcc_db_compaction"
         ended = 0.0
         if timings.compacted_at is not None:
-            ended = round(time.time() - (self._components.clock() - timings.compacted_at))
+            ended = round(time.time() - (self._components.environment.clock() - timings.compacted_at))
         pauses, totals = timings.compaction_pause_ms, timings.compaction_ms
         yield counter(
             f"{prefix}_keys_total", "Versions removed by compactions.", self._components.state.store.counts.compacted

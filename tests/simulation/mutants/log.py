@@ -31,7 +31,7 @@ def acknowledges_before_fsync(original: Any) -> Any:
         groups = [group for _, group in batch if group is not None]
         if groups:
             move = None if self._installation is None else self._installation.move_into_place
-            self._jobs.run(self._wal_thread, partial(self._write, groups, move), lambda: None)
+            self.jobs.run(self.thread, partial(self._write, groups, move), lambda: None)
         self._persisted(batch)
         return bool(batch)
 

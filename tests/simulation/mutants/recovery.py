@@ -96,7 +96,7 @@ def rejoins_with_the_old_id(original: Any) -> Any:
 
     async def keep(self: MemberChanges, request: Any) -> int:
         await self._wait_for_earlier_changes()
-        return replacement.choose(self._node, self._membership, request)
+        return replacement.choose(self.node, self.membership, request)
 
     return keep
 
@@ -178,7 +178,7 @@ def leaves_without_majority(original: Any) -> Any:
 @replaces(SegmentFile, "passed_scrub")
 def remembers_read_errors(original: Any) -> Any:
     """A file counts as damaged for good after one failed read."""
-    Scrubber.lasting_damage = lambda self: asyncio.sleep(0, self._store.backend.damage)
+    Scrubber.lasting_damage = lambda self: asyncio.sleep(0, self.store.backend.damage)
     return lambda self: None
 
 
@@ -239,7 +239,7 @@ def compares_only_keys(original: Any) -> Any:
 @replaces(StateHashes, "_hash")
 def hashes_current_state(original: Any) -> Any:
     """A member hashes the state that it has when it is asked, instead of that at the check."""
-    return lambda self, tables, index: original(self, self._state.store.tables(), index)
+    return lambda self, tables, index: original(self, self.state.store.tables(), index)
 
 
 @searched("I35", seeds=60, faults="heard-damage,purge,slow-network", first=12)

@@ -101,8 +101,8 @@ def renews_without_quorum(original: Any) -> Any:
     async def renew_here(self: LeaseManager, lease_ids: Sequence[int], *, wait_for_log: bool) -> list[int]:
         await self._primary_term()
         for lease_id in lease_ids:
-            self._lessor.renew(lease_id)
-        leases = [self._store.get(lease_id) for lease_id in lease_ids]
+            self.lessor.renew(lease_id)
+        leases = [self.store.get(lease_id) for lease_id in lease_ids]
         return [0 if lease is None else lease.ttl for lease in leases]
 
     return renew_here

@@ -52,7 +52,7 @@ def applied_index_ahead(original: Any) -> Any:
     """The stored applied index is one entry ahead of the stored data (etcd 3.5.0, #13766)."""
 
     def run_steps(self: Applier) -> Any:
-        state = self._state
+        state = self.state
         if not state.applying and len(self._committed) > 1:
             entry = self._committed[0]
             set_applied_position(state.store, entry.index, entry.term)
@@ -85,7 +85,7 @@ def proposes_twice(original: Any) -> Any:
     def handle(self: ReadyLoop, ready: Any) -> None:
         original(self, ready)
         if ready.leader:
-            self._proposals._queued += [call for call in self._proposals._waiting.values() if call.term]
+            self.proposals._queued += [call for call in self.proposals._waiting.values() if call.term]
 
     return handle
 
@@ -238,7 +238,7 @@ def damage_becomes_a_result(original: Any) -> Any:
             try:
                 yield from original(self, [proposal], term)
             except StoreDamaged as error:
-                self._results.failed(proposal, error)
+                self.results.failed(proposal, error)
 
     return apply_batch
 

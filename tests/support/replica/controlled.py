@@ -17,6 +17,7 @@ from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.persistence.disk_space import RESERVE_BYTES
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
+from raftkv.replica.wiring import Components
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import File, OsDisk
@@ -127,22 +128,24 @@ class Follower:
         membership, rng = Membership(self.store), random.Random(1)
         membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
         self.replica = Replica(
-            node=RaftNode(RaftConfig(id=2, random=rng), membership.conf_state, HardState(), []),
-            wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
-            store=self.store,
-            membership=membership,
-            headers=HeaderEncoder(1, 2),
-            environment=make_environment(
-                rng,
-                send=self._sent.extend,
-                wal_thread=self.log.run,
-                background_thread=Thread().run,
-                read_threads=self.reads.run,
-                flush_thread=self.flushes.run,
-                reclaim_thread=self.rewrites.run,
-                volume=None if free_bytes is None else FixedVolume(free_bytes),
-            ),
-            options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
+            Components(
+                node=RaftNode(RaftConfig(id=2, random=rng), membership.conf_state, HardState(), []),
+                wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+                store=self.store,
+                membership=membership,
+                headers=HeaderEncoder(1, 2),
+                environment=make_environment(
+                    rng,
+                    send=self._sent.extend,
+                    wal_thread=self.log.run,
+                    background_thread=Thread().run,
+                    read_threads=self.reads.run,
+                    flush_thread=self.flushes.run,
+                    reclaim_thread=self.rewrites.run,
+                    volume=None if free_bytes is None else FixedVolume(free_bytes),
+                ),
+                options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
+            )
         )
         self.components, self.api, self.state = self.replica.components, self.replica.api, self.replica.state
 

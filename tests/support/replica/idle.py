@@ -15,6 +15,7 @@ from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
+from raftkv.replica.wiring import Components
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
@@ -36,13 +37,15 @@ async def idle_replica(**options: Any) -> Replica:
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     return Replica(
-        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-        wal=Mock(),
-        store=store,
-        membership=membership,
-        headers=HeaderEncoder(1, 1),
-        environment=make_environment(rng),
-        options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
+        Components(
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=Mock(),
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            environment=make_environment(rng),
+            options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
+        )
     )
 
 
@@ -56,15 +59,17 @@ async def leading_replica(directory: Path, store: Store, memory: MemoryBudget | 
     membership, rng = Membership(store), random.Random(1)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     replica = Replica(
-        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-        wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
-        store=store,
-        membership=membership,
-        headers=HeaderEncoder(1, 1),
-        environment=make_environment(
-            rng, wal_thread=at_once, read_threads=at_once, memory=memory or unlimited_budget()
-        ),
-        options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
+        Components(
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            environment=make_environment(
+                rng, wal_thread=at_once, read_threads=at_once, memory=memory or unlimited_budget()
+            ),
+            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
+        )
     )
     replica.start()
     await replica.api.consensus.linearizable()

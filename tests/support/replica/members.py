@@ -15,6 +15,7 @@ from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.state.membership import Membership
+from raftkv.replica.wiring import Components
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
@@ -29,13 +30,15 @@ def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> 
     membership.bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
     rng = random.Random(1)
     return Replica(
-        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-        wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
-        store=store,
-        membership=membership,
-        headers=HeaderEncoder(1, 1),
-        environment=make_environment(
-            rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run, reclaim_thread=Thread().run
-        ),
-        options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
+        Components(
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            environment=make_environment(
+                rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run, reclaim_thread=Thread().run
+            ),
+            options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
+        )
     )

@@ -28,6 +28,7 @@ from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.leases.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
+from raftkv.replica.wiring import Components
 from raftkv.server.api.watch import WatchService
 from raftkv.server.gateway import json_events
 from raftkv.simulation.world.disk import FaultyDisk
@@ -91,13 +92,15 @@ class Member:
         membership = Membership(self.store)
         membership.bootstrap([pb.Member(ID=number + 1) for number in range(voters)])
         self.replica = Replica(
-            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-            wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
-            store=self.store,
-            membership=membership,
-            headers=HeaderEncoder(1, 1),
-            environment=make_environment(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
-            options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
+            Components(
+                node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+                wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+                store=self.store,
+                membership=membership,
+                headers=HeaderEncoder(1, 1),
+                environment=make_environment(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
+                options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
+            )
         )
         self.server_load = server_load(scheduler=self.replica.api.scheduler.groups)
         service = WatchService(self.replica.api, progress_seconds=1e6)

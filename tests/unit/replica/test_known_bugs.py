@@ -22,6 +22,7 @@ from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, rece
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState, applied_position
+from raftkv.replica.wiring import Components
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
@@ -47,28 +48,30 @@ class Follower:
         membership = Membership(self.store)
         rng = random.Random(1)
         self.server = Replica(
-            node=RaftNode(
-                RaftConfig(id=FOLLOWER, random=rng),
-                membership.conf_state,
-                HardState(term=1, voted_for=0, commit=OLD),
-                [],
-                snapshot_index=OLD,
-                snapshot_term=1,
-                applied=OLD,
-            ),
-            wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
-            store=self.store,
-            membership=membership,
-            headers=HeaderEncoder(1, FOLLOWER),
-            environment=make_environment(
-                rng, wal_thread=Thread().run, flush_thread=self.flushes.run, reclaim_thread=self.rewrites.run
-            ),
-            options=ReplicaOptions(
-                tick_seconds=1.0,
-                election_ticks=10,
-                snapshot_count=snapshot_count,
-                catch_up_entries=5,
-            ),
+            Components(
+                node=RaftNode(
+                    RaftConfig(id=FOLLOWER, random=rng),
+                    membership.conf_state,
+                    HardState(term=1, voted_for=0, commit=OLD),
+                    [],
+                    snapshot_index=OLD,
+                    snapshot_term=1,
+                    applied=OLD,
+                ),
+                wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+                store=self.store,
+                membership=membership,
+                headers=HeaderEncoder(1, FOLLOWER),
+                environment=make_environment(
+                    rng, wal_thread=Thread().run, flush_thread=self.flushes.run, reclaim_thread=self.rewrites.run
+                ),
+                options=ReplicaOptions(
+                    tick_seconds=1.0,
+                    election_ticks=10,
+                    snapshot_count=snapshot_count,
+                    catch_up_entries=5,
+                ),
+            )
         )
 
     def load(self, leader: Path) -> tuple[InstallSnapshot, LoadedStore]:

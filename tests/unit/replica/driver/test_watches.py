@@ -139,7 +139,7 @@ async def test_an_overdue_batch_lets_entries_pass_and_serves_no_compacted_watche
     async with follower(tmp_path, watch_budget=1) as member:
         keys = await put_large_revision(member, 32)
         early = watch(member, start_revision=2)
-        await until(lambda: member.components.applier._watches.busy)
+        await until(lambda: member.components.watches.busy)
         loop = asyncio.get_running_loop()
         later = loop.time() + PARK_AFTER_SECONDS
         with monkeypatch.context() as patch:

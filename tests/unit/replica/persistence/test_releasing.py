@@ -15,6 +15,7 @@ from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.membership import Membership
+from raftkv.replica.wiring import Components
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
@@ -49,13 +50,15 @@ async def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Pat
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"")
     components = Replica(
-        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-        wal=wal,
-        store=store,
-        membership=membership,
-        headers=HeaderEncoder(1, 1),
-        environment=make_environment(rng, **dict.fromkeys(THREADS, at_once)),
-        options=ReplicaOptions(tick_seconds=1e6, election_ticks=10),
+        Components(
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=wal,
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            environment=make_environment(rng, **dict.fromkeys(THREADS, at_once)),
+            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10),
+        )
     ).components
     for key in (b"a", b"a", b"b"):
         apply_put(store, rpc_pb2.PutRequest(key=key, value=b"value"))
@@ -81,13 +84,15 @@ async def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tm
     wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"", 4096)
     threads = dict.fromkeys(THREADS, at_once) | {"reclaim_thread": lambda *job: held.append(job)}
     replica = Replica(
-        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
-        wal=wal,
-        store=store,
-        membership=membership,
-        headers=HeaderEncoder(1, 1),
-        environment=make_environment(rng, **threads),
-        options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, snapshot_count=1, catch_up_entries=0),
+        Components(
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=wal,
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            environment=make_environment(rng, **threads),
+            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, snapshot_count=1, catch_up_entries=0),
+        )
     )
     replica.start()
     put = rpc_pb2.PutRequest(key=b"k", value=bytes(3000)).SerializeToString()

@@ -30,7 +30,7 @@ class Clock:
 async def test_a_batch_is_slow_if_its_oldest_proposal_is(threshold: float, slow_batches: int) -> None:
     clock: Any = Clock()
     timings = Timings()
-    proposals = Proposals(clock, 1, random.Random(1), timings, timeout_seconds=7.0, memory=unlimited_budget())
+    proposals = Proposals(clock, 1, random.Random(1), timings=timings, timeout_seconds=7.0, memory=unlimited_budget())
     batch = [proposals.prepare("put", rpc_pb2.PutRequest(key=key).SerializeToString()) for key in (b"a", b"b")]
     phases = batch[1].phases = Phases()
     for proposal in batch:
