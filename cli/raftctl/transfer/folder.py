@@ -9,7 +9,6 @@ from raftctl.failure import ERROR, Failure, warn
 from raftctl.golang import name
 from raftctl.session import session
 from raftctl.transfer.lines import Record
-from raftkv.system.text import TooLong, read_bytes
 
 
 class Folder:
@@ -42,10 +41,10 @@ class Folder:
         limit = session().input_bytes
         for key, path in self._files:
             try:
-                with open(path, "rb") as file:
-                    value = read_bytes(file, path, limit)
-            except TooLong as error:
-                raise session().too_long(self._label(key), ERROR) from error
+                with open(path, "rb", buffering=0) as file:
+                    if os.fstat(file.fileno()).st_size > limit:
+                        raise session().too_long(self._label(key), ERROR)
+                    value = file.readall()
             except OSError as error:
                 raise self._unreadable(key, error) from error
             yield Record(key, value)

@@ -105,6 +105,8 @@ def test_a_file_above_the_limit_of_the_members_stops_it_before_the_first_write(k
         result = imported(keys, folder(tmp_path, {"a": b"", "large": bytes(size)}), *SYNC)
         assert (result.status, keys.revision()) == (1, now)
         assert result.stderr.endswith(f"--max-request-bytes of the members, which is too low for {keys.prefix}large\n")
+    os.truncate(tmp_path / "large", (128 << 20) + 1)
+    assert f"{tmp_path}/large is longer than the limit" in imported(keys, tmp_path, *SYNC).stderr
     keys.lines(imported(keys, folder(tmp_path, {"large": bytes(1_550_000)}), *SYNC))
     assert {item.key: item.version for item in keys.client.scan(prefix=keys.prefix)} == {
         keys.prefix + "a": 1,
