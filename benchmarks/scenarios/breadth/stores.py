@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
+import grpc
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
@@ -19,6 +20,7 @@ from benchmarks.servers.engines import Engine, settle
 from raftkv.pb import backup_pb2, health_pb2, members_pb2, reflection_pb2, v3election_pb2, v3lock_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.prefix import prefix_end
+from tests.support.load.errors import CheckFailed
 from tests.support.load.grpc_protocol import GRANT, PUT
 from tests.support.paths import ROOT
 
@@ -125,10 +127,17 @@ class Store:
         return {self.prefix + one.key[len(prefix) :]: one.value for one in self.call("KV.Range", **below(prefix)).kvs}
 
     def cpu_seconds(self, work: Callable[[], object], quiet_seconds: float = 0.005) -> float:
-        """Return the member's CPU time from the start of `work` until it has been idle for `quiet_seconds`."""
+        """Return the member's CPU time from the start of `work` until it has been idle for `quiet_seconds`.
+
+        Raises:
+            CheckFailed: a call has failed.
+        """
         settle(self.engine, quiet_seconds=quiet_seconds)
         begin = self.engine.cpu_seconds()
-        work()
+        try:
+            work()
+        except grpc.RpcError as error:
+            raise CheckFailed(f"{self.engine.kind}: {error.details()}") from error
         settle(self.engine, quiet_seconds=quiet_seconds)
         return self.engine.cpu_seconds() - begin
 
