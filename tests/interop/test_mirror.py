@@ -91,6 +91,23 @@ def test_a_backlog_is_copied_in_few_transactions_with_every_change(
         assert history(theirs) == history(ours)
 
 
+@pytest.mark.parametrize("limit", ["--max-txn-ops=16", "--max-request-bytes=20000"])
+@pytest.mark.parametrize("destination", ["raftkv", ETCD])
+def test_a_backlog_is_copied_to_a_destination_with_low_limits(destination: str, limit: str, tmp_path: Path) -> None:
+    with (
+        serve("raftkv", tmp_path / "source") as here,
+        serve(destination, tmp_path / "destination", flags=[limit]) as there,
+        Client(here, timeout=SECONDS) as ours,
+        Client(there, timeout=SECONDS) as theirs,
+    ):
+        for number in range(80):
+            ours.put(f"/{number}", bytes(400))
+        ours.put("/done", "1")
+        with mirror(here, there, "--rev", "2"):
+            wait_for(theirs, b"/done", b"1")
+        assert [item.version for item in theirs.scan(prefix="/")] == [1] * 81
+
+
 @pytest.mark.parametrize("victim", ["source", "destination"])
 @pytest.mark.parametrize(("source", "destination"), PAIRS)
 def test_a_mirror_continues_after_a_restart_of_either_side(

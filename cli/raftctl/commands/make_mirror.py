@@ -138,9 +138,8 @@ class _Change(NamedTuple):
     lease: int
 
 
-def _batches(events: Sequence[kv_pb2.Event], max_ops: int) -> Iterator[tuple[int, list[_Change]]]:
-    """Yield the changes of whole revisions, and the last of these. A mirror that is far behind joins revisions."""
-    is_behind = bool(events) and events[-1].kv.mod_revision - events[0].kv.mod_revision >= BEHIND_REVISIONS
+def _batches(events: Sequence[kv_pb2.Event], max_ops: int, *, join: bool) -> Iterator[tuple[int, list[_Change]]]:
+    """Yield the changes of one revision, or with `join` of as many as fit a transaction, and the last revision."""
     batch: dict[bytes, _Change] = {}
     last = size = 0
     for revision, group in groupby(events, key=lambda event: event.kv.mod_revision):
@@ -149,7 +148,7 @@ def _batches(events: Sequence[kv_pb2.Event], max_ops: int) -> Iterator[tuple[int
         changes = {change.key: change for change in map(_change, group)}
         cost = sum(len(key) + len(value or b"") for key, value, _ in changes.values())
         is_full = len(batch) + len(changes) > max_ops or size + cost > BATCH_BYTES
-        if batch and (not is_behind or is_full or not batch.keys().isdisjoint(changes)):
+        if batch and (not join or is_full or not batch.keys().isdisjoint(changes)):
             yield last, list(batch.values())
             batch, size = {}, 0
         batch |= changes
@@ -188,6 +187,7 @@ class Mirror:
         self._all_keys = rpc_pb2.RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix))
         self._leases = MirrorLeases(source, sink, copy_all=not prefix)
         self._next_revision = 0
+        self._may_join = True
         self._has_omitted_leases = False
         self.changes = 0
         """Number of puts and deletions written."""
@@ -216,10 +216,9 @@ class Mirror:
                         watch.request_progress()
                     continue
                 response = watch.next_response()
-                for revision, changes in _batches(response.events, self._max_ops):
-                    self._follow(changes)
-                    self._next_revision = revision + 1
-                if not response.events:
+                if response.events:
+                    self._apply(response.events)
+                else:
                     self._next_revision = response.header.revision + 1
                 show(self._position())
 
@@ -236,6 +235,20 @@ class Mirror:
         keys = self._all_keys
         watch = self._source.watch(keys.key, keys.range_end, start_revision=revision, progress_notify=True)
         return stack.enter_context(watch)
+
+    def _apply(self, events: Sequence[kv_pb2.Event]) -> None:
+        """Write the changes of a response, and advance the position. A mirror that is far behind joins revisions."""
+        join = self._may_join and events[-1].kv.mod_revision - events[0].kv.mod_revision >= BEHIND_REVISIONS
+        try:
+            for revision, changes in _batches(events, self._max_ops, join=join):
+                self._follow(changes)
+                self._next_revision = revision + 1
+        except ClientError:
+            if not join:
+                raise
+            # The limits of the destination may suffice only for single revisions. Any other error recurs.
+            self._may_join = False
+            self._apply([event for event in events if event.kv.mod_revision >= self._next_revision])
 
     def _follow(self, changes: list[_Change]) -> None:
         for start in range(0, len(changes), self._max_ops):
