@@ -118,7 +118,7 @@ def import_keys(
         if options.dry_run:
             options.exit_if(different=comparison.differs)
         else:
-            _write(client, writes, leases, comparison, options)
+            _write(client, writes, leases, comparison, options, present.revision)
 
 
 def _check_deletable(source: Source, selection: Selection) -> None:
@@ -155,13 +155,15 @@ def _check_obstacle(comparison: Comparison, options: Options) -> None:
     warn(f"without --dry-run, the import would stop, because {obstacle}")
 
 
-def _write(client: Client, writes: Transactions, leases: NewLeases, comparison: Comparison, options: Options) -> None:
+def _write(
+    client: Client, writes: Transactions, leases: NewLeases, comparison: Comparison, options: Options, planned_at: int
+) -> None:
     deleted = comparison.counts[Action.DELETE]
     if options.delete_new and writes.keys:
         options.confirm(f"Import {plural(writes.keys - deleted, 'key')}, and delete {deleted:,}?")
     verb, plan = "imported or deleted" if deleted else "imported", "diff" if options.delete_new else "comparison"
     writer = Writer(client, writes, verb=verb, plan=plan, repeat="run the command again")
-    writer.write_all(compare_first=options.delete_new and not options.yes, write=partial(leases.write, writer))
+    writer.write_all(planned_at=planned_at if options.delete_new else None, write=partial(leases.write, writer))
     comparison.counts[Action.EXPIRED] += writes.keys - writer.written
     done = f"Imported {plural(writer.written - deleted, 'key')}{f' and deleted {deleted:,}' if deleted else ''}"
     done = f"{done} at revision {writer.revision}" if writer.written else "Nothing to import"

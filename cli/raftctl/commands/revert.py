@@ -125,7 +125,7 @@ def revert(
             write_lines((f"{name(selection.key)} exists, and is not being deleted.", "Nothing to revert."))
             return
         for_plan, for_writes = (stack.enter_context(contextlib.closing(Spool())) for _ in range(2))
-        plan, rev = _plan(file, target, for_plan, options)
+        plan, rev, now = _plan(file, target, for_plan, options)
         check = Check(client, view.keyring, is_revert=True)
         writes = Transactions(for_writes, view.keyring, max_ops=options.max_txn_ops, max_bytes=options.max_txn_bytes)
         print_diff(describe(plan, _staged(plan, check, writes), rev, view))
@@ -142,13 +142,13 @@ def revert(
         elif not options.dry_run:
             options.confirm(f"Revert {keys}?")
             writer = Writer(client, writes, verb="reverted", plan="diff", repeat=repeat)
-            writer.write_all(compare_first=not options.yes)
+            writer.write_all(planned_at=now)
             write_line(f"Reverted {keys} at revision {writer.revision}.")
         options.exit_if(different=bool(writes.keys or plan.leased))
 
 
-def _plan(file: "Snapshot | None", target: Deletion, spool: Spool, options: Options) -> tuple[Plan, int]:
-    """Compare the keys of the file, or of the cluster's history, with the current ones. Also return their revision."""
+def _plan(file: "Snapshot | None", target: Deletion, spool: Spool, options: Options) -> tuple[Plan, int, int]:
+    """Compare the keys of the file, or of the cluster's history, with the current ones. Also return both revisions."""
     view, selection = session().view, target.selection
     with contextlib.ExitStack() as stack:
         past = None if file is None else sources.from_file(file.read, selection, target.revision)
@@ -156,7 +156,7 @@ def _plan(file: "Snapshot | None", target: Deletion, spool: Spool, options: Opti
             past = past or stack.enter_context(sources.from_cluster(selection, target.revision, bars))
             present = stack.enter_context(sources.from_cluster(selection, 0, bars))
         changes = target.missing(pairs(past, present), view, force=options.force)
-        return make_plan(changes, spool, view.keyring, delete_new=options.delete_new), past.revision
+        return make_plan(changes, spool, view.keyring, delete_new=options.delete_new), past.revision, present.revision
 
 
 def _staged(plan: Plan, check: Check, writes: Transactions) -> Iterator[Change]:

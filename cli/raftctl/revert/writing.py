@@ -44,12 +44,13 @@ class Writer:
         self.revision = 0
         """Revision of the last transaction."""
 
-    def write_all(self, *, compare_first: bool, write: Callable[[TxnRequest], None] | None = None) -> None:
+    def write_all(self, *, planned_at: int | None, write: Callable[[TxnRequest], None] | None = None) -> None:
         """Send all transactions. After an error or an interruption, say how many keys were written.
 
         Args:
-            compare_first: check all keys before the first write. A question may have been open for minutes, and a key
-                that changed meanwhile should not leave the work half done.
+            planned_at: the revision that the plan has read. If the cluster has moved on, all keys are checked before
+                the first write. A diff or a question can take minutes, and a key that changed meanwhile should not
+                leave the work half done. None: only each transaction checks its own keys.
             write: adapts a transaction, and passes it to `Writer.write`; None: it needs no changes.
 
         Raises:
@@ -60,10 +61,11 @@ class Writer:
             if (oversized := self._transactions.oversized()) is not None:
                 self._try_size(oversized)
             compared = 0
-            for request in islice(self._transactions, 1, None) if compare_first else ():
+            for request in () if planned_at is None else islice(self._transactions, 1, None):
                 bars.show("comparing", compared, total)
                 request.ClearField("success")
-                _send(self._client, request)
+                if _send(self._client, request) == planned_at:
+                    break
                 compared += len(request.compare)
             show = bars.counter("writing")
             for request in self._transactions:

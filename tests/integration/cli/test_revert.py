@@ -198,6 +198,18 @@ def test_changes_between_the_diff_and_the_answer_stop_the_revert(keys: Keys, max
     assert (status, keys.revision()) == (1, last)
 
 
+def test_a_change_during_the_diff_stops_it_before_the_first_write_even_with_yes(keys: Keys) -> None:
+    then = keys.put(a="long line\n" * 50_000, b="second", c="third")
+    keys.delete()
+    command = [sys.executable, "-m", "raftctl", *keys.arguments(then, "--yes", "--max-txn-ops", "1")]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment()) as process:
+        # The diff does not fit into the pipe, so the command waits for its reader.
+        assert process.stdout.read(1)
+        keys.put(c="later")
+        _, stderr = process.communicate(timeout=BOUND_SECONDS)
+    assert (process.returncode, b"0 of 3 keys reverted" in stderr, keys.values()) == (1, True, {"c": b"later"})
+
+
 def test_a_change_between_two_transactions_is_not_overwritten(keys: Keys) -> None:
     then = keys.put(a="first", b="second", c="third")
     keys.delete()
