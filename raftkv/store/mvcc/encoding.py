@@ -65,10 +65,13 @@ def values_of(encoded_kvs: list[bytes]) -> list[bytes]:
 def _value_of(encoded_kv: bytes) -> bytes:
     offset = varint_end(encoded_kv, 1)
     while offset < len(encoded_kv):
-        _, start, end = field_at(encoded_kv, offset)
         if encoded_kv[offset] == _KV_VALUE[0]:
+            _, start, end = field_at(encoded_kv, offset)
             return encoded_kv[start:end]
-        offset = end
+        if encoded_kv[offset] == KV_KEY[0]:
+            _, _, offset = field_at(encoded_kv, offset)
+        else:
+            offset = varint_end(encoded_kv, offset + 1)
     return b""
 
 

@@ -13,7 +13,7 @@ from raftkv.store.mvcc.view import ReadView
 
 WINDOW_VERSIONS = 1 << 16
 """Number of versions to collect before reading them, for a caller that has reserved no memory: about 0.5 MiB."""
-_BUCKET_BITS: Final = 9
+_BUCKET_BITS: Final = 8
 """Number of low bits in which the record numbers of a bucket differ."""
 _LOW_MASK: Final = (1 << _BUCKET_BITS) - 1
 _PLACE_BITS: Final = 40

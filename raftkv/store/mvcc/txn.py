@@ -213,6 +213,7 @@ def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Task[bool]:
                     _places, _numbers, encoded_kvs = yield from unread.read_some()
                     if not all(map(_RESULTS[compare.result], enc.values_of(encoded_kvs), repeat(compare.value))):
                         return False
+                    yield len(encoded_kvs)
         elif numbers:
             holds = yield from _all_satisfy(view, numbers, compare)
             if not holds:
