@@ -232,7 +232,7 @@ def test_a_member_that_finds_damage_does_not_count_on_one_that_is_leaving(
         report_damage(low)
         await asyncio.sleep(2.0)
 
-    monkeypatch.setattr(running(high).replica.components.repairs, "_prepare_to_leave", slow_prepare_to_leave)
+    monkeypatch.setattr(running(high).replica.components.repairs, "prepare_to_leave", slow_prepare_to_leave)
     report_damage(high)
     await_repairs(quiet, 2)
 
@@ -269,13 +269,13 @@ def test_a_member_stays_if_a_voter_that_it_counted_on_is_removed_while_it_transf
     move_leader(quiet, 1)
     process, removed = running(quiet.machines[0]), running(quiet.machines[2]).identity.member_id
     repairs = process.replica.components.repairs
-    prepare_to_leave = repairs._prepare_to_leave
+    prepare_to_leave = repairs.prepare_to_leave
 
     async def slow_prepare_to_leave() -> None:
         await prepare_to_leave()
         await asyncio.sleep(3.0)
 
-    monkeypatch.setattr(repairs, "_prepare_to_leave", slow_prepare_to_leave)
+    monkeypatch.setattr(repairs, "prepare_to_leave", slow_prepare_to_leave)
     report_damage(process.machine)
     assert quiet.run_until(lambda: process.has_chosen_to_leave, 10.0)
     change_members(quiet, 1, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=removed))
