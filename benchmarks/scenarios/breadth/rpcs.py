@@ -7,6 +7,8 @@ import grpc
 
 from benchmarks.scenarios.breadth.row import RAFTKV, Round, Row, Sample, require
 from benchmarks.scenarios.breadth.stores import FIRST_REVISION, LEASE, TTL_SECONDS, Store, below, encode
+from benchmarks.scenarios.stored_keys import put_in_transactions
+from raftkv.pb import rpc_pb2 as pb
 from raftkv.system.sockets import reserve_port
 
 FAST, ANY = 1.0, 1.3
@@ -246,9 +248,11 @@ def _lease(store: Store) -> dict[str, Any]:
     return {"ID": store.grant()}
 
 
-def _lease_of_all(store: Store) -> dict[str, Any]:
+def _lease_of_many(store: Store) -> dict[str, Any]:
+    """Attach a tenth as many keys as the store has. With all of them, etcd's request may time out."""
     lease = store.grant()
-    store.copy(lease, b"/revoked/")
+    puts = (pb.PutRequest(key=b"/revoked/%d" % number, lease=lease) for number in range(store.size // 10))
+    put_in_transactions(store.member.channel, puts)
     return {"ID": lease}
 
 
@@ -267,7 +271,7 @@ def _is_leader(_: Store, response: Any) -> object:
 _LEASES = [
     _small("Lease.LeaseGrant", lambda s: {"TTL": TTL_SECONDS}, lambda s, r: r.ID),
     _small("Lease.LeaseRevoke", _lease),
-    _write("Lease.LeaseRevoke/many-keys", _lease_of_all, lambda s, r: not s.read(b"/revoked/")),
+    _write("Lease.LeaseRevoke/many-keys", _lease_of_many, lambda s, r: not s.read(b"/revoked/")),
     _small("Lease.LeaseKeepAlive", lambda s: {"ID": LEASE}, lambda s, r: r.TTL == TTL_SECONDS, "leased"),
     _small("Lease.LeaseTimeToLive", lambda s: {"ID": LEASE}, lambda s, r: r.grantedTTL == TTL_SECONDS, "leased"),
     _read(

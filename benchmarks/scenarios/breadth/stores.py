@@ -115,10 +115,10 @@ class Store:
         """Return a prefix without keys."""
         return b"/temp/%d/" % self.number()
 
-    def copy(self, lease: int = 0, prefix: bytes = b"", suffix: bytes = b"") -> bytes:
+    def copy(self, prefix: bytes = b"", suffix: bytes = b"") -> bytes:
         """Write `keys` below another prefix, by default a new one, and return it. `suffix` is added to each value."""
         prefix, start = prefix or self.new_prefix(), len(self.prefix)
-        puts = (pb.PutRequest(key=prefix + k[start:], value=v + suffix, lease=lease) for k, v in self.keys.items())
+        puts = (pb.PutRequest(key=prefix + k[start:], value=v + suffix) for k, v in self.keys.items())
         put_in_transactions(self.member.channel, puts)
         return prefix
 
