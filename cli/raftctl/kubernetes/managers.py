@@ -4,7 +4,8 @@ The API server updates the time of an entry when its manager changes a field. Th
 the same second shows only if the manager gains a field. Deletions and writes that bypass the API server leave no trace.
 
 Some entries have no time, such as those of the subresource `scale`. A manager owns each field that it changes, so such
-an entry shows a change if it gains a field, or if one of its fields has a new value.
+an entry shows a change if it gains a field, or if one of its fields has a new value. An edit of such a field
+that bypasses the API server looks the same.
 """
 
 import json
@@ -50,7 +51,15 @@ def author(before: bytes, after: bytes) -> tuple[str, str] | None:
     if len(found) != 1:
         return None
     manager, time = (name(text.encode(errors="replace")) for text in found.pop())
-    return manager, time
+    # The API server never lowers a generation, so an old version was put back, with the entries that it had.
+    return None if not time and 0 < _generation(after) < _generation(before) else (manager, time)
+
+
+def _generation(value: bytes) -> int:
+    match outline(value):
+        case {"metadata": {"generation": int(generation)}}:
+            return generation
+    return 0
 
 
 def _entries(value: bytes) -> dict[_Owner, _Entry]:

@@ -48,6 +48,16 @@ def test_an_entry_without_a_time_is_credited_with_its_own_fields(before: bytes, 
     assert author(before, after) == expected
 
 
+@pytest.mark.parametrize("entries", [(SCALER,), ()], ids=["the entry stays", "the entry comes back"])
+def test_a_revert_is_not_credited_to_the_scaler(entries: tuple) -> None:
+    def version(generation: int, *entries: dict) -> bytes:
+        field = b'"generation": %d, "managedFields"' % generation
+        return widget(helm(), *entries, replicas=generation).replace(b'"managedFields"', field)
+
+    assert author(version(3, *entries), version(4, SCALER)) == ("scaler", "")
+    assert author(version(3, *entries), version(2, SCALER)) is None
+
+
 @pytest.mark.parametrize("fields", [None, 7, {"f:spec": 7}, {"f:spec": {"f:containers": {"k:{": {}, "k:7": {}}}}])
 def test_malformed_fields_credit_nobody(fields: object) -> None:
     entry = SCALER | {"fieldsV1": fields}
