@@ -10,6 +10,10 @@ from raftctl.golang import name
 from raftctl.session import session
 from raftctl.transfer.lines import Record
 
+_READ_ONLY = os.O_RDONLY | getattr(os, "O_BINARY", 0)
+_SMALL_BYTES = 16 << 10
+"""Size up to which a file is read without a file object, whose system calls would take longer than the reading."""
+
 
 class Folder:
     """The files below a directory. Their keys are their relative paths, with slashes.
@@ -38,13 +42,9 @@ class Folder:
         Raises:
             Failure: one cannot be read, or is too large.
         """
-        limit = session().input_bytes
         for key, path in self._files:
             try:
-                with open(path, "rb", buffering=0) as file:
-                    if os.fstat(file.fileno()).st_size > limit:
-                        raise session().too_long(self._label(key), ERROR)
-                    value = file.readall()
+                value = self._read(key, path)
             except OSError as error:
                 raise self._unreadable(key, error) from error
             yield Record(key, value)
@@ -54,6 +54,19 @@ class Folder:
         while key and key not in self._skipped:
             key = key.rpartition(b"/")[0]
         return bool(key)
+
+    def _read(self, key: bytes, path: str) -> bytes:
+        descriptor = os.open(path, _READ_ONLY)
+        try:
+            start = os.read(descriptor, _SMALL_BYTES)
+            if not (following := os.read(descriptor, 1)):
+                return start
+            if os.fstat(descriptor).st_size > session().input_bytes:
+                raise session().too_long(self._label(key), ERROR)
+            with open(descriptor, "rb", buffering=0, closefd=False) as file:
+                return start + following + file.readall()
+        finally:
+            os.close(descriptor)
 
     def _list(self, prefix: bytes, directory: str, is_linked: bool) -> Iterator[tuple[bytes, str, bool]]:
         """Add the files of a directory, and yield these arguments for its directories. `is_linked`: a link led here."""

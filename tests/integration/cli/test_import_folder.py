@@ -2,6 +2,7 @@
 
 import gzip
 import os
+import random
 import sys
 from pathlib import Path
 
@@ -97,6 +98,12 @@ def test_it_stops_at_what_it_cannot_read(keys: Keys, tmp_path: Path, kind: str) 
     result = run([*unprivileged, sys.executable, "-m", "raftctl", *words, *SYNC])
     assert (result.status, result.stdout, keys.revision()) == (1, b"", now)
     assert result.stderr.startswith(f"Error: nothing was written, because {bad} cannot be read")
+
+
+def test_files_of_any_size_keep_their_bytes(keys: Keys, tmp_path: Path) -> None:
+    files = {str(size): random.Random(size).randbytes(size) for size in (0, 16_383, 16_384, 16_385, 16_386, 70_000)}
+    keys.lines(imported(keys, folder(tmp_path, files)))
+    assert keys.values() == files
 
 
 def test_a_file_above_the_limit_of_the_members_stops_it_before_the_first_write(keys: Keys, tmp_path: Path) -> None:
