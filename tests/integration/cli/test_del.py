@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shlex
+import shutil
 import sys
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 
 from raftctl.session import Session
 from raftkv.client import Client, ClientTls
+from raftkv.client._core import credentials
 from tests.integration.cli.keys import ONLY_RAFTKV, Keys
 from tests.support.certificates import Authority
 from tests.support.programs.processes import CALL_SECONDS
@@ -100,6 +102,11 @@ def test_the_command_has_the_certificates(tmp_path: Path) -> None:
         client.put("/b", "")
         follow(undo_command(endpoint, "/", "--prefix", f"--cacert={tls.ca}", f"--cert={certificate}", f"--key={key}"))
         assert client.count(prefix="/") == 2
+        (folder := tmp_path / "ann's folder").mkdir()
+        for name, path in {credentials.CA: tls.ca, credentials.CERTIFICATE: certificate, credentials.KEY: key}.items():
+            shutil.copy(path, folder / name)
+        follow(undo_command(endpoint, "", "--from-key", "--prev-kv", f"--credentials={folder}"))
+        assert [item.version for item in client.scan(prefix="/")] == [1, 1]
 
 
 @pytest.mark.parametrize(
