@@ -10,6 +10,7 @@ from typing import Any
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FRAME, decompress
 from raftctl.kubernetes.encryption import Keyring, label
+from raftctl.kubernetes.numbers import to_exact_json
 from raftctl.kubernetes.objects import PROTOBUF, NotAnObject, decode, has_unknown_fields
 from raftctl.kubernetes.yaml import dump
 from raftctl.printers import shown
@@ -19,6 +20,8 @@ _BASE64_FIELDS = {"Secret": "data", "ConfigMap": "binaryData"}
 """The field whose values are base64, by the kind of object."""
 _HIDING_MARKS = (b"\\", *(f'"{kind}"'.encode() for kind in _BASE64_FIELDS))
 """JSON without any of these contains each of its strings literally."""
+_ENCODERS = [json.JSONEncoder(separators=(",", ":"), ensure_ascii=escapes) for escapes in (False, True)]
+"""JSON as `jq -c` prints it, and as `-w decoded` does."""
 
 
 class Search:
@@ -30,7 +33,7 @@ class Search:
 
     def __init__(self, text: bytes, keyring: Keyring) -> None:
         self._bytes, self._text, self._keyring = text, shown(text), keyring
-        self._is_yaml, self._is_json = b": " in text, b'":' in text
+        self._is_yaml, self._is_json = b": " in text or text.endswith(b":"), b'"' in text
         self.undecoded = Counter[str]()
         """Number of values that did not match but may hide the text, by the reason."""
 
@@ -83,7 +86,7 @@ class Search:
         return (
             any(text in one for one in _texts(found))
             or any(self._bytes in one for one in _base64_data(found))
-            or (self._is_json and text in json.dumps(found, separators=(",", ":"), ensure_ascii=False))
+            or (self._is_json and any(text in to_exact_json(found, encoder) for encoder in _ENCODERS))
             or (self._is_yaml and text in dump(found))
         )
 

@@ -9,7 +9,6 @@ import contextlib
 import copy
 import json
 import re
-import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -20,7 +19,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from raftctl.golang import JSON_ESCAPES
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FRAME, compress, decompress
-from raftctl.kubernetes.numbers import Number, is_same_number
+from raftctl.kubernetes.numbers import is_same_number, to_json
 from raftctl.kubernetes.objects import (
     CLAIM_KIND,
     EPOCH,
@@ -159,18 +158,8 @@ def _fill_object(message: Any, shown: Json, root: _Path) -> None:
 
 def _json(value: Any) -> bytes:
     """Return JSON as Go writes it, but each `Number` as it was written."""
-    # The json module cannot write a given text, so each such number passes through it as a marked string.
-    mark = secrets.token_hex()
-
-    def marked(one: Any) -> Any:
-        if isinstance(one, dict):
-            return dict(zip(one, map(marked, one.values()), strict=True))
-        if isinstance(one, list):
-            return list(map(marked, one))
-        return f"{mark}{one!r}{mark}" if isinstance(one, Number) else one
-
-    text = json.dumps(marked(value), separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
-    text = text.replace(f'"{mark}', "").replace(f'{mark}"', "")
+    encoder = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
+    text = to_json(value, encoder, lambda _: True)
     # Half of a surrogate pair gets its escape back.
     return text.translate(JSON_ESCAPES).encode(errors="backslashreplace")
 

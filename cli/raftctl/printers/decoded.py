@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 
 from raftctl.kubernetes.documents import UNKNOWN_FIELDS, text_or_bytes
 from raftctl.kubernetes.encryption import ENCRYPTED
+from raftctl.kubernetes.numbers import to_exact_json
 from raftctl.kubernetes.objects import PROTOBUF, NotAnObject, decode, has_unknown_fields
 from raftctl.printers import event_type, write, write_all
 from raftctl.printers.view import ViewPrinter
@@ -43,7 +44,7 @@ class DecodedPrinter(ViewPrinter):
 
 
 def _line(record: Record) -> bytes:
-    return _ENCODER.encode(record).encode() + b"\n"
+    return to_exact_json(record, _ENCODER).encode() + b"\n"
 
 
 def _safe_line(describe: Callable[[T, bool], Record], item: T) -> bytes:

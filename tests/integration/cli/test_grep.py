@@ -51,9 +51,15 @@ def test_text_is_found_in_every_encoding(keys):
 
 
 @ONLY_RAFTKV
-@pytest.mark.parametrize("text", ["restartPolicy: Never", '"restartPolicy":"Never"', "restartPolicy", "4711"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("restartPolicy: Never", "restartPolicy:", "restartPolicy", "4711"),
+        *('"restartPolicy":"Never"', '"Never"', r'"nodeName":"s\u00fcd"'),
+    ],
+)
 def test_text_that_was_copied_from_the_output_is_found(keys, text):
-    body = {"spec": {"restartPolicy": "Never", "activeDeadlineSeconds": 4711}}
+    body = {"spec": {"restartPolicy": "Never", "activeDeadlineSeconds": 4711, "nodeName": "süd"}}
     keys.put(json=json.dumps(body, indent=2), other=protobuf("ConfigMap"), protobuf=protobuf("Pod", **body))
     assert found(keys, text, "--match", "*[nrf]") == ["json", "protobuf"]
 
@@ -119,3 +125,11 @@ def test_a_terminal_says_how_many_keys_begin_with_a_missing_one(keys):
     assert "does not exist. No key begins with it" in shown("c").terminal
     assert "Note" not in shown("b").terminal
     assert keys.run("get", keys.prefix + "a") == (0, b"", "")
+
+
+@ONLY_RAFTKV
+def test_decoded_output_and_its_search_keep_all_digits(keys):
+    exact = "0.10000000000000000001,-12345678901234567890.5,1.00000000000000000001e30"
+    keys.put(numbers=f'{{"a": [{exact}, 1.50], "b": ":1.50"}}')
+    done = keys.run("get", keys.prefix, "--prefix", "--grep", f'"a":[{exact}', "-w", "decoded")
+    assert done.stdout.decode().endswith(f'"value":{{"a":[{exact},1.5],"b":":1.50"}}}}\n')
