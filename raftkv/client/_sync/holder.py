@@ -141,8 +141,9 @@ class Holder(Generic[V]):
             Lost: the acquisition has ended already.
         """
         try:
-            self.check()
+            # In this order, so that `close` in another thread cannot withdraw the key after the check.
             self._claim.begin()
+            self.check()
             # Drop the session's reference, now that the `with` block has one. If an interrupt skips the end of the
             # block, the holder can be garbage collected, and its lease expires.
             self._session.held.discard(self)
