@@ -511,7 +511,7 @@ class Keyspace(Generic[V]):
 
         Raises:
             DecodeError: the codec does not accept a value that was read. The writes have taken effect.
-            TimeoutError: a key whose value is compared changed during each attempt. Nothing was written.
+            TimeoutError: a compared value in another encoding changed during each attempt. Nothing was written.
             TooManyOps: there are more conditions or operations than `--max-txn-ops` allows.
             DuplicateKey: the operations could change the same key twice.
             EmptyKey: a key is empty.
@@ -763,15 +763,18 @@ class Keyspace(Generic[V]):
         self, txn: Txn[object], scope: Scope[Any], fence: Holder[Any] | None, timeout: float | None
     ) -> TxnResult[V]:
         comparisons, begun, seconds = DecodedComparisons(txn, scope), time.monotonic(), timeout
-        attempts = itertools.count()
         while True:
-            response, revision = self._fenced(comparisons.request, fence, seconds)
-            if (final := comparisons.take(response)) is not None:
-                return txn.outcome(scope, final, revision)
+            try:
+                response, revision = self._fenced(comparisons.request, fence, seconds)
+            except (errors.TooManyOps, errors.RequestTooLarge):
+                if not comparisons.make_room():
+                    raise
+            else:
+                if (final := comparisons.take(response)) is not None:
+                    return txn.outcome(scope, final, revision)
             deadline = Deadline(timeout or self._session.timeout, begun)
-            # The first attempt may only have read the values, which is no conflict.
-            if attempt := next(attempts):
-                _back_off(attempt, deadline, "the compared values did not stop changing")
+            if not comparisons.is_fresh:
+                _back_off(comparisons.conflicts, deadline, "the compared values did not stop changing")
             seconds = deadline.request_seconds(timeout or self._session.timeout)
 
     def _fenced(

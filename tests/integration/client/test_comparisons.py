@@ -1,12 +1,15 @@
 """`compare_and_swap`, `==` and `!=` compare decoded values, whichever program has written them."""
 
+import itertools
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftkv.client import Codec, Get, Key, LockLost, Put, Txn, codecs
+from raftkv import errors
+from raftkv.client import Client, Codec, Get, Key, LockLost, OutcomeUnknown, Put, Txn, codecs
+from tests.integration.client.programs import WAIT_SECONDS
 
 
 class Point:
@@ -87,3 +90,47 @@ def test_concurrent_swaps_of_other_bytes_lose_no_update(keys, otherwise):
 
     with ThreadPoolExecutor(4) as threads:
         assert sorted(threads.map(increment, range(40))) == list(range(40))
+
+
+@pytest.mark.parametrize("form", ["reads", "writes", "unequal", "nested"])
+def test_a_transaction_may_have_as_many_operations_as_the_server_allows(keys, form):
+    numbers, names = keys.namespace(codec=codecs.INTEGER), [str(number) for number in range(128)]
+    keys.txn(then=[Put(name, "5\n") for name in names])
+    equal, reads, writes = ([*map(make, names)] for make in (lambda n: Key(n).value == 5, Get, lambda n: Put(n, 6)))
+    if form == "nested":
+        parts = [Txn(when=equal[start : start + 64], then=writes[start : start + 64]) for start in (0, 64)]
+        assert all(numbers.txn(then=parts).results)
+    elif form == "unequal":
+        assert not numbers.txn(when=[Key("0").value != 5], otherwise=writes)
+    else:
+        assert numbers.txn(when=equal, then=writes, otherwise=reads if form == "reads" else [Put("failed", 1)])
+    assert [(item.value, item.version) for item in numbers.scan()] == [(6, 2)] * 128
+    with pytest.raises(errors.TooManyOps):
+        numbers.txn(when=[*equal, Key("more").value == 5])
+
+
+@pytest.fixture
+def writer(live, prefix):
+    """The test's namespace in a client that a codec may call, because it needs no event loop."""
+    with Client(live, timeout=WAIT_SECONDS) as client:
+        yield client.namespace(prefix)
+
+
+@pytest.mark.parametrize("spelling", ["%d", "%d\n"], ids=["own", "other"])
+def test_a_key_that_never_rests_is_compared_as_bytes_only_in_the_codecs_encoding(keys, writer, spelling):
+    written = itertools.count(1)
+
+    def decode(stored):
+        # This runs between a read and the next attempt.
+        writer.put("k", spelling % next(written))
+        return int(stored)
+
+    busy = keys.namespace(codec=Codec(codecs.INTEGER.encode, decode))
+    writer.put("k", spelling % next(written))
+    if spelling == "%d":
+        assert busy.txn(when=[Key("k").value != 0], then=[Put("ran", 1)])
+        assert keys.get("ran").version == 1
+    else:
+        with pytest.raises((TimeoutError, OutcomeUnknown)):
+            busy.txn(when=[Key("k").value != 0], then=[Put("ran", 1)], timeout=1)
+        assert keys.get("ran") is None
