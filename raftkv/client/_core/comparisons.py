@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from raftkv.client import codecs
-from raftkv.client._core.operations import Txn, request_op
+from raftkv.client._core.operations import Txn, request_op, spare_levels
 from raftkv.client._core.scope import Scope
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse
@@ -59,6 +59,10 @@ class DecodedComparisons:
         self._guarded = any(one.nested or one.message.result != Compare.EQUAL for one in self._comparisons) or not all(
             operation.HasField("request_range") for operation in self.request.failure
         )
+        # The guard takes one level, and a fence another.
+        if self._guarded and spare_levels(txn) < 2:
+            self.make_room()
+            return
         if self._guarded:
             unchanged = [Compare(key=key, target=Compare.MOD, mod_revision=0) for key in self._keys]
             self.request = TxnRequest(compare=unchanged, success=[request_op(self.request)])
@@ -66,7 +70,7 @@ class DecodedComparisons:
         self.request.failure.extend(_reads(self._keys))
 
     def make_room(self) -> bool:
-        """Move the reads to requests of their own, after one was too large. Return False if that cannot help."""
+        """Move the reads to requests of their own, if they do not fit. Return False if that cannot help."""
         if not self._comparisons or self._unread:
             return False
         # The server accepts at least as many operations as the program's transaction has conditions in one list.

@@ -392,6 +392,11 @@ class TxnResult(Generic[V]):
         return found
 
 
+def spare_levels(txn: Txn[object]) -> int:
+    """Return how many more transactions the server accepts around this one."""
+    return MAX_TXN_NESTING - txn._levels
+
+
 def request_op(request: pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest) -> pb.RequestOp:
     """Return a request as an element of a transaction."""
     if isinstance(request, pb.RangeRequest):

@@ -109,6 +109,15 @@ def test_a_transaction_may_have_as_many_operations_as_the_server_allows(keys, fo
         numbers.txn(when=[*equal, Key("more").value == 5])
 
 
+def test_a_transaction_may_be_nested_as_deeply_as_the_server_allows(keys):
+    numbers, deepest = keys.namespace(codec=codecs.INTEGER), Put("ran", 1)
+    keys.put("k", "5\n")
+    for _ in range(48):
+        deepest = Txn(then=[deepest])
+    assert not numbers.txn(when=[Key("k").value != 5], otherwise=[deepest])
+    assert numbers.get("ran").version == 1
+
+
 @pytest.fixture
 def writer(live, prefix):
     """The test's namespace in a client that a codec may call, because it needs no event loop."""
