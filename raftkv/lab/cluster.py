@@ -6,13 +6,14 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Collection, Iterator
-from itertools import product
+from itertools import count, product
 
 from raftkv.admin.console.site import Json
 from raftkv.lab import probe
 from raftkv.lab.event_log import EventLog
 from raftkv.lab.messages import describe_message
 from raftkv.system import quoting, signals, sockets
+from raftkv.system.processes import is_stopped
 from raftkv.testing import ActiveFault, Cluster, Damage, Envelope, MemberProcess, Program, until
 from raftkv.testing.group import MemberRef
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
@@ -30,6 +31,8 @@ _FLAGS = (
 _NO_DATA: Json = {"term": 0, "commit": 0, "snapshot": 0, "last": 0, "voters": 0, "terms": [], "changes": []}
 _NOTICE_SECONDS = 30.0
 _READ_SECONDS = 5.0
+_SIGNAL_SECONDS = 1.0
+"""Interval at which the lab looks for members that another program has paused or resumed. macOS runs ps for that."""
 
 
 class LabCluster(Cluster):
@@ -48,6 +51,8 @@ class LabCluster(Cluster):
         """IDs of all members that the cluster has ever had, including those that other clients have added."""
         self._removed_ids: set[str] = set()
         self._own_ids: set[str] = set()
+        self._stopped: set[MemberProcess] = set()
+        """The members whose processes were stopped at the last check."""
         self._recording = threading.Lock()
         # The latency is not a fault, so `heal` must leave it.
         self._faults.remove(self.delay(LINK_SECONDS))
@@ -75,14 +80,17 @@ class LabCluster(Cluster):
 
     def reported_leader(self) -> MemberProcess | None:
         """Return the running member that claims to lead the highest term. It may have lost its quorum."""
-        leaders = [one for one in self.members if one.serving() and self.state(one.name)["role"] == "leader"]
+        leaders = [one for one in self.members if not self.absence(one) and self.state(one.name)["role"] == "leader"]
         return max(leaders, key=lambda one: self.state(one.name)["term"], default=None)
 
     def absence(self, member: MemberProcess) -> str:
         """Return why a member cannot respond, or an empty string."""
         if not member.running():
             return f"{member} is down"
-        return "" if member.serving() else f"{member} is paused"
+        return f"{member} is paused" if self._is_paused(member) else ""
+
+    def _is_paused(self, member: MemberProcess) -> bool:
+        return not member.serving() or (member in self._stopped and is_stopped(member.pid))
 
     # Changes by other clients. The test cluster does not expect them, and would wait for minutes.
 
@@ -235,12 +243,22 @@ class LabCluster(Cluster):
             reports.setblocking(False)
             # Enlarge the buffer: the 4 KiB default of macOS cannot hold a report from each member of a large cluster.
             reports.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 << 10)
-            while True:
+            for samples in count():
                 await asyncio.sleep(probe.SAMPLE_SECONDS)
+                if samples % round(_SIGNAL_SECONDS / probe.SAMPLE_SECONDS) == 0:
+                    self._notice_signals()
                 with self._recording, contextlib.suppress(BlockingIOError):
                     while True:
                         self._take_report(json.loads(reports.recv(probe.MAX_REPORT_BYTES)))
                 self.sample()
+
+    def _notice_signals(self) -> None:
+        # List the pauses first: one that begins during the check must not seem to have ended.
+        pauses = [fault for fault in self.faults if fault.kind == "pause"]
+        self._stopped = {member for member in self.members if member.running() and is_stopped(member.pid)}
+        for fault in pauses:
+            if fault.member.running() and fault.member not in self._stopped:
+                fault.undo()
 
     def sample(self) -> float:
         """Record the members and faults as they are now, and return a time at which the event log shows them."""
@@ -281,7 +299,7 @@ class LabCluster(Cluster):
             # A pause ends with its process, whoever has killed it.
             for fault in self._faults_of(member, "pause"):
                 fault.dismiss()
-        elif not member.serving():
+        elif self._is_paused(member):
             state["role"] = "paused"
         elif state.get("pid") != member.pid:
             state["role"] = "starting"

@@ -130,7 +130,7 @@ def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: thre
     try:
         for attempt in range(1, ATTEMPTS + 1):
             report(attempt=attempt, began=event_log.now(), observed=[])
-            if cluster.faults or cluster.alarms() or not all(member.running() for member in cluster.members):
+            if cluster.faults or cluster.alarms() or any(map(cluster.absence, cluster.members)):
                 cluster.heal()
             with contextlib.suppress(TimeoutError), traffic.switched(on=True):
                 stage = Stage(cluster, traffic, cancelled)

@@ -6,10 +6,11 @@ const RECENT_SECONDS = 10;
 /** Return a sentence for each problem at the moment that is shown, except for those that a fault's label states. */
 export function problems(run) {
   const { members, faults } = run;
-  const stopped = (name) => faults.some(({ kind, member }) => member === name && ["kill", "wipe"].includes(kind));
+  const has = (name, ...kinds) => faults.some(({ kind, member }) => member === name && kinds.includes(kind));
   const found = run.state("cluster").alarms.map(([name, kind]) => `${kind} alarm of ${name}: ${ALARMS[kind] ?? "unknown"}`);
   for (const { name, role, damaged } of members) {
-    if (role === "down" && !stopped(name)) found.push(`${name} has exited`);
+    if (role === "down" && !has(name, "kill", "wipe")) found.push(`${name} has exited`);
+    else if (role === "paused" && !has(name, "pause")) found.push(`${name} is paused`);
     else if (role === "starting") found.push(`${name} is starting`);
     else if (role === "removed") found.push(`${name} was removed from the cluster`);
     else if (damaged) found.push(`${name} has a damaged store`);

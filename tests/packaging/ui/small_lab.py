@@ -2,14 +2,25 @@
 
 import signal
 
-from raftkv.lab import event_log, receipts
+from raftkv.lab import event_log, receipts, tour
 from raftkv.lab.command import lab
+from raftkv.lab.stage import Observations, Scene, Stage
 
 PAGE_RECEIPTS = 25
 KEPT_SECONDS = 2
 """Length of the event log from the signal SIGUSR1 on."""
 
+
+def wait_for_cancel(stage: Stage) -> Observations:
+    stage.cancelled.wait()
+    stage.check()
+    yield "never"
+
+
+ENDLESS = Scene("An endless scene", "It runs until it is cancelled.", "Wait", ("Nothing",), "none", wait_for_cancel)
+
 if __name__ == "__main__":
+    tour.SCENES.append(ENDLESS)
     receipts.PAGE_RECEIPTS = PAGE_RECEIPTS
     signal.signal(signal.SIGUSR1, lambda *_: setattr(event_log, "KEPT_SECONDS", KEPT_SECONDS))
     lab.main(prog_name="raftkv lab")

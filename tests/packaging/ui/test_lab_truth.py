@@ -1,5 +1,6 @@
 """The lab shows only what is true, and does only what a click has asked for. The tests share a lab and a tab."""
 
+import contextlib
 import os
 import re
 import shlex
@@ -7,6 +8,7 @@ import signal
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
 from pathlib import Path
 from urllib.error import HTTPError
 
@@ -19,7 +21,7 @@ from raftkv.lab.tour import SCENES
 from raftkv.testing import until
 from tests.packaging.ui.browser import figure, named, relay_requests, serving, tab
 from tests.packaging.ui.lab import call, endpoints_of, fetch_events, having, latest, play, press, select, state
-from tests.packaging.ui.small_lab import PAGE_RECEIPTS
+from tests.packaging.ui.small_lab import ENDLESS, PAGE_RECEIPTS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
 
 MEMBERSHIP = next(scene for scene in SCENES if scene.title == "A membership change")
@@ -32,38 +34,75 @@ def process_status(pid: int) -> list[str]:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
 
 
-@pytest.fixture(scope="module")
-def url(browser: object) -> Iterator[str]:
-    with serving("tests.packaging.ui.small_lab") as address:
-        yield address
+class Shared:
+    """A lab and a tab that shows it. They start when they are first needed, also after `close`."""
+
+    def __init__(self, browser: Browser) -> None:
+        self._browser, self._stack = browser, contextlib.ExitStack()
+
+    @cached_property
+    def opened(self) -> tuple[str, Page]:
+        url = self._stack.enter_context(serving("tests.packaging.ui.small_lab"))
+        page = self._stack.enter_context(tab(self._browser, reduced_motion="reduce"))
+        relay_requests(page)
+        page.goto(url)
+        return url, page
+
+    def close(self) -> None:
+        vars(self).pop("opened", None)
+        self._stack.close()
 
 
 @pytest.fixture(scope="module")
+def shared(browser: Browser) -> Iterator[Shared]:
+    with contextlib.closing(Shared(browser)) as lab:
+        yield lab
+
+
+@pytest.fixture
+def spoils_lab(shared: Shared) -> Iterator[None]:
+    """For a test whose changes cannot be undone. The next test gets a new lab."""
+    yield
+    shared.close()
+
+
+@pytest.fixture
+def url(shared: Shared) -> str:
+    return shared.opened[0]
+
+
+@pytest.fixture
 def server(url: str) -> int:
     """The process ID of the lab."""
     return int(process_status(state(url, "m0")["pid"])[1])
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def endpoints(url: str) -> str:
     return endpoints_of(url)
 
 
-@pytest.fixture(scope="module")
-def shared_page(browser: Browser, url: str) -> Iterator[Page]:
-    with tab(browser, reduced_motion="reduce") as page:
-        relay_requests(page)
-        page.goto(url)
-        yield page
-
-
 @pytest.fixture
-def page(shared_page: Page) -> Page:
+def page(shared: Shared) -> Page:
     """The live view of a healthy cluster, with m0 selected."""
-    named(shared_page, "button", "Live").click()
-    select(shared_page, "m0")
-    expect(shared_page.get_by_text("No faults.")).to_be_visible()
-    return shared_page
+    _, page = shared.opened
+    named(page, "button", "Live").click()
+    select(page, "m0")
+    expect(page.get_by_text("No faults.")).to_be_visible()
+    return page
+
+
+@contextlib.contextmanager
+def endless_scene(page: Page, url: str) -> Iterator[None]:
+    with ThreadPoolExecutor() as threads:
+        played = threads.submit(call, url, "play", title=ENDLESS.title)
+        try:
+            expect(named(page, "button", "Kill")).to_be_disabled()
+            until(lambda: any(one["running"] for one in having(fetch_events(url), track="scene")[-1:]), pause=0.3)
+            yield
+        finally:
+            call(url, "cancel")
+        played.result()
 
 
 def collect_actions(page: Page) -> list[str]:
@@ -133,6 +172,22 @@ def test_a_pause_ends_with_its_process(page: Page, url: str) -> None:
     press(page, "Heal all")
 
 
+def test_signals_of_another_program_are_shown(page: Page, url: str) -> None:
+    pid, faults = state(url, "m2")["pid"], named(page, "group", "Faults")
+    select(page, "m2")
+    os.kill(pid, signal.SIGSTOP)
+    expect(faults).to_contain_text("m2 is paused")
+    expect(page.get_by_role("button", name=re.compile("^m2: paused"))).to_be_visible()
+    refusal(page, "Send one write", "m2 is paused.")
+    # A scene begins by healing the cluster.
+    with endless_scene(page, url):
+        expect(faults).to_contain_text("No faults.")
+    press(page, "Pause")
+    expect(faults).to_contain_text("pause m2")
+    os.kill(pid, signal.SIGCONT)
+    expect(faults).to_contain_text("No faults.")
+
+
 def test_the_past_takes_no_action(page: Page, url: str) -> None:
     sent = collect_actions(page)
     press(page, "Link m0 to m1: up")
@@ -175,34 +230,19 @@ def test_a_double_click_or_a_held_key_acts_once(page: Page, url: str) -> None:
     press(page, "Heal all")
     named(page, "button", "Add member").dblclick()
     settle(page)
-    assert latest(url, "cluster")["members"] == ["m0", "m1", "m2", "m3"]
+    *old, added = latest(url, "cluster")["members"]
+    assert tuple(old) == MEMBERS
     assert sent == ["act"] * 5
-    call(url, "act", action="remove", member="m3")
-
-
-def test_an_observation_shows_its_moment(page: Page) -> None:
-    play(page, MEMBERSHIP)
-    page.locator(".steps button").first.click()
-    expect(page.locator(".member")).to_have_count(4)
-    page.locator(".steps button").last.click()
-    expect(page.locator(".member")).to_have_count(3)
+    call(url, "act", action="remove", member=added)
 
 
 def test_an_action_is_refused_rather_than_queued(page: Page, url: str) -> None:
-    """The scene cannot end while a member is frozen."""
-    follower = next(one for one in (state(url, name) for name in MEMBERS) if one["role"] == "follower")
-    os.kill(follower["pid"], signal.SIGSTOP)
-    with ThreadPoolExecutor() as threads:
-        played = threads.submit(call, url, "play", title=SCENES[0].title)
-        expect(named(page, "button", "Kill")).to_be_disabled()
+    with endless_scene(page, url):
         with pytest.raises(HTTPError) as refused:
             call(url, "act", action="kill", member="m0")
         with refused.value as response:
             assert response.read().startswith(b"Another action is under way.")
-        call(url, "cancel")
-        played.result()
     assert latest(url, "cluster")["faults"] == []
-    press(page, "Heal all")
 
 
 def test_actions_name_authentication_as_their_obstacle(page: Page, url: str, endpoints: str) -> None:
@@ -254,9 +294,17 @@ def test_actions_name_a_foreign_member_as_their_obstacle(page: Page, url: str, e
     call(url, "act", action="remove", member=latest(url, "cluster")["members"][-1])
 
 
-def test_a_scene_keeps_its_ticks(page: Page, url: str, server: int) -> None:
-    """Another scene has run since this one. From here on, the event log is short."""
-    assert latest(url, "scene")["title"] != MEMBERSHIP.title
+@pytest.mark.usefixtures("spoils_lab")
+def test_a_scene_shows_its_moments_and_keeps_its_ticks(page: Page, url: str, server: int) -> None:
+    play(page, MEMBERSHIP)
+    page.locator(".steps button").first.click()
+    expect(page.locator(".member")).to_have_count(4)
+    page.locator(".steps button").last.click()
+    expect(page.locator(".member")).to_have_count(3)
+    named(page, "button", "Live").click()
+    with endless_scene(page, url):
+        assert latest(url, "scene")["title"] != MEMBERSHIP.title
+    # From here on, the event log is short.
     os.kill(server, signal.SIGUSR1)
     for reload in (False, True):
         if reload:
@@ -269,6 +317,7 @@ def test_a_scene_keeps_its_ticks(page: Page, url: str, server: int) -> None:
         expect(named(page, "button", "Replay")).to_have_count(0)
 
 
+@pytest.mark.usefixtures("spoils_lab")
 def test_the_oldest_write_is_still_checked(page: Page, url: str, endpoints: str) -> None:
     until(lambda: latest(url, "checks")["writes"] > 2 * PAGE_RECEIPTS, "several pages of writes exist", pause=0.3)
     expect(figure(page, "Lost writes")).to_have_text("0")
@@ -278,9 +327,8 @@ def test_the_oldest_write_is_still_checked(page: Page, url: str, endpoints: str)
     expect(figure(page, "Lost writes")).to_have_class("bad")
 
 
+@pytest.mark.usefixtures("spoils_lab")
 def test_without_its_server_the_page_gives_no_verdict(page: Page, server: int) -> None:
-    """This ends the lab."""
-
     def check_stale(cause: str) -> None:
         expect(page.get_by_role("alert")).to_contain_text(re.compile(rf"the state of \d+ s ago.*{cause}"))
         for verdict in (page.get_by_role("status"), figure(page, "Linearizable"), figure(page, "Lost writes")):
