@@ -9,12 +9,13 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from raftkv import __version__
-from raftkv.client import Client
+from raftkv.client import Client, ClientTls
 from tests.packaging.ui.browser import check_usable, console, figure, named, put_all, relay_requests
 from tests.packaging.ui.keys_page import edit, save
 from tests.support.builders.restoring import restored
 from tests.support.certificates import Authority
 from tests.support.folders import sole_member
+from tests.support.programs.processes import cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
 from tests.support.programs.servers import KINDS, serve_tls
 
@@ -159,7 +160,7 @@ def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
             expect(named(page, "row", "ann reader")).to_be_visible()
             expect(named(page, "row", "reader read prefix app/")).to_be_visible()
         # Without --user, the certificate names the user.
-        certificate, key = authority.issue("ann", left=datetime.timedelta(minutes=30))
+        certificate, key = authority.issue("ann", left=datetime.timedelta(hours=9))
         with console(endpoint, *tls[:2], "--cert", str(certificate), "--key", str(key)) as url:
             page.goto(url + "#keys")
             expect(named(page, "group", "Session")).to_contain_text("User ann")
@@ -168,6 +169,43 @@ def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
                 named(page, "link", name).click()
                 expect(figure(page, label)).to_have_text("Degraded")
                 expect(page.get_by_role("main")).to_contain_text("The certificate of this client expires in")
+
+
+def test_the_overview_shows_a_failing_backup_and_certificates_that_expire(page: Page, tmp_path: Path) -> None:
+    def expect_card(label: str, text: str | re.Pattern[str], tone: str) -> None:
+        expect(figure(page, label).locator(f".{tone}")).to_have_text(text)
+
+    authority, old = Authority(tmp_path), Authority(tmp_path, "old")
+    old.renew(-datetime.timedelta(hours=1))
+    certificate, key = authority.issue("server", left=datetime.timedelta(hours=9))
+    trusted, archive = tmp_path / "trusted.pem", tmp_path / "archive"
+    trusted.write_bytes(authority.file.read_bytes())
+    # A file is in the way of the archive's directory.
+    archive.touch()
+    flags = (f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={trusted}")
+    tls = ClientTls(ca=authority.file, certificate=certificate, key=key)
+    with (
+        cluster(tmp_path / "server", 1, *flags, f"--backup-url=file://{archive}", tls=tls) as running,
+        console(running.endpoints, f"--cacert={authority.file}", f"--cert={certificate}", f"--key={key}") as url,
+    ):
+        page.goto(url)
+        expect_card("Certificates", re.compile(r"^\d hours left$"), "warn")
+        expect(named(page, "group", "Certificates")).to_contain_text("The server certificate of m0 expires first")
+        expect_card("Backup", "Failing", "warn")
+        expect(named(page, "group", "Backup")).to_contain_text("Nothing is known to be restorable.")
+        expect(figure(page, "Health")).to_have_text("Degraded")
+        check_usable(page)
+
+        (member,) = running.members
+        member.kill()
+        for label in ("Certificates", "Backup"):
+            expect(figure(page, label)).to_have_text("unknown")
+        trusted.write_bytes(authority.file.read_bytes() + old.file.read_bytes())
+        archive.unlink()
+        running.start()
+        expect_card("Certificates", "Expired", "bad")
+        expect(named(page, "group", "Certificates")).to_contain_text("The client CA of m0 expired on")
+        expect_card("Backup", "Current", "good")
 
 
 @one_server

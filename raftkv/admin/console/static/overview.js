@@ -9,7 +9,6 @@ const SAMPLES = 60;
 const METHODS = ["Range", "Put", "Txn", "DeleteRange"];
 /** Time that a dead member may add to a refresh: twice PROBE_SECONDS in overview.py. */
 const BUSY_SECONDS = 4;
-const DAY_SECONDS = 86400;
 
 export function overviewPage(page) {
   const element = html("div.stack", html("p.empty", "Asking the members…"));
@@ -85,16 +84,17 @@ function upkeep({ members, problems }) {
 
 const firstToExpire = (certificates = []) => certificates.toSorted((one, other) => one.ends - other.ends)[0];
 const day = (certificate) => new Date(certificate.ends * 1000).toISOString().slice(0, 10);
-const daysLeft = ({ ends }) => Math.floor((ends - Date.now() / 1000) / DAY_SECONDS);
-const expiryTone = (certificate) => (daysLeft(certificate) < 0 ? "bad" : certificate.due ? "warn" : "");
+const hoursLeft = ({ ends }) => Math.floor((ends - Date.now() / 1000) / 3600);
+const expiryTone = (certificate) => (hoursLeft(certificate) < 0 ? "bad" : certificate.due ? "warn" : "");
 
 function certificates(members) {
   const all = members.flatMap(({ name, certificates = [] }) => certificates.map((one) => ({ name, ...one })));
   const first = firstToExpire(all);
   if (!first) return stat("Certificates", "None", "The members do not use TLS.");
-  const days = daysLeft(first);
-  const note = `The ${first.use} of ${first.name} ${days < 0 ? "expired" : "expires first,"} on ${day(first)}.`;
-  return judged("Certificates", days < 0 ? "Expired" : `${plural(days, "day")} left`, note, expiryTone(first));
+  const hours = hoursLeft(first);
+  const left = hours < 24 ? plural(hours, "hour") : plural(Math.floor(hours / 24), "day");
+  const note = `The ${first.use} of ${first.name} ${hours < 0 ? "expired" : "expires first,"} on ${day(first)}.`;
+  return judged("Certificates", hours < 0 ? "Expired" : `${left} left`, note, expiryTone(first));
 }
 
 function expiry({ certificates }) {
