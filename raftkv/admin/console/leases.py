@@ -143,7 +143,7 @@ class _Queues:
         self._places.pop(key, None)
         if lease and key.endswith(b"/%x" % lease) and (form := _PLACE.fullmatch(key)):
             place = {"key": key_text(key), "lease": lease_id(lease), "revision": create_revision}
-            self._places[key] = form[1] + b"/", place | {"owner": lock_owner(value)[:OWNER_CHARACTERS]}
+            self._places[key] = form[1] + b"/", place | {"owner": key_text(lock_owner(value)[:OWNER_CHARACTERS])}
 
     def delete(self, key: bytes) -> None:
         self._places.pop(key, None)

@@ -69,12 +69,12 @@ def test_the_waiters_are_those_that_the_server_makes_wait(page: Page, client: Cl
 
 def test_locks_and_elections_of_the_client_show_their_owners(page: Page, client: Client, url: str) -> None:
     with (
-        client.lock("jobs/nightly", ttl=600, owner="billing") as held,
+        client.lock("jobs/nightly", ttl=600, owner="büro\u202e") as held,
         client.namespace("app/", codec=codecs.TEXT).election("leader", ttl=600).campaign("node-1"),
     ):
         client.put("jobs/nightly/1", "", lease=grant(client, 1))
         page.goto(url + "#leases")
-        expect_locks(page, ("app/leader", "node-1", ""), ("jobs/nightly", "billing", "0000000000000001"))
+        expect_locks(page, ("app/leader", "node-1", ""), ("jobs/nightly", r"büro\xe2\x80\xae", "0000000000000001"))
         expect(named(page, "cell", f"{held.token:,}")).to_be_visible()
         expect(page.get_by_role("row", name=re.compile(r"^0{15}1 \d+ of 900 s jobs.nightly.1 \d\d:"))).to_be_visible()
         check_usable(page)

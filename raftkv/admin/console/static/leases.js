@@ -20,7 +20,7 @@ function lockCard(page) {
 }
 
 function lockRow({ name, oldest, holders, waiting }) {
-  const link = ({ key, lease, owner }) => html("div", keyLink(key, { text: owner || lease }));
+  const link = ({ key, lease, owner }) => html("div", keyLink(key, { text: showKey(owner) || lease }));
   const holder = holders.length ? holders.map(link) : ["Nobody: it is blocked by the older key ", keyLink(oldest)];
   return [html("b.mono", showKey(name)), holder, number(holders[0]?.revision), waiting.map(link)];
 }
