@@ -10,7 +10,7 @@ from playwright.sync_api import Page, expect
 
 from raftkv.client import Client
 from tests.packaging.ui.browser import check_usable, console, figure, named, put_all
-from tests.packaging.ui.keys_page import edit, save
+from tests.packaging.ui.keys_page import edit, save, search
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.servers import KINDS, serve
@@ -82,6 +82,29 @@ def test_a_restricted_user_sees_what_she_may_read(page: Page, secured: Secured) 
     expect(named(page, "row", "ann locker, reader")).to_be_visible()
     expect(page.get_by_text("Listing the others needs a --user who has the role root.")).to_be_visible()
     expect(page.get_by_role("alert")).to_be_empty()
+
+
+def test_a_restricted_user_searches_what_she_may_read(page: Page, secured: Secured) -> None:
+    hits = named(page, "group", "Hits").get_by_role("button")
+    # These need several pages, which end inside one range of hers and continue in the next.
+    keys = [f"/{folder}/z{number:03}" for folder in ("app", "hidden", "locks") for number in range(400)]
+    put_all(secured.root, [(key, b"needle" if key.endswith(("000", "399")) else b"") for key in keys])
+    try:
+        page.goto(secured.ann + "#keys")
+        search(page, "needle", r"^4 hits in 803 keys.*User ann may not read the other keys\.")
+        expect(hits).to_have_text(["/app/z000", "/app/z399", "/locks/z000", "/locks/z399"])
+        hits.last.click()
+        expect(named(page, "group", "Value")).to_have_text("needle")
+        page.goto(secured.ann + "#keys?prefix=/app/")
+        expect(hits).to_have_count(0)
+        search(page, "needle", r"^2 hits in 402 keys below /app/, at revision [\d,]+\. $")
+        page.goto(secured.ann + "#keys?prefix=/hidden/")
+        expect(hits).to_have_count(0)
+        search(page, "needle", "User ann may not read any key with the prefix /hidden/")
+        expect(hits).to_have_count(0)
+    finally:
+        for folder in ("app", "hidden", "locks"):
+            secured.root.delete(prefix=f"/{folder}/z")
 
 
 def test_a_restricted_user_follows_a_lock_whose_lease_has_a_key_of_root(page: Page, secured: Secured) -> None:
