@@ -1,17 +1,15 @@
-"""Compare what an idle embedded member costs in two commits: CPU time, the import and disk space.
+"""Measure what an idle embedded member costs: CPU time, the import and disk space.
 
-Both applications run at the same time. A and B are commits, or directories that contain the package, such as
-build/compiled. `.` is the working tree.
+Four workers share a sole member. Each has made one call, and then does nothing. The import is measured in new
+interpreters, with cached bytecode. A client is loaded when the block is entered, which the row after it includes.
 """
 
 import argparse
 import contextlib
-import statistics
 import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.argument_types import count
@@ -21,7 +19,7 @@ from benchmarks.servers import trees
 from tests.support.load.machine import describe
 from tests.support.load.usage import disk_bytes
 
-EXAMPLES = ("6661c3c5 .", "6661c3c5 build/compiled --compiled --write")
+EXAMPLES = ("build/compiled --compiled --write", "--rounds 1 --seconds 2")
 _SETTLE_SECONDS = 2.0
 """Pause after a start. A process also replaces a supervisor at most once a second."""
 _IDLE = f"idle CPU time: member, supervisor and {WORKERS} workers"
@@ -41,9 +39,8 @@ Figures = dict[str, list[float]]
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of this command."""
     add = parser.add_argument
-    add("a", metavar="A", help="the baseline")
-    add("b", metavar="B", help="the code to compare with it")
-    add("--compiled", action="store_true", help="measure the compiled wheels, which users get")
+    add("tree", nargs="?", default=".", help="a commit, or a directory that contains raftkv (the working tree)")
+    add("--compiled", action="store_true", help="measure the compiled wheel, which users get")
     add("--rounds", type=count, default=5, help="measurements of each figure (5)")
     add("--seconds", type=float, default=10.0, help="length of one measurement of the idle CPU time (10)")
     page.add_write_flag(parser)
@@ -51,47 +48,34 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def main(options: argparse.Namespace) -> int:
     """Run the command and return its exit status."""
-    names = {"A": options.a, "B": options.b}
     with tempfile.TemporaryDirectory(prefix="raftkv-") as base, contextlib.ExitStack() as stack:
         try:
-            code = {key: trees.prepare(name, Path(base, key), compiled=options.compiled) for key, name in names.items()}
+            code = trees.prepare(options.tree, Path(base, "code"), compiled=options.compiled)
         except trees.TreeError as error:
             print(error, file=sys.stderr)
             return 2
-        machine = describe(Path(base), {key: trees.describe(name) for key, name in names.items()})
-        applications = [Application(tree, Path(base, f"{key}.raftkv"), stack) for key, tree in code.items()]
-        a, b = _measure(applications, options.rounds, options.seconds)
-    rows = [
-        [title, page.median(a[title], unit), page.median(b[title], unit), _ratio(a[title], b[title])]
-        for title, unit in _UNITS.items()
-    ]
-    page.publish("embed", page.table(("", "A", "B", "B ÷ A"), rows), machine, options)
+        machine = describe(Path(base), {"raftkv": trees.describe(options.tree)})
+        figures = _measure(Application(code, Path(base, "a.raftkv"), stack), options.rounds, options.seconds)
+    rows = [[title, page.median(figures[title], unit)] for title, unit in _UNITS.items()]
+    page.publish("embed", page.table(("measurement", "raftkv"), rows), machine, options)
     return 0
 
 
-def _measure(applications: Sequence[Application], rounds: int, seconds: float) -> list[Figures]:
-    figures: dict[Application, Figures] = {one: defaultdict(list) for one in applications}
+def _measure(application: Application, rounds: int, seconds: float) -> Figures:
+    figures: Figures = defaultdict(list)
     time.sleep(_SETTLE_SECONDS)
     for _ in range(rounds):
-        began, before = time.monotonic(), {one: one.cpu_seconds() for one in applications}
+        began, before = time.monotonic(), application.cpu_seconds()
         time.sleep(seconds)
         elapsed = time.monotonic() - began
-        for one, found in figures.items():
-            parts = [1000 * (new - old) / elapsed for new, old in zip(one.cpu_seconds(), before[one], strict=True)]
-            for title, value in zip((_IDLE, *_PARTS), (sum(parts), *parts), strict=True):
-                found[title].append(value)
-    for one, found in figures.items():
-        found[_DISK].append(disk_bytes(one.data) / 2**20)
+        parts = [1000 * (new - old) / elapsed for new, old in zip(application.cpu_seconds(), before, strict=True)]
+        for title, value in zip((_IDLE, *_PARTS), (sum(parts), *parts), strict=True):
+            figures[title].append(value)
+    figures[_DISK].append(disk_bytes(application.data) / 2**20)
     for _ in range(rounds):
-        for one, found in figures.items():
-            for title, value in zip((_IMPORT, _FIRST_READ), one.run_script(), strict=True):
-                found[title].append(1000 * value)
+        for title, value in zip((_IMPORT, _FIRST_READ), application.run_script(), strict=True):
+            figures[title].append(1000 * value)
     for _ in range(rounds):
-        for one, found in figures.items():
-            found[_REPLACED].append(1000 * one.replace_supervisor())
-            time.sleep(_SETTLE_SECONDS)
-    return list(figures.values())
-
-
-def _ratio(a: Sequence[float], b: Sequence[float]) -> str:
-    return f"{statistics.median(b) / statistics.median(a):.2f}"
+        figures[_REPLACED].append(1000 * application.replace_supervisor())
+        time.sleep(_SETTLE_SECONDS)
+    return figures

@@ -1,11 +1,12 @@
-"""Measure `get /registry --prefix` in each output format, beside etcdctl and an earlier commit of raftctl.
+"""Measure `get /registry --prefix` in each output format, beside etcdctl.
 
-etcdctl reads from etcd, and both versions of raftctl from one member of raftkv. Progress is printed to stderr.
+etcdctl reads from etcd, and raftctl from raftkv. Both hold copies of objects that a real API server wrote. The kinds
+take turns, and each copy has its own name, UIDs and times. Each time runs from the start of the process to its exit,
+with the output in a file. Outputs without revisions must be the same bytes. Progress is printed to stderr.
 """
 
 import argparse
 import hashlib
-import itertools
 import os
 import sys
 import tempfile
@@ -17,8 +18,8 @@ from typing import NamedTuple
 from benchmarks.argument_types import count
 from benchmarks.reports import page
 from benchmarks.scenarios.registry import objects
-from benchmarks.servers import engines, trees
-from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, PLAIN, Contender, missing, sources, versions
+from benchmarks.servers import engines
+from benchmarks.servers.contenders import COMPILED, ETCD, FORMS, PLAIN, Contender, missing, versions
 from raftkv.client import Client, Put
 from tests.support.load.command_cost import Cost, measure
 from tests.support.load.errors import CheckFailed
@@ -26,7 +27,6 @@ from tests.support.load.machine import describe
 from tests.support.paths import ROOT
 
 EXAMPLES = ("--write", "--objects 2000 --rounds 1 --forms plain")
-BASELINE = "6661c3c5"
 IMPORTS = "import grpc, click, google.protobuf.descriptor_pool"
 """What any client in Python with these libraries must do before its first call."""
 ONE_KEY_RUNS = 5
@@ -41,16 +41,14 @@ class Case(NamedTuple):
     flags: tuple[str, ...]
     has_revisions: bool = True
     """Whether the output depends on the server, so that it cannot be compared with etcdctl's."""
-    is_slow: bool = False
-    """Whether the baseline takes so long that it runs only once."""
 
 
 RANGES = (
     Case("default output", (), has_revisions=False),
     Case("`--keys-only`", ("--keys-only",), has_revisions=False),
     Case("`-w json`", ("-w", "json")),
-    Case("`-w fields`", ("-w", "fields"), is_slow=True),
-    Case("`-w yaml`, beside etcdctl's JSON", ("-w", "yaml"), is_slow=True),
+    Case("`-w fields`", ("-w", "fields")),
+    Case("`-w yaml`, beside etcdctl's JSON", ("-w", "yaml")),
 )
 
 
@@ -60,7 +58,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--objects", type=count, default=50_000, help="objects in the store (50000)")
     add("--rounds", type=count, default=3, help="runs of each command on a range (3)")
     add("--forms", choices=FORMS, default=COMPILED.name, help="the form of raftkv's member (compiled)")
-    add("--baseline", default=BASELINE, help=f"commit or directory of the earlier raftctl ({BASELINE})")
     add("--sample", type=Path, default=ROOT / "examples" / "registry.jsonl", help="export whose objects are copied")
     add("--cpu-time", action="store_true", help="report the CPU time of the commands, for a busy machine")
     page.add_write_flag(parser)
@@ -76,19 +73,16 @@ def main(options: argparse.Namespace) -> int:
         base = Path(name)
         machine = describe(base, versions((ETCD, form)))
         try:
-            old = sources("baseline", trees.prepare(options.baseline, base / "baseline", compiled=False))
             with engines.running(ETCD, 1, base / "etcd") as etcd, engines.running(form, 1, base / "raftkv") as raftkv:
-                lines = _compare(etcd, raftkv, old, base / "output", options)
-        except (trees.TreeError, CheckFailed) as error:
+                lines = _compare(etcd, raftkv, base / "output", options)
+        except CheckFailed as error:
             print(error, file=sys.stderr)
-            return 1 if isinstance(error, CheckFailed) else 2
+            return 1
     page.publish("shell", lines, machine, options)
     return 0
 
 
-def _compare(
-    etcd: engines.Engine, raftkv: engines.Engine, old: Contender, output: Path, options: argparse.Namespace
-) -> list[str]:
+def _compare(etcd: engines.Engine, raftkv: engines.Engine, output: Path, options: argparse.Namespace) -> list[str]:
     stored = list(objects(options.sample, options.objects))
     for engine in (etcd, raftkv):
         _fill(engine, stored)
@@ -104,22 +98,19 @@ def _compare(
 
     def row(case: Case, runs: int, *keys: str) -> list[str]:
         print(case.title, file=sys.stderr)
-        costs: dict[str, list[Cost]] = {one.name: [] for one in (ETCD, old, PLAIN)}
+        costs: dict[str, list[Cost]] = {one.name: [] for one in (ETCD, PLAIN)}
         digests = set()
-        for contender in (old, PLAIN):
-            # Write the bytecode of the format's modules.
-            get(contender, *keys, *case.flags, "--limit=1")
-        for number, contender in itertools.product(range(runs), (ETCD, old, PLAIN)):
-            if not (number and case.is_slow and contender is old):
-                cost, digest = get(contender, *keys, *case.flags)
-                costs[contender.name].append(cost)
-                digests |= set() if case.has_revisions and contender is ETCD else {digest}
+        # Write the bytecode of the format's modules.
+        get(PLAIN, *keys, *case.flags, "--limit=1")
+        for contender in (ETCD, PLAIN) * runs:
+            cost, digest = get(contender, *keys, *case.flags)
+            costs[contender.name].append(cost)
+            digests |= set() if case.has_revisions and contender is ETCD else {digest}
         if len(digests) > 1:
             raise CheckFailed(f"{case.title}: the programs printed different bytes")
-        theirs, before, ours = times = [[_seconds(cost, options) for cost in runs] for runs in costs.values()]
-        ratios = [f"{median(ours) / median(other):.2f}" for other in (theirs, before)]
+        theirs, ours = ([1000 * _seconds(cost, options) for cost in runs] for runs in costs.values())
         memory = " / ".join(f"{max(cost.peak_mib for cost in runs):,.0f}" for runs in costs.values())
-        return [case.title, *(page.median([1000 * one for one in runs], "ms") for runs in times), *ratios, memory]
+        return [case.title, page.median(ours, "ms"), f"{median(ours) / median(theirs):.2f}", memory]
 
     key, runs = stored[0][0].decode(), ONE_KEY_RUNS * options.rounds
     rows = [row(case, options.rounds, "/registry", "--prefix") for case in RANGES]
@@ -127,7 +118,7 @@ def _compare(
     # These two alternate by themselves, because their ratio is close to 1.
     pairs = [(get(PLAIN, key)[0], measure([sys.executable, "-c", IMPORTS], output, os.environ)) for _ in range(runs)]
     ours, python = ([1000 * _seconds(cost, options) for cost in side] for side in zip(*pairs, strict=True))
-    head = ("`get`", "etcdctl", f"`{options.baseline}`", "raftctl", "÷ etcdctl", f"÷ `{options.baseline}`", "peak MiB")
+    head = ("`get`", "raftctl", "÷ etcdctl", "peak MiB: etcdctl / raftctl")
     megabytes = sum(len(key) + len(value) for key, value in stored) / 1e6
     return [
         f"{len(stored):,} objects, {megabytes:.0f} MB.",

@@ -62,9 +62,9 @@ def test_a_pair_is_measured_on_both_servers(capfd: pytest.CaptureFixture[str]) -
 @pytest.mark.etcd
 @pytest.mark.soak
 def test_every_output_format_is_measured(capfd: pytest.CaptureFixture[str]) -> None:
-    assert python("-m", "benchmarks", "shell", "--forms=plain", "--objects=100", "--rounds=1", "--baseline=.") == 0
+    assert python("-m", "benchmarks", "shell", "--forms=plain", "--objects=100", "--rounds=1") == 0
     _, _, *rows = (line for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
-    assert [float(row.split(" | ")[4]) > 0 for row in rows] == [True] * 6
+    assert [float(row.split(" | ")[2]) > 0 for row in rows] == [True] * 6
 
 
 @needs_h2load
@@ -89,3 +89,11 @@ def test_the_requests_of_a_backup_are_counted(capfd: pytest.CaptureFixture[str])
     rate, interval, puts, *_ = capfd.readouterr().out.splitlines()[-1].strip("| ").split(" | ")
     assert (rate, interval) == ("4", "`500ms`")
     assert puts != "0"
+
+
+@needs_h2load
+@pytest.mark.soak
+def test_an_embedded_member_is_measured(capfd: pytest.CaptureFixture[str]) -> None:
+    assert python("-m", "benchmarks", "embed", "--rounds=1", "--seconds=0.1") == 0
+    _, _, *rows = (line for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
+    assert [float(row.split(" | ")[1].split()[0].replace(",", "")) > 0 for row in rows[4:]] == [True] * 4
