@@ -2,6 +2,20 @@
 
 The peers are etcd, etcdctl, and the faster of aetcd and etcd-sdk-python. The worst ratios are printed first, in bold
 if they exceed their limit. Progress is printed to stderr.
+
+  rpc     a sole member: each RPC of the client port, and its costly options; limit 1.0, or 1.3 on many keys
+  http    a sole member: each page, and the JSON gateway; the same limits
+  ctl     raftctl from its start to its exit: each command on many keys, in each format; limits of 2 to 8
+  client  a process with Client or AsyncClient that reads each value; limit 2.0 for ranges, and 1.4 for events
+
+If the peer lacks an operation, the table names what it did instead. etcdctl then prints the same keys or changes as
+JSON. It also does so beside make-mirror, because its own sends a put for each key. A wrong result fails the command.
+
+The stores have values of 64 B, written in random order in transactions of 100. `single-puts` has a revision for each
+key. A tenth as many keys have `large-values` of 3 KB, are Kubernetes `objects`, have `leases` of their own, or have ten
+versions. `history` reads one key with that many versions. A member's time ends when it is idle, so it excludes a later
+flush. The order, the times and the counts are those of the largest store, because Python's start dominates a command
+on a small one.
 """
 
 import argparse
@@ -29,7 +43,7 @@ from tests.support.load.errors import CheckFailed
 from tests.support.load.machine import describe
 
 EXAMPLES = (
-    "--top 40 --write",
+    "--top 25 --write",
     "--list",
     "--raftkv plain --rounds 1 --keys 50000 rpc/Watch 'ctl/*json'",
     "--raftkv e946f896 --json before.json client",

@@ -4,6 +4,31 @@ Disks and links are slowed from outside the servers. That needs root and Linux 5
 has a new cluster, and the table has the medians. A round of all scenarios takes about six minutes.
 The first run of `join` records a real control plane in build/registry.json, which takes a minute.
 Progress and missed targets are printed to stderr.
+
+Each of three members has a network namespace. IP packets cross a model with a delay, a rate and a queue of 50 ms, so
+TCP is real (CUBIC, MTU 8,500). Clients are next to the member that they call. seccomp traps each sync, which returns
+after the set time, within 125 MB/s and 3,000 IOPS. Reads, writes to the page cache and the file system's journal are
+not slowed. etcd's Go client sends puts of about 1 KB and linearizable gets at a fixed mean rate, whether or not earlier
+ones have returned. A failed request counts as 5 s. Unless stated, a sync takes 2 ms and a round trip 1 ms.
+
+  zones         one client, and then 200 requests a second to all members
+  regions       the same, with a round trip of 50 ms
+  disks         every sync takes 10 ms
+  hiccups       on every disk, 1 sync of 200 is 50 ms late
+  slow-…        the syncs of the leader, or of a follower, take 100 ms
+  stalls-…      that member's disk stalls for 0.7 s in every 3 s
+  import        40 clients put values of 100 KB over links of 1 MB/s and 10 ms, while 12 sessions have a TTL of 5 s
+  import-large  the same, but one client puts values of 1.5 MB
+  burst         400 puts of 100 KB at once, over links of 100 Mbit/s and 10 ms
+  absence       a member that holds 200 MB and has missed 64 MB returns, over links of 1 Gbit/s and 50 ms
+  join          a new member gets a real /registry over links of 100 Mbit/s, with its history and then without
+  join-random   a new member gets 200 MB of random values, over links of 10 Gbit/s
+  new-client    a client 2 ms away connects and lists 1 MB
+  costs         the use of the leader's disk and of the links, for each put
+
+The /registry has 40 Nodes and 127 different Deployments with encrypted Secrets. The store holds at least 250 MB in
+copies, which are too far apart to compress against each other. For comparison, `zstd -1` compresses the files of the
+leader's store as one stream. Elections, failed requests and lost sessions have a row only if there were any.
 """
 
 import argparse

@@ -3,6 +3,9 @@
 Each round starts new members for both commits, because two processes of the same code differ in speed. It measures one
 commit directly after the other, and the commits take turns at being first. Only the ratio of the two counts, because
 slow changes of the machine affect both alike. The table shows the median ratio with a confidence interval.
+
+Keep --rounds even. The interval is that of the sign test. If it contains 1, no difference was found. Up to one row in
+20 shows a difference by chance, so repeat a row that is close. Both commits use the packages in .venv.
 """
 
 import argparse

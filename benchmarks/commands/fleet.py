@@ -4,6 +4,29 @@ Each mode has its own size and steps, which options override:
   tls        3,000 agents with client certificates: join, rest, fanout, list, own-list
   json       500 agents of the JSON gateway: join, fanout, list
   passwords  150 agents with one password: join, restart
+
+Each agent is an instance of etcd's Go client, connected to a random running member. It keeps a key alive with its own
+lease, and lists and watches a prefix of 200 values of 500 B. Agents of the gateway use HTTP/1.1 and have no lease. Each
+of their watches takes a new connection, so their list includes a TLS handshake. Both servers have a separate port for
+HTTP, without which etcd serves gRPC much more slowly.
+
+  join         The agents start, 100 at a time, or 16 with passwords.
+  rest         The agents only renew their leases.
+  fanout       One key of the prefix is updated at --rate, however long each put takes.
+  list         All agents at once list the prefix, and replace their watch with one from the revision of that list.
+  own-list     The same, but each request has a different limit, so that raftkv cannot share a response.
+  reconnect    The leader is killed, and restarted if it is alone. Each agent must get an event and renew its lease.
+  restart      The same, but all members are killed and restarted. The CPU time includes their start.
+  rolling      Each member in turn is stopped with SIGTERM and restarted.
+  connections  As many further clients as there are agents connect at once, and read a key.
+  logins       As many further clients log in at once, a quarter of them with a wrong password.
+
+CPU time is that of all members, and includes whatever else happens during a step. Memory is that of the largest member.
+The delay of an event runs from the start of its put until an agent has decoded it, so it includes the agents' backlog.
+Except in `rest`, another process puts a key up to ten times a second. Its slowest put is the pause of writes.
+
+A step counts only if every agent has every event exactly once, no lease is lost and no watch ends. Every list must be
+complete, intact, and no older than the agent's last event. A step that fails a check, and each later one, has no ratio.
 """
 
 import argparse

@@ -9,6 +9,29 @@ Each run has a new cluster, and goes through these phases:
   reads    consistent LISTs and GETs through API servers 1.34 and 1.38, beside 50 writes a second
   kubectl  `kubectl apply` and `kubectl describe` of 100 objects, beside the same writes
 With --nodes, a run instead measures the time until that many Nodes of kwok are ready, with five Pods for each.
+
+The first run installs Kubernetes with micromamba, and builds kwok and apiextensions-apiserver with Go. The members have
+mutual TLS on all ports, a separate port for HTTP, and --watch-progress-notify-interval=5s. The servers take turns in
+alternating order, and an election ends the benchmark. A ratio is the median of the rounds' ratios, with their range.
+
+CPU time and wakeups (voluntary context switches) are those of all threads of the members. The bytes between members
+are the TCP payload, including TLS. The latency of a write is the mean of the API server's etcd_request_duration_seconds
+for create and update. The delay of an event runs from the start of its put, which has 3 KB and follows a pause of
+25 ms. If `status` takes much more than 15 s, the machine was too busy to keep the pace.
+
+In `reads` and `kubectl`, no controllers run. One client reads a custom resource with one object, in series of 1.5 s
+after one untimed read. Before each read, it pauses for 25 ms, or creates an object of another kind.
+apiextensions-apiserver has the storage layer and the watch cache of kube-apiserver 1.38, and is much quicker to build.
+It serves only custom resources, so kubectl uses Widgets there instead of Deployments.
+
+With --nodes, kwok renews each Node's Lease every 10 s. Deployments of 100 Pods are created once the Nodes are ready.
+The rate limits of the controller manager and the scheduler are lifted, because they would decide the result. On a small
+machine, Kubernetes' own CPU time then accounts for most of the duration.
+
+--replay sends the API server's requests at their recorded pace. Recording them needs an idle machine. Each connection
+becomes an instance of etcd's Go client with the same watches, and each transaction must have its recorded outcome. The
+writes before a selected phase are sent as fast as possible. A replay is for profiles only: its latency is that of its
+own client, and the members do not share the CPUs with Kubernetes.
 """
 
 import argparse
@@ -32,7 +55,7 @@ from benchmarks.control_plane.members import Figures
 from benchmarks.machine import perf
 from benchmarks.reports import page
 from benchmarks.servers import trees
-from benchmarks.servers.contenders import ETCD, Contender, missing, named, versions
+from benchmarks.servers.contenders import ETCD, FORMS, Contender, missing, named, versions
 from raftkv.testing import MemberExited
 from tests.support.load import go_client
 from tests.support.load.errors import CheckFailed
@@ -44,7 +67,7 @@ EXAMPLES = (
     "--write",
     "--phases reads,kubectl --write",
     "--nodes 1200 --endpoints all --rounds 1",
-    "--servers etcd,07e49e41,compiled --endpoints follower --rounds 3",
+    "--servers etcd,plain,compiled --endpoints follower --rounds 3",
     "--replay --servers compiled --phases status --endpoints all --rounds 1 --profile build/profiles",
 )
 ENDPOINTS = ("all", "follower")
@@ -164,6 +187,8 @@ def _conflict(options: argparse.Namespace) -> str:
         return f"only {','.join(COSTS)} can be replayed: omit --replay"
     if options.write and set() < set(options.phases) & set(COSTS) < set(COSTS):
         return f"{','.join(COSTS)} share one table: select all or none of them, or omit --write"
+    if options.write and not set(options.servers.split(",")) <= {ETCD.name, *FORMS}:
+        return "the page shows only etcd and the working tree: omit --write, or the other --servers"
     return ""
 
 

@@ -2,6 +2,10 @@
 
 Each runs on a new cluster. The table has the members' CPU time, and that of raftkv's longest event loop iteration.
 Progress and missed targets are printed to stderr.
+
+The CPU time runs until the members are idle again. Iterations include garbage collection, and the worst of all runs is
+shown. A timer on the CPU time samples them, so figures below about 15 ms only mean that none was long.
+The cases `reads-beside-…` put 50 keys a second, and also time the consistent reads of a simulated API server.
 """
 
 import argparse

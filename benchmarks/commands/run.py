@@ -1,6 +1,50 @@
 """Compare etcd and raftkv under the same load, and print the results.
 
-Progress is printed to stderr. benchmarks/README.md describes each workload.
+Progress is printed to stderr.
+
+`--work storage` runs the servers one after the other, with default settings except for a quota of 32 GiB. The first
+four steps also run on three members:
+  fill     Eight clients write the keys in random order, in transactions of 50 puts.
+  get      64 clients on 4 connections read random keys for a quarter of --duration.
+  list     One client lists all keys, in pages of 10,000.
+  update   64 clients on 4 connections each compare a random key's mod revision and put a new value. One watcher gets
+           all events with prev_kv. The history is compacted at least every 10 s. Memory is measured afterwards.
+  history  A fifth of the keys are changed. One client then lists all keys at the revision before these changes.
+  disk     The space allocated to the data directory, including the log.
+  restart  The time from the start after kill -9 to the first linearizable read. The page cache is not dropped.
+  hash     HashKV, right after that start.
+  backup   `snapshot save`, until the file is synced.
+  delete   One request deletes all keys. The result is another client's slowest put, up to 5 s after the response.
+Every get, list, event and prev_kv must match the acknowledged writes, and a backup its SHA-256. A missing event or an
+election also invalidates the run.
+
+`--work archive` runs these updates in rounds, until a base backup has been taken during them, except with --quick.
+Another member then runs as many rounds without an archive. A gap or a failed upload invalidates the run. The replay
+ends halfway through the updates. Its rate excludes loading the base backup and writing the snapshot file.
+
+The other works are microbenchmarks:
+  put, range, serializable  puts, linearizable reads and serializable reads of one key with 256 B
+  txn                Kubernetes' update, but it compares a key that does not change, so that it always succeeds
+  page, count, list  ranges of 500 keys, of the count and of 10,000 keys, among 100,000 keys of 1 KiB
+  memory             the leader's VmRSS with these keys
+  keepalive          renewals of one lease with 10 keys, each on its own stream
+  renew              renewals of 100,000 leases with 10 keys each, on ten streams at a time with 500 renewals each
+  mixed              90% reads and 10% puts of random keys
+  overload           puts with four times as many in flight as at the peak, relative to the peak
+  background         p99 of 1,000 puts a second while the leader lists, compacts, sends a snapshot or defragments
+  cli                `etcdctl get` or `raftctl get` of one key, from the start of the process to its exit
+  python             CPU time of get and put in both Python clients, alternating with grpcio in batches of 20 calls
+  fanout, watch      events a second and their delay, for one key with 1,000 watchers and for many keys; the next put
+                     is sent when fewer than 10 have missing events, or 100 with 1,000 prefixes
+  restart            time until a killed member with a million keys of 256 B serves again, and its memory
+  restore            CPU time of `snapshot restore` with 500,000 keys of 256 B in random order, and of the next start
+  values, keyspace, watchers  values of 100 B to 1 MB; `mixed` with up to a million keys; up to 10,000 watchers
+Their clusters run at the same time. Each is warmed up, and each round loads one after the other, once all are idle.
+h2load sends its requests to the leader, and uses up to one CPU. The load 66x1 resembles a Kubernetes API server.
+`CPU µs` is the time of all members per request, which other processes affect less than the throughput.
+
+With TLS, members verify each other's certificates (ECDSA P-256), but h2load cannot send one. Each run includes its
+handshakes. etcd gets a separate port for HTTP. With one port, as under kubeadm, it serves gRPC much more slowly.
 """
 
 import argparse
@@ -56,7 +100,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--wait-idle", type=float, default=0, metavar="SECONDS", help="delay runs while other processes are busy (0)"
     )
-    parser.add_argument("--let-sleep", action="store_true", help="do not keep the CPUs awake; see benchmarks/README.md")
+    parser.add_argument("--let-sleep", action="store_true", help="do not keep the CPUs awake with an idle loop")
     parser.add_argument("--dir", type=Path, help="directory for the temporary data")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all results to this file")
     parser.add_argument(

@@ -38,10 +38,17 @@ def lines(results: Iterable[Result], sizes: Sequence[int], top: int | None) -> l
     """Return the failures, and a table of the `top` rows with the worst ratios at the last size."""
     failures = [f"FAILED {one.name}: {one.failure}" for one in results if one.failure]
     measured = sorted((one for one in results if not one.failure), key=lambda one: -one.ratio(sizes[-1]))
-    over, large = sum(one.is_over(sizes[-1]) for one in measured), f"{sizes[-1]:,}"
-    head = ["row", "peer", "limit", *(f"÷ peer at {size:,}" for size in sizes), "peer's ms", "raftkv's ms", "growth"]
-    table = page.table(head, (_cells(one, sizes) for one in measured[:top]))
-    return [*failures, f"{over} of {len(measured)} rows are over their limits at {large} keys.", "", *table]
+    last = sizes[-1]
+    over = sum(one.is_over(last) for one in measured)
+    lost = [one for one in measured if one.ratio(last) > 1]
+    to_etcd = sum(not one.name.startswith("client/") for one in lost)
+    summary = (
+        f"Of {len(measured)} rows at {last:,} keys, etcd or etcdctl wins {to_etcd}, and another Python client "
+        f"{len(lost) - to_etcd}. {over} are over their limits. Without `--top`, the command lists all rows, "
+        "the losses first."
+    )
+    head = ["row", "peer", "limit", *(f"÷ peer at {size:,}" for size in sizes), "raftkv's ms", "growth"]
+    return [*failures, summary, "", *page.table(head, (_cells(one, sizes) for one in measured[:top]))]
 
 
 def _cells(result: Result, sizes: Sequence[int]) -> list[str]:
@@ -50,6 +57,5 @@ def _cells(result: Result, sizes: Sequence[int]) -> list[str]:
     ratios = (
         f"**{result.ratio(size):.2f}**" if result.is_over(size) else f"{result.ratio(size):.2f}" for size in sizes
     )
-    times = (page.median(result.runs(last, side)) for side in (peer, RAFTKV))
     growth = f"{median(result.runs(last)) / median(result.runs(first)):.1f}" if first != last else ""
-    return [f"`{result.name}`", peer, f"{result.limit or ''}", *ratios, *times, growth]
+    return [f"`{result.name}`", peer, f"{result.limit or ''}", *ratios, page.median(result.runs(last)), growth]

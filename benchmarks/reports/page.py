@@ -4,6 +4,7 @@ import argparse
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
 
+from benchmarks.reports import excerpt
 from tests.support.paths import ROOT
 
 README = ROOT / "benchmarks" / "README.md"
@@ -57,20 +58,28 @@ def heading(machine: Mapping[str, str], command: str) -> list[str]:
     return [f"`{command}`", "", "; ".join(f"{name}: {value}" for name, value in machine.items()), ""]
 
 
+def section(workload: str, lines: Iterable[str], machine: Mapping[str, str], command: str) -> str:
+    """Return what README.md shows of a report: its origin, and an excerpt."""
+    etcd = [f"etcd {machine['etcd'].split()[-1]}"] if "etcd" in machine else []
+    origin = [f"Commit {machine['commit']}", *etcd, f"Python {machine['Python']}", machine["machine"]]
+    return "\n".join([f"`{command}`", "", "; ".join(origin), "", *excerpt.shorten(workload, lines)]).rstrip()
+
+
 def add_write_flag(parser: argparse.ArgumentParser) -> None:
     """Add the flag that `publish` reads."""
     parser.add_argument("--write", action="store_true", help="replace the workload's table in benchmarks/README.md")
 
 
 def publish(workload: str, lines: Iterable[str], machine: Mapping[str, str], options: argparse.Namespace) -> None:
-    """Print a workload's table. With `--write`, also put it between the workload's two marker comments in README.md.
+    """Print a workload's table. With `--write`, also put its `section` between its marker comments in README.md.
 
     Raises:
         ValueError: the markers are missing.
     """
-    text = "\n".join([*heading(machine, options.command_line), *lines])
-    print(text, flush=True)
+    lines = list(lines)
+    print(*heading(machine, options.command_line), *lines, sep="\n", flush=True)
     if options.write:
+        text = section(workload, lines, machine, options.command_line)
         markers = f"<!-- {workload}: begin -->", f"<!-- {workload}: end -->"
         head, begin, rest = README.read_text().partition(markers[0])
         _, end, tail = rest.partition(markers[1])

@@ -57,8 +57,8 @@ def _table(cells: list[Cell]) -> list[str]:
     rows = [[cell.cluster, cell.title, cell.load, *_results(cell)] for cell in cells]
     if all(len(row) <= len(head) for row in rows):
         return page.table(head, rows)
-    legend = f"The last three columns show {' / '.join(kinds)}."
-    return [legend, "", *page.table([*head, "CPU µs", "p50 ms", "p99 ms"], rows)]
+    details = (f"{name}: {' / '.join(kinds)}" for name in ("CPU µs", "p50 ms", "p99 ms"))
+    return page.table([*head, *details], rows)
 
 
 def _results(cell: Cell) -> Iterable[str]:

@@ -1,7 +1,8 @@
 """The exact number of Raft messages, syncs and thread handoffs that one request costs on three members.
 
-A control plane mostly sends one request at a time, so no batch shares these costs. If a count has to change, update the
-list in benchmarks/README.md too.
+A control plane mostly sends one request at a time, so no batch shares these costs. A follower forwards its put, because
+only the leader appends to the log. The commit index has its own message, or clients and watchers would wait for a
+heartbeat. The log has its own thread, because a stalled disk must not stop the event loop.
 """
 
 import contextlib

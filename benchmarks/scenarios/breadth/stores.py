@@ -206,4 +206,4 @@ DATA: dict[str, Callable[[Store], Iterator[pb.PutRequest]]] = {
     "compactions": _small,
     "lease-writes": _leases,
 }
-"""The writes that fill each kind of store. benchmarks/README.md describes them."""
+"""The writes that fill each kind of store. `breadth --help` describes them."""

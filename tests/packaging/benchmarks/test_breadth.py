@@ -55,7 +55,8 @@ def test_an_unknown_row_is_refused(capfd):
 def test_rows_are_measured_at_each_size_and_printed_worst_first(tmp_path, capfd):
     figures = tmp_path / "figures.json"
     assert python(*TINY, "--keys=100,1000", f"--dir={tmp_path}", f"--json={figures}", *SAMPLE) == 0
-    _, _, *table = (line.split(" | ") for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
+    output = capfd.readouterr().out
+    _, _, *table = (line.split(" | ") for line in output.splitlines() if line.startswith("|"))
     ratios = [float(cells[4].strip("*")) for cells in table]
     assert len(ratios) == len(SAMPLE)
     assert ratios == sorted(ratios, reverse=True)
@@ -64,6 +65,9 @@ def test_rows_are_measured_at_each_size_and_printed_worst_first(tmp_path, capfd)
         (one, ["100", "1000"]) for one in (1.3, 1, 3.5, 2)
     ]
     assert [len(row["samples"]["1000"][0]) for row in rows] == [2, 2, 2, 3], "raftkv and its peers"
+    last = [row["samples"]["1000"][0] for row in rows]
+    lost = [sample["raftkv"] > min(sample.values()) for sample in last]
+    assert f"etcdctl wins {sum(lost[:3])}, and another Python client {lost[3]:d}." in output
     assert os.listdir(tmp_path) == ["figures.json"], "the members' data is removed"
 
 

@@ -24,7 +24,7 @@ IDLE_STEPS = 1000
 """Upper bound of the steps of a sleep in an idle event loop."""
 FEW, MANY = 10, 300
 READ_THE_QUEUE = ("handovers", "cancelled-waiters")
-"""Workloads that cost a product, as in etcd (benchmarks/README.md)."""
+"""Workloads that cost a product, as in etcd: a waiter that wakes up reads the whole queue."""
 PACED = [pair.name for pair in consistent_reads.PAIRS]
 """Workloads whose steps depend on the time that passes."""
 
