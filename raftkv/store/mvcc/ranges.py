@@ -114,8 +114,9 @@ class _Ranked:
         self._view = view
         self._field = field
         self._keys_only = request.keys_only
-        self._keeps_versions = field == "value" and not request.keys_only and not view.dry_run
-        """Whether the versions that were read for their values are kept for the response."""
+        self._keeps_versions = field == "value" and request.limit <= 0 and not request.keys_only and not view.dry_run
+        """Whether the versions that were read for their values are kept for the response. With a limit, they displace
+        each other, so the memory to reserve for the response is known only at the end."""
         self._ranking: Ranking[tuple[Any, int, Any]] = Ranking(limit=max(request.limit, 0), descending=descending)
         """The field, the place in key order, and the record number or with `_keeps_versions` the encoded version."""
         self._sign = -1 if descending else 1

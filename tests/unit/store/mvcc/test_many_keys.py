@@ -8,10 +8,11 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.load.tasks import BATCH_ITEMS, finish
+from raftkv.load.tasks import BATCH_ITEMS, LARGE, finish, reserved_bytes
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.checksum import crc32c
+from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Events, Store, hash_as_etcd, ranges, txn
@@ -163,6 +164,16 @@ def test_each_value_is_read_once_and_with_its_neighbours(name: str) -> None:
     READERS[name](store)
     assert sum(disk.read_sizes) == store.history.segments[0].values_bytes
     assert len(disk.read_sizes) <= KEYS // BATCH_ITEMS + 1
+
+
+@pytest.mark.parametrize("limit", [0, 20])
+def test_memory_is_reserved_for_large_values_that_displace_small_ones(limit: int) -> None:
+    store = shuffled_store(FaultyDisk())
+    for key in range(20):
+        apply_put(store, pb.PutRequest(key=b"large %d" % key, value=b"z" * 500_000))
+    request = pb.RangeRequest(**ALL, sort_target="VALUE", sort_order="DESCEND", limit=limit)
+    steps = [step for step in store.read_range(request, ChunkedMessage()) if isinstance(step, int)]
+    assert sum(reserved_bytes(step) for step in steps if step < LARGE) >= 20 * 500_000
 
 
 @pytest.mark.parametrize("name", READERS)
