@@ -216,6 +216,10 @@ class Segment:
         chain, version = self.chain(row), self._chains.version(row)
         return self.chain_keys[chain], self._chain_create_revision[chain], version, self.chain_lease[chain]
 
+    def previous_of(self, row: int) -> int:
+        """Return `previous[row]`, without the cost of a computed column."""
+        return self.chain_previous[row] if self._chains is None else self._chains.previous(self.number, row)
+
     def chains_before(self, row: int) -> int:
         """Return the number of chains that begin before a row."""
         return row if self._chains is None else self._chains.before(row)

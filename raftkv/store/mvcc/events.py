@@ -1,5 +1,6 @@
 """The changes of the history as watch events. A change is known by the number of its record."""
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
@@ -83,7 +84,7 @@ class Events:
         revision: int = segment.mod_revision[row]
         value_bytes: int = segment.size[row]
         size = value_bytes or len(segment.keys[row])
-        if with_previous and (previous := self._view.keyspace.replaced_by(number, segment.previous[row])):
+        if with_previous and (previous := self._view.keyspace.replaced_by(number, segment.previous_of(row))):
             segment, row = history.find(previous)
             size += segment.size[row]
         return revision, not value_bytes, size
@@ -97,8 +98,8 @@ class Events:
         if self._encoded_bytes > SHARED_BYTES:
             self._encoded, self._encoded_bytes = {}, 0
         known, sign, keyspace = self._encoded, -1 if with_previous else 1, self._view.keyspace
-        # For each uncached event: its record number, its body if it is a deletion, and whether it has a `prev_kv`.
-        missing: list[tuple[int, bytes, bool]] = []
+        # For each uncached event: its record number, its body if it is a deletion, and the number of its `prev_kv`.
+        missing: list[tuple[int, bytes, int]] = []
         puts: list[int] = []
         replaced: list[int] = []
         for number in numbers:
@@ -109,22 +110,22 @@ class Events:
                     puts.append(number)
                 else:
                     deletion = _EVENT_DELETE + enc.encode_tombstone(segment.keys[row], segment.mod_revision[row])
-                previous = keyspace.replaced_by(number, segment.previous[row]) if with_previous else 0
+                previous = keyspace.replaced_by(number, segment.previous_of(row)) if with_previous else 0
                 if previous > 0:
                     replaced.append(previous)
-                missing.append((number, deletion, previous > 0))
-        # The puts are neighbours in the files, so nothing may come between them.
+                missing.append((number, deletion, previous))
+        # Ascending neighbours share a system call. The puts ascend already, so nothing may come between them.
+        replaced.sort()
         versions = yield from self._view.read(puts + replaced)
-        next_put, next_replaced = 0, len(puts)
+        next_put = 0
         encoded: list[bytes] = []
-        for number, deletion, has_previous in missing:
+        for number, deletion, previous in missing:
             body = deletion
             if not body:
                 body = versions[next_put]
                 next_put += 1
-            if has_previous:
-                before = versions[next_replaced]
-                next_replaced += 1
+            if previous > 0:
+                before = versions[len(puts) + bisect_left(replaced, previous)]
                 event = b"%b%b%b%b%b" % (
                     _WATCH_EVENTS,
                     varint(len(body) + len(before)),

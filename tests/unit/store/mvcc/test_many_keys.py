@@ -166,6 +166,16 @@ def test_each_value_is_read_once_and_with_its_neighbours(name: str) -> None:
     assert len(disk.read_sizes) <= KEYS // BATCH_ITEMS + 1
 
 
+def test_previous_values_are_read_with_their_neighbours() -> None:
+    disk = RecordingDisk()
+    store = shuffled_store(disk)
+    for key in range(KEYS):
+        apply_put(store, pb.PutRequest(key=b"%04d" % key))
+    store.flush()
+    all_events(store, previous=True)
+    assert len(disk.read_sizes) <= 2 * (3 * KEYS // BATCH_ITEMS)
+
+
 @pytest.mark.parametrize("limit", [0, 20])
 def test_memory_is_reserved_for_large_values_that_displace_small_ones(limit: int) -> None:
     store = shuffled_store(FaultyDisk())
