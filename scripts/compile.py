@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
-    "backup/snapshot/bbolt/database backup/snapshot/bbolt/pages backup/snapshot/conversion backup/snapshot/etcd_file",
+    "backup/snapshot/bbolt/database backup/snapshot/bbolt/leaves backup/snapshot/bbolt/pages",
+    "backup/snapshot/conversion backup/snapshot/etcd_file",
     "load/accounts load/allocations load/memory load/policy load/scheduler load/tasks",
     "protocol/checksum protocol/chunked protocol/phases protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",

@@ -4,10 +4,11 @@ This module is compiled, unlike `hashing`, whose long loops must let the event l
 """
 
 import struct
+from collections.abc import Iterable, Iterator, Sized
 from typing import Final
 
 from raftkv.protocol.checksum import crc32c
-from raftkv.protocol.wire import bytes_field
+from raftkv.protocol.wire import bytes_field, varint
 from raftkv.store.engine.view import Batch, Record
 from raftkv.store.mvcc.encoding import KV_KEY, kv_body
 
@@ -61,6 +62,26 @@ class KeptByEtcd:
         if key not in self._last_subs or main > self._compacted:
             return True
         return main == self._compacted and sub >= self._last_subs[key]
+
+    def items(self, records: Iterable[Record]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the key and the value of each record that etcd would have."""
+        for record in records:
+            main, sub, key, value = record
+            if not value or self.has(main, sub, key):
+                yield etcd_item(record)
+
+    def placeholders(self, sizes: Iterable[tuple[int, int, bytes, int]]) -> Iterator[tuple[bytes, Sized]]:
+        """Yield like `items`, from the results of `View.sizes`. Each value is a placeholder of the right length."""
+        for main, sub, key, size in sizes:
+            if not size:
+                yield etcd_item((main, sub, key, b""))
+            elif self.has(main, sub, key):
+                # etcd's value lacks our tag and length prefix. The prefix is a varint, so search for the body size
+                # that adds up to the stored size.
+                body = size - 2
+                while 1 + len(varint(body)) + body > size:
+                    body -= 1
+                yield etcd_key(main, sub), range(body)
 
     def versions(self, batch: Batch, without: dict[bytes, bool]) -> Batch:
         """Return the records that etcd would have, except for deletions and for the keys in `without`."""

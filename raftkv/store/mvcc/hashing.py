@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.protocol.checksum import crc32c
-from raftkv.protocol.wire import bytes_field, varint
+from raftkv.protocol.wire import bytes_field
 from raftkv.store.engine import Record, View
 from raftkv.store.engine.view import Batch
 from raftkv.store.mvcc.encoding import KV
-from raftkv.store.mvcc.etcd_records import KeptByEtcd, etcd_checksum, etcd_item, etcd_key
+from raftkv.store.mvcc.etcd_records import KeptByEtcd, etcd_checksum
 from raftkv.store.mvcc.gaps import stored_gaps
 from raftkv.store.mvcc.keyspace import KEPT_PREVIOUS_CHANGES
 from raftkv.store.mvcc.records import stored_bump, stored_compaction, stored_revision
@@ -30,26 +30,13 @@ def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
     Raises:
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
-    kept = _kept_by_etcd(view).has
-    records = ((main, sub, key, value) for main, sub, key, value in view.records() if not value or kept(main, sub, key))
-    return map(etcd_item, merge(records, _bump(view), _open_gap(view)))
+    return _kept_by_etcd(view).items(merge(view.records(), _bump(view), _open_gap(view)))
 
 
 def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
     """Iterate like `etcd_history` without reading the disk: each value is a placeholder of the right length."""
     empty = [(main, sub, key, len(value)) for main, sub, key, value in (*_bump(view), *_open_gap(view))]
-    kept = _kept_by_etcd(view).has
-    sizes = ((main, sub, key, size) for main, sub, key, size in view.sizes() if not size or kept(main, sub, key))
-    for main, sub, key, size in merge(sizes, empty):
-        if size:
-            # etcd's value lacks our tag and length prefix. The prefix is a varint, so search for the body size that
-            # adds up to the stored size.
-            body = size - 2
-            while 1 + len(varint(body)) + body > size:
-                body -= 1
-            yield etcd_key(main, sub), range(body)
-        else:
-            yield etcd_item((main, sub, key, b""))
+    return _kept_by_etcd(view).placeholders(merge(view.sizes(), empty))
 
 
 def _kept_by_etcd(view: View) -> KeptByEtcd:

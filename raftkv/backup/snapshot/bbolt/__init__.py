@@ -8,6 +8,7 @@ The modules:
     pages     the binary format
     database  reads a file
     writer    encodes a file
+    leaves    divides its keys into pages
 """
 
 from raftkv.backup.snapshot.bbolt.database import BoltBucket, Database

@@ -6,21 +6,15 @@ sizes of the values, and `encode` then yields the pages. Each level of a tree ho
 `raftkv.backup.snapshot.bbolt.pages` describes the format.
 """
 
-import struct
 from collections.abc import Generator, Iterable, Iterator, Sized
 from typing import Any, NamedTuple
 
 from raftkv.backup.snapshot.bbolt import pages
+from raftkv.backup.snapshot.bbolt.leaves import ELEMENT_BYTES, leaves
 
 PAGE_BYTES = 4096
-LEAF_ITEMS = 8
-LEAF_BYTES = 32 << 10
-"""Limits of a leaf, which grows into overflow pages until it reaches either one. If each leaf held only one value of a
-few kilobytes, a third of the file would be padding."""
 _FREE_LIST_PAGE = 2
 _ROOM = PAGE_BYTES - pages.HEADER.size
-_ELEMENT_BYTES = pages.LEAF_ELEMENT.size
-"""Size of an element without its key and value, in leaf and branch pages alike."""
 
 Buckets = Iterable[tuple[bytes, Iterable[tuple[bytes, Sized]]]]
 """The name of each bucket, and its keys and values. Names and keys ascend."""
@@ -102,16 +96,16 @@ class _Trees:
                 sizes.append(0)
             children = levels[depth]
             children.append(_Child(first_key, self._next_page))
-            sizes[depth] += _ELEMENT_BYTES + len(first_key)
+            sizes[depth] += ELEMENT_BYTES + len(first_key)
             yield self._page(kind, count, parts)
             # Carry two children over to the next branch page, because each must have at least two, as in bbolt.
             if sizes[depth] > _ROOM and len(children) >= 4:
                 full, levels[depth] = children[:-2], children[-2:]
-                sizes[depth] = sum(_ELEMENT_BYTES + len(key) for key, _ in levels[depth])
+                sizes[depth] = sum(ELEMENT_BYTES + len(key) for key, _ in levels[depth])
                 yield from add(depth + 1, full[0].first_key, pages.BRANCH, len(full), _branch(full))
 
-        for numbers, data in _leaves(items, flags):
-            yield from add(0, data[0] if data else b"", pages.LEAF, len(data) // 2, _leaf(numbers, data))
+        for first_key, count, parts in leaves(items, flags, _ROOM):
+            yield from add(0, first_key, pages.LEAF, count, parts)
         depth = 0
         while len(children := levels[depth]) > 1:
             depth += 1
@@ -124,37 +118,6 @@ class _Trees:
         page, needed = self._next_page, -(-size // PAGE_BYTES)
         self._next_page += needed
         return [pages.HEADER.pack(page, kind, count, needed - 1), *parts, bytes(needed * PAGE_BYTES - size)]
-
-
-def _leaves(items: Iterable[tuple[bytes, Sized]], flags: int) -> Iterator[tuple[list[int], list[Any]]]:
-    """Divide items into at least one leaf, and yield two flat lists for each.
-
-    The first has the four header fields of each element, and the second its key and value.
-    """
-    numbers: list[int] = []
-    data: list[Any] = []
-    used, distance, last = 0, 0, b""
-    for key, value in items:
-        if key <= last:
-            raise ValueError(f"key {key!r} comes after {last!r}")
-        last = key
-        key_size, value_size = len(key), len(value)
-        size = key_size + value_size
-        if used + size + _ELEMENT_BYTES > _ROOM and (len(data) >= 2 * LEAF_ITEMS or used >= LEAF_BYTES):
-            yield numbers, data
-            numbers, data, used, distance = [], [], 0, 0
-        numbers += (flags, distance, key_size, value_size)
-        data += (key, value)
-        distance += size - _ELEMENT_BYTES
-        used += size + _ELEMENT_BYTES
-    yield numbers, data
-
-
-def _leaf(numbers: list[int], data: list[Any]) -> list[Any]:
-    # Complete `pos`, the distance from an element to its key, by adding the size of all element headers.
-    for place in range(1, len(numbers), 4):
-        numbers[place] += len(data) // 2 * _ELEMENT_BYTES
-    return [struct.pack(f"<{len(numbers)}I", *numbers), *data]
 
 
 def _branch(children: list[_Child]) -> list[bytes]:
