@@ -264,8 +264,8 @@ def data_end(fd: int) -> int:
 def cache_in_pages(fd: int, offset: int, length: int) -> None:
     """Ask Linux to cache a part of a file as single pages, before a large write that small ones will follow.
 
-    Otherwise the large write creates one large folio, and each small write counts as a write of all of it
-    (findings/small-write-counts-as-a-whole-large-folio.sh). This is only advice, so errors are ignored.
+    Otherwise the large write creates one large folio, and each small write counts as a write of all of it in
+    tools such as iotop, although the disk receives one block. This is only advice, so errors are ignored.
     """
     if sys.platform == "linux":
         with contextlib.suppress(OSError):

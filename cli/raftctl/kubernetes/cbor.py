@@ -28,6 +28,7 @@ def load(value: bytes) -> Any:
 
     # Refuse all other tags: with cbor2's tags for shared values, a few bytes can describe a huge or cyclic object.
     tags: defaultdict[int, Any] = defaultdict(lambda: _refuse_tag, {_BASE64_TAG: _base64})
+    # Below the tag of self-described CBOR, cbor2 would return immutable types instead of dicts and lists.
     file = io.BytesIO(value.removeprefix(CBOR))
     try:
         found = cbor2.load(file, semantic_decoders=tags, allow_duplicate_keys=False, strict_hashable_types=True)

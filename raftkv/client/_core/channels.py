@@ -83,6 +83,8 @@ def status(code: grpc.StatusCode, details: str | None) -> StatusError:
 def parse(rpc: Rpc[Q, A], response: bytes | None) -> A:
     """Return the message in a response.
 
+    grpcio does not get this job, because `grpc.aio` would return None with the status OK if parsing failed.
+
     Raises:
         StatusError: there is none. The call counts as unanswered.
     """
