@@ -12,8 +12,8 @@ project = "raftkv"
 release = __version__
 extensions = ["myst_parser"]
 
-root_doc = "docs/README"
-include_patterns = ["*.md", "docs/**", "benchmarks/**", "deploy/**", "examples/**", "tests/README.md"]
+root_doc = "README"
+include_patterns = ["*.md", "docs/**", "benchmarks/**", "deploy/**", "examples/**"]
 exclude_patterns = [".*", "build", "dist"]
 source_suffix = {".md": "markdown"}
 myst_heading_anchors = 4
@@ -37,8 +37,6 @@ def setup(app: Any) -> None:
 def _add_navigation(app: Any, name: str, source: list[str]) -> None:
     if name == root_doc:
         source[0] += markup.navigation(source[0], app.env.found_docs)
-    elif name == "docs/decisions/README":
-        source[0] += "\n```{toctree}\n:glob:\n:hidden:\n\n0*\n```\n"
 
 
 def _link_directories(app: Any, document: Any) -> None:

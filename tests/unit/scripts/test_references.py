@@ -19,4 +19,4 @@ from scripts.references import empty_parts
     ],
 )
 def test_empty_parts_are_found(page: str, problems: int) -> None:
-    assert len(list(empty_parts({"docs/README.md": page}))) == problems
+    assert len(list(empty_parts({"docs/design.md": page}))) == problems
