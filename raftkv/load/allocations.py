@@ -7,6 +7,18 @@
 
 A client's requests also wait while its connection is at its cap, about half of the budget. Those of unauthenticated
 connections have lower caps, and never borrow or wait. Members get memory without asking.
+
+A connection crowds out the others if it holds over half of what the index leaves. Its new calls and reads then cannot
+take the last eighth of the budget. At its cap, its essential calls get up to the size of the reserve on top. A
+connection that has half of a part gets no further loan from it. A full queue drops the newest request of the connection
+that has the most bytes in it.
+
+The allocation of a response passes to its stream, which releases it after the last byte. The whole response must fit:
+if it were sent while it is read, a slow client would block compaction, and a read error could not be reported as a
+status. A sorted range or a transaction reserves memory in steps. If two of them lack memory for a later step, the
+second is treated as if it had waited for `WAIT_SECONDS`.
+
+The process is also measured, which covers what nobody counts. That measurement never stops essential calls.
 """
 
 from collections.abc import Callable

@@ -5,6 +5,19 @@ gRPC reports such a reset as INTERNAL, and other evictions as UNAVAILABLE. Membe
 An authenticated client is never evicted for unary calls that wait for the member.
 
 An exception in ending a victim is logged, and the search goes on. Any other one fails the call that began the search.
+
+The evictor starts when a call has waited a second for other clients, or when memory exceeds the budget and the reserve:
+
+- If unauthenticated connections hold more than their minimum, the largest of them are closed.
+- A connection or stream is evicted if its client then reads nothing for 3 s, or keeps unread input far beyond the
+  budget.
+- If a call waits because its own connection holds too much, only that connection's stalled streams are reset.
+- If buffers grow beyond the budget and the reserve, the holders of half of their bytes are evicted at once. Those that
+  have stood still for longest go first.
+- If calls wait for a part other than that for locks, and open streams and unfinished requests keep over half of it, the
+  connections that keep the most are closed.
+- If the index has pushed connections, streams and watchers far beyond the budget, the largest go, and then idle
+  connections.
 """
 
 import asyncio

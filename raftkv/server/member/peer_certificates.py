@@ -9,6 +9,13 @@ Two cases need more, because no member may be cut off:
 - A member cannot tell: it runs an older release, or a proxy replaces certificates. Then every caller is admitted.
 - No majority of the newest known voters answers, so the members may have moved or changed. Then a caller may also
   answer for itself, at an https URL that it has announced.
+
+The question is `Peer.Vouch`, and is asked for an unknown certificate. Each answer also has that member's list, so a
+member that lags finds the newer ones. The check runs once for each call or stream, never for each message. etcd
+compares the caller's address with the hosts in its certificate instead, which admits every certificate without a host.
+
+Nobody vouches for a member of another history, yet supersession depends on its calls. So `Describe`, which reveals IDs
+and the member list, is refused only if the request is empty and the certificate names a user.
 """
 
 import asyncio

@@ -4,6 +4,10 @@ The IDs of a cluster and its members follow from flags, so they recur. The histo
 and forced start begins a new history. A member of another history is a stranger (docs/decisions/0043).
 
 Without client certificates, any caller can claim these IDs. So a member that has no other member admits nobody.
+
+Such a member refuses every call that could carry keys, entries or a store, and drops what arrives on streams that are
+still open. It answers `Describe`, `/members` and `/version`, and tells a removed member of its removal. Another member
+counts as soon as the log adds it, also as a learner.
 """
 
 import asyncio
