@@ -1,5 +1,16 @@
 #!/bin/sh
-# Updates the lock files in requirements/ from pyproject.toml. docs/reference/dependencies.md says what each is for.
+# Updates the lock files in requirements/ from pyproject.toml.
+#
+#   run       the packages for run time, with the extra s3: `make run` and the Docker image
+#   age       the extra age: the Docker image
+#   dev       the same versions, and the development tools: `make test` and the other targets
+#   build     the same versions of those that compile a wheel: the Docker image's build stage
+#   lowest    the lower bounds of those for run time: tests/packaging/installation
+#   protoc    the protoc of the oldest supported protobuf: `make generate` and `make lint`
+#   site      Sphinx (BSD-2-Clause), MyST-Parser and Furo (MIT): `make docs`
+#   wheels    cibuildwheel: scripts/release_wheels.sh
+#   fuzz      atheris (Apache-2.0): scripts/fuzz.sh
+#   programs  NIXL, Dynamo, Mooncake and vineyard: tests/interop/programs
 set -eu
 cd "$(dirname "$0")/.."
 

@@ -2,6 +2,13 @@
 
 The file has the types of the release that go.mod pins, and keeps the types and fields that this release has dropped:
 stores still hold objects of earlier releases. This is safe because Kubernetes never reuses the number of a field.
+
+To support a new release of Kubernetes:
+
+1. Update go.mod, and the toolchain in scripts/go.py if necessary. Run `make generate`.
+2. Change `RELEASE` in cli/raftctl/kubernetes/schema.py and `VERSION` in tests/support/programs/kubernetes.py. Add the
+   previous release to tests/interop/test_kubernetes_samples.py.
+3. Run the tests of Kubernetes with `SUITE=real` and with `SUITE=soak`. Only soak tests run the new API server.
 """
 
 import os

@@ -1,7 +1,13 @@
 """Long fuzzing runs: `python -m tests.unit.fuzz [TARGET …] --inputs 1000000`. The exit status is 1 if a problem was
 found.
 
-With --guided, the package `atheris` chooses inputs by the code that they reach (docs/guides/fuzzing.md).
+With --guided, the package `atheris` chooses inputs by the code that they reach, as in scripts/fuzz.sh.
+
+If a target such as `tls` fails there, its traceback is in build/fuzz/tls.log and its input in build/fuzz/tls.failed.
+The next run tries that input again. With --keep, it joins the corpus that `make test SUITE=slow` replays.
+
+Without --guided, inputs are mutated at random, which finds memory leaks too. The output begins with a seed, which
+--seed repeats. A name that does not exist lists the targets.
 """
 
 import argparse
