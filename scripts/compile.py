@@ -1,6 +1,29 @@
-"""Compile the modules that requests and restores pass through, in a copy of raftkv. docs/decisions/0011 explains why.
+"""Compile the modules that requests and restores pass through, in a copy of raftkv.
 
 setup.py runs this for wheels, and `make sim COMPILED=1` for the simulation.
+
+Most of the cost of a request is the interpretation of Python code. Plain Python remains the source of truth, both forms
+use the same files and protocols, and `RAFTKV_PURE=1` starts a member without the compiled modules. A failure of the
+compiler is an error, because a fallback would go unnoticed.
+
+Every installation from source compiles, so `MODULES` omits those with a small share of a request's CPU time, and gcc
+skips many passes of `-O1`. That costs 1 to 4% more CPU time per request. The readers of snapshot files are listed
+because a cluster is down until its restore ends. Writing a constructor into each dataclass before it is compiled would
+make sequential writes 4 to 5% faster, but users would run code that is not in the repository.
+
+Compiled code is stricter, and mypyc has bugs, as seen in version 2.4:
+
+- An interpreted class cannot inherit from a compiled one, and methods of compiled objects cannot be replaced. Tests
+  that do so are marked `plain_python`, with the reason.
+- A coroutine with an `await` in a `finally` block is compiled incorrectly. This script refuses modules with such a
+  block or with `async with`.
+- `a.b(x)` returns the callable instead of calling it, if `b` is a property of a compiled class.
+- Most generator expressions become lists.
+- Log records have no line number.
+
+So pyproject.toml pins mypyc, and tests/packaging/compiled checks that simulations give the same results in both forms.
+Before changing the pin, run `make test partition SUITE=all COMPILED=1` and `make test SUITE=soak
+ARGS=tests/packaging/compiled`.
 """
 
 import argparse

@@ -2,7 +2,10 @@
 
 protoc writes the descriptors and the type stubs. Its Python modules would register every message in protobuf's default
 pool, so this script writes the modules itself, for the pool in raftkv/pb/descriptors.py. The protoc is that of the
-oldest supported protobuf, which `make generate` installs from requirements/protoc.lock (docs/decisions/0023).
+oldest supported protobuf, which `make generate` installs from requirements/protoc.lock.
+
+Generated code refuses a runtime that is older than its protoc, and users install raftkv beside their own packages.
+Editing protoc's modules is not enough: with protobuf in plain Python, they still use the default pool.
 """
 
 import subprocess

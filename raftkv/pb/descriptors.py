@@ -1,7 +1,10 @@
 """The descriptor pool of all messages in `raftkv.pb`, and the limit on their nesting.
 
 protobuf's default pool is shared by the whole process and accepts each full name once. Other etcd packages register
-etcd's names there, so raftkv leaves it alone (docs/decisions/0023-raftkv-installs-beside-other-packages.md).
+etcd's names there, so raftkv leaves it alone.
+
+The names must remain etcd's, because gRPC paths and server reflection expose them. A message of another package is a
+different class with the same encoding: convert it with `SerializeToString` and `FromString`.
 """
 
 from typing import Any, Final

@@ -1,10 +1,16 @@
-"""Cluster versions: which log operations and formats a cluster may use (docs/decisions/0032).
+"""Cluster versions: which log operations and formats a cluster may use.
 
 A cluster version is an integer. It is neither the version of a release, such as 1.0.0, nor the version of etcd's API
 that members report to etcd's tools, for example as `clusterVersion` in a snapshot file.
 
 A release that adds an operation or a format raises `SUPPORTED_VERSION`. The cluster version in force is part of the
 replicated state (`raftkv.replica.state.versions`), and rises only when all members support the new one.
+
+A release supports all cluster versions from 2 up to its own. Release numbers are only shown, and never compared. The
+version in force never falls, and waits for learners and for members that have not started yet. So an upgrade needs no
+final command, but has no rollback after the last member. A restore or a forced start sets it at once, because all
+members then come from one release. A member that meets data that is too new exits, and neither repairs nor replaces
+itself. CONTRIBUTING.md has the rules for a new version.
 """
 
 from typing import Final

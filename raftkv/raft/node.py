@@ -419,7 +419,7 @@ class RaftNode:
         """Take the pending messages without building a Ready, if there is no other output. No `advance` is needed.
 
         This fast path serves most messages: heartbeats and their responses, on which linearizable reads wait. If the
-        list is empty, there may still be a Ready. See docs/decisions/0019 for the measured gain.
+        list is empty, there may still be a Ready.
         """
         if not self._out.messages or self._has_more_than_messages():
             return []

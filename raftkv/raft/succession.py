@@ -1,8 +1,14 @@
-"""The order in which followers succeed a leader whose process has died (docs/decisions/0029).
+"""The order in which followers succeed a leader whose process has died.
 
 All followers notice the death at the same moment, so random timeouts cannot keep their campaigns apart. They all ask
 for pre-votes at once instead, and the requests decide who continues: the member with the most recent log, and of those
 the one with the lowest ID. These rules only withhold pre-votes and delay campaigns, so they cannot affect safety.
+
+A follower considers its leader down when the leader's urgent stream has ended, and an attempt to connect has failed.
+Members that have not made the same observation ignore its request, so a minority cannot depose a running leader. A
+failover then takes a reconnection, a pre-vote, a vote and the first commit, and waits for no timer. No guarantee rests
+on a timeout: reads and renewals ask a quorum, and a new leader starts the timers of leases after every renewal that its
+predecessor confirmed.
 """
 
 from collections.abc import Iterable, Mapping

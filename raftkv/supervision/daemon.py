@@ -2,6 +2,19 @@
 
 It belongs to no process of the application, so it outlives the one that started it. The member is its child, and dies
 with it. It restarts the member until no process has been attached for the grace period.
+
+A service is usually several workers, which start together, fork, and are killed without warning. The first one starts
+this process in a session of its own, and all of them supervise it in turn. If the member were a worker's child, the
+cluster would lose a voter whenever that worker is recycled. If it were a thread, as in etcd's `embed`, the application
+could delay its heartbeats, and a fork would not copy it. The price is two processes, and a thread in each worker.
+
+The workers coordinate through `raftkv.supervision.run_directory`. One that is frozen while it holds a lock there keeps
+others from attaching, and from replacing this process, which can still restart the member. The client port is a Unix
+socket in the same directory. It needs no free port, stays the same across restarts, and cannot lead to another
+application's member.
+
+An idle member spends most of its CPU time on Raft's ticks. A sole embedded member therefore rests: it ticks every half
+second while nothing is being written and no lease exists.
 """
 
 import contextlib

@@ -1,6 +1,6 @@
 """The interface to the operating system, and the facilities that a whole process shares.
 
-These modules hold everything that differs between Linux, macOS and Windows (docs/decisions/0024):
+These modules hold everything that differs between Linux, macOS and Windows:
 
 - `platforms`: which parts of raftkv run on this system.
 - `files`: syncing, allocating, reading and locking files.
@@ -39,4 +39,8 @@ The other modules are the same on every system:
 - `histogram`: bucket counts for metrics.
 - `imports`: importing without garbage collections.
 - `build_info`: how this installation was built.
+
+Some differences raise no error: on macOS, `fsync` leaves the data in the drive's cache, so `F_FULLFSYNC` is used. There
+is no `fsync` after it has failed, because the error may be the only report of lost data. Embedding and fault injection
+are built on fork, Unix sockets and SIGSTOP, so Windows lacks them.
 """

@@ -1,4 +1,9 @@
-"""Member processes that form a cluster: starting them, finding the leader, and changing the membership."""
+"""Member processes that form a cluster: starting them, finding the leader, and changing the membership.
+
+The test library, the test suite, the benchmarks and `make cluster` all start their local clusters here, also those of
+etcd. A stall of the machine can cause an election, but repeating a test could hide a bug. So a test that depends on the
+leader uses the longest election timeout, 50 seconds.
+"""
 
 import contextlib
 import itertools

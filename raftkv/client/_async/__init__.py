@@ -10,4 +10,10 @@ other module in `raftkv.client._sync`, by removing `async` and `await`.
 - `watch_stream`, `lease_stream`, `shared_stream`: one stream for all watches, one for all leases, and their base class.
 - `connections`, `login`: sending a request, with failover and authentication.
 - `transport`, `runtime`: gRPC channels, waiting and background work.
+
+The blocking client does not run this one in a thread. That would cost CPU time, hang after a fork, and let an interrupt
+separate a lock from its owner. It needs background threads only for watches, leases and `follow_members`.
+
+A request goes only to an endpoint that has answered a health check, which costs a new connection one round trip.
+Otherwise a write to a member that was never reached would end at its deadline with an unknown outcome.
 """

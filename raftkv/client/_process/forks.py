@@ -1,4 +1,4 @@
-"""The hook that lets clients survive `os.fork` (docs/decisions/0022). The first client installs it.
+"""The hook that lets clients survive `os.fork`. The first client installs it.
 
 grpcio runs threads of its own, and a child inherits their locks but not the threads. They end when the last channel
 is closed. So before a fork, this module holds back new calls, lets running ones finish, closes the channels of all
@@ -7,6 +7,18 @@ clients and waits for those threads. Both processes open new channels when they 
 A host such as uWSGI forks without calling Python's hooks. So clients also compare the process ID at each use.
 
 The hooks use no lock, because a signal handler may fork or raise an exception at any point.
+
+grpcio's own support for forks usually works, but children sometimes hang or crash, and it does not cover `grpc.aio`.
+The hook first waits for due renewals, and never cancels a write. Each wait is bounded. If grpcio still runs, because a
+busy event loop forked or another library has a channel, `Client` relies on grpcio's support in the child, and
+`AsyncClient` raises. These limits remain:
+
+- A fork before the first client is not observed. If another library was using grpcio then, clients in the child rely on
+  grpcio's support.
+- Python can run a signal handler at the first instruction of `__enter__` or `__exit__`, before any `try`. A lock or
+  lease whose block is interrupted exactly there is renewed until the program drops it and its handle.
+- Python 3.14 can also run one just after `with` has acquired a lock, which then stays held, even in grpcio. 3.11 and
+  3.15 cannot.
 """
 
 import functools

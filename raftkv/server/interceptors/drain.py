@@ -2,6 +2,26 @@
 
 Only etcd's Go client and raftkv's client are known to do that. The calls of all others are left alone, and a stream
 ends only if it requires a leader. See docs/decisions/0030.
+
+The Go client needs more care:
+
+- It gives up after 100 attempts, so only the first refusal is immediate, and the pauses then double up to 7 s. It logs
+  a warning for each. Identical calls without a deadline count as attempts of one, so repeating them leads to long
+  pauses.
+- After eight attempts at a member that is cut off, a call that requires a leader gets `no leader`.
+- A write that has been proposed cannot be repeated. So even before the drain, its calls wait while there is no sign of
+  a quorum, and are refused after 2 s. Calls that require a leader do not wait.
+- It repeats a write that gets DEADLINE_EXCEEDED before its own deadline, as from a member with a faster clock. So a
+  member leaves it to that client to cancel a write at the deadline.
+- It repeats neither RangeStream nor Observe, so they are not drained.
+
+A member that does not serve yet refuses both clients too, unless it is the sole voter. After five minutes of attempts
+there, a Go call waits instead. A member that waits to be added or is superseded never lets a call wait, and refuses
+unary calls without a pause, because a proxy may keep sending it the calls of a healthy cluster.
+
+Plain watches are not ended: a member cannot tell whether the others are better off, and the Go client may resume at a
+frozen one, or repeat an old event. GOAWAY would affect all clients of a connection, and gRPC repeats an excluded call
+only once.
 """
 
 import asyncio

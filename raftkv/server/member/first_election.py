@@ -2,6 +2,9 @@
 
 Only the voter with the lowest ID campaigns early, so the votes are not split. If that voter is not running, the others
 wait for their election timeout as usual. A campaign begins with PreVote, and so cannot disturb an existing leader.
+
+This also lets a test use the longest election timeout, and still start quickly. Restarted and restored members have a
+term, so they wait for their timeout.
 """
 
 from collections.abc import Callable

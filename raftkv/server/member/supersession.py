@@ -6,6 +6,9 @@ had another member, and so has nobody to ask.
 
 A member that is alone accepts no Raft message, so Raft cannot tell it that its data is from before others were added.
 It learns that from the call of their leader.
+
+Until it has caught up, a lagging member may be superseded through a URL that has left the member list. If damage cuts
+the record of a forced start off the end of the log, the member has its earlier history again.
 """
 
 import asyncio

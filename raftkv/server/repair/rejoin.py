@@ -4,6 +4,10 @@
 2. `quarantine_old_files` makes way for the data of the new member.
 
 After a crash before the new log exists, the data is still lost, and both steps begin again.
+
+A script that removes, adds and promotes in three calls would lose track of the member if it crashed in between. Keeping
+the old ID without voting until the log has caught up is unsafe: the member may have voted in a term that it cannot
+know. Only a learner that has replaced a voter is promoted; one that an operator added stays a learner.
 """
 
 import asyncio

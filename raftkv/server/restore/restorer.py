@@ -5,6 +5,16 @@
 3. The coordinator, whose name sorts first, decides once all offers agree. It records the restore, and starts a cluster
    whose token lists the nonces.
 4. Each other member installs its store when it finds its nonce in the token of a running member.
+
+The token consists of --initial-cluster-token, the start revision and all nonces. These dangers are excluded:
+
+- A second cluster: each decision needs an offer of every member, and a member with a log makes none.
+- A second vote: the nonce is deleted before the first vote, and is lost with the volume. Without it, a member can only
+  rejoin with a new ID.
+- A decision that nobody can carry out: a member deletes an offer only after it has withdrawn it, and all others have
+  then answered that they are not deciding. The coordinator reads all offers again after announcing that it is deciding.
+- A stale offer: a member withdraws its offer when it restarts, or when the archive changes.
+- A crash while installing: the saved decision repeats the installation, and the log is moved into place last.
 """
 
 import asyncio

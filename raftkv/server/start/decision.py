@@ -2,6 +2,10 @@
 
 `raftkv.server.start.cases` has the action for each case. The rules for a first start are those of docs/decisions/0001:
 a member that has lost its data has forgotten its votes, so it must never take part under its old ID again.
+
+etcd instead checks whether the member has published its client URLs. That happens after its first acknowledgement, and
+the check is skipped if the peers do not respond. The leader's match index would not do either, because it is lost with
+the leader.
 """
 
 from collections.abc import Sequence

@@ -29,6 +29,13 @@ While writes continue, rotation among many positions would let all of them fall 
 size grows with the writes. One starts at the watcher that is closest to the store's revision, which soon becomes
 synced. If its client is too slow to accept the batch, or it needs only a part, the next closest one gets a batch too.
 The other starts at the farthest watcher, and takes the others along as it reaches their positions.
+
+The API allows several revisions in one response, but etcd sends those only to a watcher that lags, and programs rely on
+that: NIXL discards a response with several events, and go-micro reads only the first. A merged response has whole
+revisions, and about 256 KiB at most. As in etcd, events are ordered per watcher, not per stream.
+
+Under sustained load, an event in a backlog waits for up to one round of `fan_out`, and a cancellation drops it. When a
+backlog holds 64 KiB, writes wait until its events are in all queues, but they never wait for a client.
 """
 
 import random

@@ -1,7 +1,10 @@
-"""Tells a client that keeps up from one that does not, after its queue has filled (docs/decisions/0004).
+"""Tells a client that keeps up from one that does not, after its queue has filled.
 
 A full queue proves nothing: a member that catches up after a pause produces events faster than any client reads. Only
 the time that the member waits for the client counts against it.
+
+A client is slow if it leaves a full queue unread for 5 s, or gets no closer to the store while the member waits for it
+for another 5 s. The events that it lacks are then merged, because it might otherwise never catch up.
 """
 
 from raftkv.load.policy import PATIENCE_SECONDS

@@ -1,7 +1,7 @@
 """An HTTP/2 and HTTP/1.1 server. It runs in the event loop and does not know gRPC or etcd.
 
-It is written by hand because every request and every message between members passes through it; docs/decisions has the
-measurements.
+It is written by hand because every request and every message between members passes through it
+(docs/design.md#http). Framing, HPACK and flow control must stay free of policy, so that a library can take their place.
 
 In reading order:
 

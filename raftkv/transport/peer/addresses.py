@@ -4,6 +4,10 @@ A member sends to the URLs in its own member list. That list may be older than t
 must first respond to the leader. So every caller announces the URLs that its own list has for it, with the log index of
 that list. If the index is newer than the recipient's, responses go to the announced URLs. All other Raft messages still
 go to the listed URLs.
+
+Three simpler rules do not work. A response on the caller's connection would give its votes to a copy of a data
+directory. If a member told the others its new address until DNS agrees, a copy could vote while the original was cut
+off. With a Service for each pod, consensus would depend on kube-proxy.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

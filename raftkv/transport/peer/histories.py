@@ -9,6 +9,11 @@ Until a restored member has learned its ID, its calls carry a *claim*, which als
 
     restored-H-R-T?       the first candidate in its log, which may not be committed
     restored-H--T?        no candidate; T is the term of its last entry
+
+Each restore begins another history, even with the same data. If m3 stopped before m2 first started, however, an m2 that
+is restored again adopts m3's ID. A restored member that has never started joins the restore that reaches it first. A
+founder that stopped before it learned its history is accepted by any later founding with the same flags. A forced
+history also records the histories from which it was forced.
 """
 
 import hashlib

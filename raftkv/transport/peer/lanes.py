@@ -1,4 +1,4 @@
-"""The two queues of messages to a peer, each with a connection of its own (docs/decisions/0044).
+"""The two queues of messages to a peer, each with a connection of its own.
 
 The bulk lane carries appends and forwarded writes, and the urgent lane all other messages. Each lane keeps its order:
 Raft tolerates any order, but rejects an append that overtakes another, which costs a round trip.
@@ -6,6 +6,24 @@ Raft tolerates any order, but rejects an append that overtakes another, which co
 Sending never blocks, and memory use is limited. A full lane drops the newest message, so that the remaining ones are
 contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
 because only the latest heartbeat or vote request matters.
+
+A priority queue helps only up to the next buffer. On a shared connection, a heartbeat could wait behind megabytes in
+the kernel, and an import over a slow link would cause elections. So snapshots and calls have their own connections too.
+Three more rules keep a full link from becoming an outage:
+
+- A keepalive ping may wait behind megabytes, so the receiver sends a WINDOW_UPDATE each second while bytes arrive.
+- Heartbeats overtake entries, so their responses are no reason to send entries again. The rejection of an empty append
+  reveals a loss.
+- Each broken connection halves the size of appends. An entry is never split, so if every connection breaks before one
+  has passed, the follower waits for a better link, or until the leader's log no longer has that entry.
+
+Safety depends on no order between the lanes. A heartbeat commits only entries that the follower has acknowledged, each
+acknowledgement names the losses that it follows, and a forwarded write is never sent twice.
+
+Everything that needs the log still waits behind an import: small writes, grants, and the first renewal after a
+checkpoint. Urgent packets wait in the network's own queue, which may drop them. Four losses in a row stall a connection
+for about four seconds, which can end a session with a TTL of 5 s. etcd's connections stall too, but a raftkv follower
+forwards all renewals over one connection.
 """
 
 from collections import deque
