@@ -1,5 +1,5 @@
 # `make help` lists the targets, from the comments that begin with ##. They need Python 3.11 or later, and install
-# everything else in .venv. tests/README.md has the commands for rarer tasks.
+# everything else in .venv. tests/__init__.py has the commands for rarer tasks.
 
 SHELL := /bin/sh
 VENV := .venv
@@ -92,10 +92,8 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/python scripts/sync_client.py --check
 	@$(BIN)/python -m scripts.settings --check
 	@$(BIN)/python -m scripts.start_table --check
-	@$(BIN)/python -m scripts.overload_table --check
 	@$(BIN)/python -m scripts.api_reference --check
-	@$(BIN)/python -m scripts.simulation --check
-	@$(BIN)/python -m scripts.indexes --check
+	@$(BIN)/python -m scripts.metrics --check
 	@$(BIN)/python -m tests.simulation.mutants > /dev/null
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
@@ -108,10 +106,8 @@ generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous clie
 	@$(BIN)/python scripts/sync_client.py
 	@$(BIN)/python -m scripts.settings
 	@$(BIN)/python -m scripts.start_table
-	@$(BIN)/python -m scripts.overload_table
 	@$(BIN)/python -m scripts.api_reference
-	@$(BIN)/python -m scripts.simulation
-	@$(BIN)/python -m scripts.indexes
+	@$(BIN)/python -m scripts.metrics
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \
 	else echo "Kubernetes' types are not regenerated: Go is not installed"; fi
 

@@ -18,7 +18,7 @@ from packaging.version import Version
 
 ROOT = Path(__file__).parent.parent
 TREES = ("raftkv", "cli", "benchmarks", "deploy", "docs", "examples", "proto", "scripts", "tests", ".ci", ".github")
-CODE_TOURS = ("README.md", "CONTRIBUTING.md", "tests/README.md", "docs/explanations/architecture.md")
+CODE_TOURS = ("README.md", "CONTRIBUTING.md", "docs/architecture.md", "docs/design.md")
 """Pages on which every `module.py` and `Class.attribute` is ours. Other pages also name those of other projects."""
 
 
@@ -50,12 +50,10 @@ def _statements(parent: ast.AST) -> Iterator[ast.AST]:
 
 def missing_paths(texts: dict[str, str]) -> Iterator[str]:
     """Report paths of pages and tests that do not exist. `texts` has the contents of each file."""
-    # A decision may be named by its number alone, and Sphinx names a page without its suffix.
-    short_names = {re.sub(r"(/\d{4})-.*|\.md$", r"\1", name) for name in texts}
     for name, text in texts.items():
         for path in re.findall(r"(?<![\w/-])(?:docs|tests)/[\w/*%{-]*(?:\.\w+)?", text):
             is_pattern = re.search("[*%{]", path)
-            if not is_pattern and path not in short_names and not (ROOT / path).exists():
+            if not is_pattern and not (ROOT / path).exists():
                 yield f"{name}: {path} does not exist"
 
 

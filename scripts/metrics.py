@@ -1,4 +1,4 @@
-"""Update the lists of all metrics and of all design decisions in docs/, or check that they are up to date (--check)."""
+"""Update the list of all metrics in docs/reference/metrics.md, or check that it is up to date (--check)."""
 
 import re
 import sys
@@ -11,19 +11,16 @@ from raftkv.testing import MemberGroup
 from raftkv.transport.http.self_signed import ensure_certificate
 from scripts.generated import write_or_check
 
-DOCS = Path(__file__).parent.parent / "docs"
+FILE = Path(__file__).parent.parent / "docs/reference/metrics.md"
 SCRAPE_SECONDS = 60
 METRIC = re.compile(r"^# HELP ((?!os_|process_|python_)\S+) (.*)\n# TYPE \1 (\w+)$", re.MULTILINE)
 """The name, description and type of a metric. Those of the process are left out, because they vary by system."""
 
 
 def main() -> int:
-    """Replace the generated part of each page, and return the exit status."""
-    status = 0
-    for file, lines in ((DOCS / "reference/metrics.md", metrics()), (DOCS / "decisions/README.md", decisions())):
-        before, start, _, end, after = re.split(r"(<!-- (?:generated|end) -->\n)", file.read_text())
-        status |= write_or_check(file, "\n".join([before + start, *lines, "", end + after]))
-    return status
+    """Replace the generated part of the page, and return the exit status."""
+    before, start, _, end, after = re.split(r"(<!-- (?:generated|end) -->\n)", FILE.read_text())
+    return write_or_check(FILE, "\n".join([before + start, *metrics(), "", end + after]))
 
 
 def metrics() -> Iterator[str]:
@@ -42,13 +39,6 @@ def metrics() -> Iterator[str]:
     yield "| name | type | description |\n|---|---|---|"
     for name, description, kind in sorted(METRIC.findall(text)):
         yield f"| `{name}` | {kind} | {description} |"
-
-
-def decisions() -> Iterator[str]:
-    """Yield a link to each record, with its title."""
-    for file in sorted(DOCS.glob("decisions/0*.md")):
-        title = file.read_text().partition("\n")[0].removeprefix("# ")
-        yield f"- [{title}]({file.name})"
 
 
 if __name__ == "__main__":
