@@ -66,7 +66,7 @@ def test_each_culprit_of_an_incident_is_named_first(tmp_path: Path) -> None:
             assert rows[measure][-3:] == [host.address, host.user, host.prefix or "-"]
             assert rows[measure][1].startswith("~") == (measure != "watchers")
         assert len(table.splitlines()) < 24
-        assert " ".join(rows["MEASURE"]) in " ".join((ROOT / "docs/guides/runbook.md").read_text().split())
+        assert " ".join(rows["MEASURE"]) in " ".join((ROOT / "docs/runbook.md").read_text().split())
 
         # All hosts have disconnected. Only their watchers are gone with them.
         del culprits["watchers"]

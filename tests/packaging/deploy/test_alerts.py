@@ -38,7 +38,7 @@ def test_each_alert_links_to_the_section_that_names_it() -> None:
 
 
 def test_the_runbook_and_the_unit_tests_cover_exactly_these_alerts() -> None:
-    for path in (ROOT / "docs/guides/runbook.md", DIRECTORY / "alerts_test.yml"):
+    for path in (ROOT / "docs/runbook.md", DIRECTORY / "alerts_test.yml"):
         assert set(re.findall(r"\bRaftkv[A-Z]\w+", path.read_text())) == {rule["alert"] for rule in RULES}
 
 

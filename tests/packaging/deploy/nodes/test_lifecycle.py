@@ -356,7 +356,7 @@ def test_the_runbook_returns_to_a_superseded_side(new_release: contextlib.Abstra
             until(lambda pod=pod: "is superseded" in space.attempt("logs", pod).stdout, pod, SECONDS, pause=1)
         space.wait_ready("raftkv-0")
 
-        release.run(commands("Return to a superseded side", 2, ROOT / "docs/guides/runbook.md"))
+        release.run(commands("Return to a superseded side", 2, ROOT / "docs/runbook.md"))
         release.check_voters(3)
         assert release.raftctl("get", "", "--prefix", "--keys-only").split() == ["old-side"]
         assert b"forced-side" in (release.directory / "other.db").read_bytes()

@@ -8,8 +8,9 @@ import re
 from raftkv.admin.doctor.remedies import Remedy
 from tests.support.paths import ROOT
 
-CODES = set(re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/reference/doctor.md").read_text(), re.MULTILINE))
-"""The codes of the findings that the reference lists."""
+_TABLE = (ROOT / "docs/runbook.md").read_text().split("| subject | codes |\n")[1].split("\n\n")[0]
+CODES = set(re.findall(r"`([a-z-]+)`", _TABLE))
+"""The codes of the findings that the runbook lists."""
 
 
 def followed_in(source: str) -> set[tuple[str, Remedy]]:

@@ -823,7 +823,7 @@ def test_each_problem_of_the_backup_is_a_finding_and_is_documented(world: Health
     assert ("own timeline is t." in finding.evidence[0]) == (
         kind in (Problem.UNRELATED, Problem.SECOND_WRITER, Problem.REPLACED)
     )
-    assert f"`{kind}`" in (ROOT / "docs/reference/recovery.md").read_text()
+    assert f"`{kind}`" in (ROOT / "docs/runbook.md").read_text()
     world.isolate(2)
     assert world.found() == ["warning isolated m2"]
 
