@@ -350,7 +350,7 @@ def test_every_refused_variable_is_replaced_as_advised(
 
 
 def test_the_reference_names_every_refused_variable() -> None:
-    page = (ROOT / "docs/reference/recovery.md").read_text()
+    page = (ROOT / "docs/backup.md").read_text()
     assert [name for name in REFUSED if f"`{name}`" not in page] == []
 
 

@@ -1,6 +1,6 @@
 """Runs the commands of the pages about backups and restores in a shell, and compares their output.
 
-Times, IDs and revisions differ in each run. A value in the page's output stands for the one that was really printed,
+Times, IDs and revisions differ in each run. A value in a transcript stands for the one that was really printed,
 which then replaces it in later commands, as if the reader had copied it.
 """
 
@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import botocore.session
@@ -31,38 +31,56 @@ from tests.support.programs.processes import CALL_SECONDS, free_ports
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
 from tests.support.programs.s3_server import CREDENTIALS, s3_server
 
-PAGES = "".join(
-    (ROOT / "docs" / name).read_text() for name in ("guides/backup.md", "guides/restore.md", "reference/recovery.md")
-)
-BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+PAGES = "".join((ROOT / "docs" / name).read_text() for name in ("backup.md", "recover.md"))
+BLOCK = re.compile(r"^ *```(?:sh|console)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 COPIED = r"\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9a-f]{16}\b|\b\d{10,}\b"
 COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|base backups?)\b|never verified|revision \d+ was verified at \S+"
 """What depends on the progress of the cluster's own work."""
-WALK = (
-    "To a directory",
-    "See what can be restored",
-    "Verify the archive",
-    "Restore to a point in time",
-    "Timelines",
-    "Recover from a lost site",
-    "Restore into etcd",
-    "If a restore point is unavailable",
-)
-"""Headings of the sections that continue one another."""
+FIRST_BACKUP = """\
+$ raftctl put /config/color blue
+OK
+$ raftctl put /config/size large
+OK
+$ raftctl backup list file:///mnt/backup
+Timeline 5f0c2a9be4d17386 (default): 2 keys, 1.1 kB
+  written by  cluster cdf818194e3a8c32 of default
+  parent      none
+  from        revision 1 at 2026-03-01T14:00:00.412907Z
+  to          revision 3 at 2026-03-01T14:04:51.630218Z (1 base backup)
+  status      revision 1 was verified at 2026-03-01T14:01:00.871530Z
+$ raftctl backup verify file:///mnt/backup
+Replayed 3 objects of timeline 5f0c2a9be4d17386
+  from revision 1 at 2026-03-01T14:00:00.412907Z
+  to   revision 3 at 2026-03-01T14:04:51.630218Z
+Verified revision 3 at 2026-03-01T14:04:49.507113Z: 2 hashes matched
+"""
+"""A transcript that shows the time and the timeline which the page's later commands use."""
+OLD_TIMELINE = """\
+$ raftctl backup export file:///mnt/backup old.db --timeline 5f0c2a9be4d17386 --rev 2 | grep saved
+Snapshot saved at old.db: 1 key, 57 kB
+$ raftctl get --from old.db /config/color
+/config/color
+blue
+"""
+EXPORT = """\
+$ raftctl backup export file:///mnt/backup newest.db 2>/dev/null | grep -e --bump
+  raftctl snapshot restore newest.db --bump-revision 1000000000 --mark-compacted \
+--initial-cluster-token restored-9b1e44c07d2a6f35
+"""
+UNAVAILABLE = """\
+$ raftctl backup export file:///mnt/backup later.db --rev 100 || echo failed
+Error: file:///mnt/backup does not cover revision 100; the nearest restore point is \
+revision 4 at 2026-03-01T14:05:07.118342Z (--rev 4 --timeline 5f0c2a9be4d17386)
+failed
+"""
 INTRUDER = "After an intruder has deleted the archive"
 RCLONE = shutil.which("rclone", path=CACHE / "rclone-1.73.3/bin") or shutil.which("rclone")
 
 
-def examples(heading: str) -> Iterator[tuple[str, str | None]]:
-    """Yield the commands of a section, with their output if the page shows it."""
+def examples(heading: str) -> list[str]:
+    """Return the commands of a section."""
     section = re.split(r"^#+ ", PAGES.split(f"# {heading}\n")[1], flags=re.MULTILINE)[0]
-    for kind, block in BLOCK.findall(section):
-        if kind == "sh":
-            yield from ((line, None) for line in block.replace("\\\n", "").splitlines())
-        else:
-            for part in f"\n{block.rstrip()}".split("\n$ ")[1:]:
-                command, _, printed = part.partition("\n")
-                yield command, printed
+    return [line.strip() for block in BLOCK.findall(section) for line in block.replace("\\\n", "").splitlines()]
 
 
 class Reader:
@@ -81,7 +99,15 @@ class Reader:
         )
 
     def follow(self, heading: str) -> None:
-        for documented, printed in examples(heading):
+        assert examples(heading)
+        self._type((command, None) for command in examples(heading))
+
+    def replay(self, transcript: str) -> None:
+        """Run the commands of a transcript, and compare their output."""
+        self._type(part.partition("\n")[::2] for part in f"\n{transcript.rstrip()}".split("\n$ ")[1:])
+
+    def _type(self, steps: Iterable[tuple[str, str | None]]) -> None:
+        for documented, printed in steps:
             command = re.sub(
                 "|".join(map(re.escape, self.replacements)), lambda old: self.replacements[old[0]], documented
             )
@@ -125,7 +151,7 @@ class Reader:
             for place, part in enumerate(parts)
         )
         found = re.fullmatch(pattern, output)
-        assert found is not None, f"the page has\n{printed}\nbut the output is\n{output}"
+        assert found is not None, f"the transcript has\n{printed}\nbut the output is\n{output}"
         self.replacements.update(pair for pair in zip(parts[1::2], found.groups(), strict=True) if " " not in pair[0])
 
     def _serve(self, command: str) -> None:
@@ -181,8 +207,29 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 
 @required
 def test_the_recoveries(reader: Reader) -> None:
-    for heading in WALK:
-        reader.follow(heading)
+    reader.follow("To a directory")
+    reader.replay(FIRST_BACKUP)
+    reader.follow("Verify the archive")
+
+    assert reader.run("raftctl del /config --prefix") == "2\n"
+    until(lambda: reader.is_archived(f"file://{reader.directory}/archive"), "the archive has the mistake")
+    reader.close()
+    (reader.directory / "default.raftkv/member").rename(reader.directory / "old-member")
+    reader.follow("Restore to a point in time")
+    assert reader.run("raftctl get /config --prefix --print-value-only") == "blue\nlarge\n"
+
+    reader.run("raftctl put /config/color green")
+    reader.follow("Timelines")
+    (reader.directory / "old.db").unlink()
+    reader.replay(OLD_TIMELINE)
+
+    reader.follow("Recover from a lost site")
+    assert reader.run("raftctl get /config/color --print-value-only") == "green\n"
+
+    reader.replay(EXPORT)
+    reader.follow("Restore into etcd")
+    assert reader.run("etcdctl get /config/color --print-value-only") == "green\n"
+    reader.replay(UNAVAILABLE)
 
 
 def test_encryption(reader: Reader) -> None:
@@ -193,7 +240,9 @@ def test_encryption(reader: Reader) -> None:
 def test_no_section_is_left_out() -> None:
     about_the_archive = re.sub(r"^## \w+ a snapshot$.*?(?=^# |\Z)", "", PAGES, flags=re.MULTILINE | re.DOTALL)
     headings = re.findall(r"^#+ (.*)", about_the_archive, re.MULTILINE)
-    assert {heading for heading in headings if any(examples(heading))} == {*WALK, "Encryption", "To S3", INTRUDER}
+    followed = set(re.findall(r'reader\.follow\("(.*)"\)', Path(__file__).read_text()))
+    # test_revert.py follows the section on undoing.
+    assert set(filter(examples, headings)) == {*followed, INTRUDER, "Undo changes of some keys"}
 
 
 @pytest.mark.soak

@@ -450,16 +450,47 @@ def test_a_copy_without_a_backup_does_not_read_what_the_original_wrote(original:
         assert "a copy of it may have written revision 3" in refused.stderr
 
 
+SESSION = """\
+$ raftctl put /app/mode safe
+OK
+$ raftctl put /app/limit 10 -w fields | grep Revision
+"Revision" : 3
+$ raftctl del /app/ --prefix
+2
+$ raftctl put /app/limit 99
+OK
+$ raftctl revert /app/ --prefix --rev 3 --yes
+--- /app/mode\tmissing
++++ /app/mode\tas at revision 3
+@@ -0,0 +1 @@
++safe
+--- /app/limit\tmod revision 5
++++ /app/limit\tas at revision 3
+@@ -1 +1 @@
+-99
++10
+Keys compared with revision 3: 1 to create, 1 to change.
+Reverted 2 keys at revision 6.
+$ raftctl snapshot save backup.db > /dev/null
+$ raftctl del /app/mode
+1
+$ raftctl compaction 7
+compacted revision 7
+$ raftctl revert /app/mode --rev 6 --yes
+Error: revision 6 is compacted, and the oldest one left is 7: use --from with an archive or a snapshot file
+$ raftctl revert /app/mode --from backup.db --yes | tail -n 1
+Reverted 1 key at revision 8.
+"""
+"""A mistake and its reverts, before and after a compaction."""
+
+
 def test_the_examples_of_the_guide(tmp_path: Path) -> None:
-    section = (
-        (ROOT / "docs" / "guides" / "undo.md")
-        .read_text()
-        .split("\n## Undo changes of some keys\n")[1]
-        .split("\n## ")[0]
-    )
-    lines = "".join(re.findall(r"^```console\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)).splitlines()
+    section = (ROOT / "docs" / "recover.md").read_text().split("\n## Undo changes of some keys\n")[1].split("\n## ")[0]
+    (block,) = re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    from_history, from_file, from_archive = (f"{command} --yes" for command in block.splitlines())
+    lines = SESSION.splitlines()
     commands = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
-    assert len(commands) >= 10
+    assert from_history in commands
     start = f'cd "{tmp_path}"; exec 2>&1; raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}'
     url = f"file://{tmp_path}/archive"
     with serve("raftkv", tmp_path, flags=("--backup-url", url)) as endpoint:
@@ -470,7 +501,8 @@ def test_the_examples_of_the_guide(tmp_path: Path) -> None:
 
         archived(url, 1)
         assert shell(*commands) == [line for line in lines if not line.startswith("$ ")]
-        (command,) = re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
         time = format_time(archived(url, 8).time_us)
-        command = command.replace("file:///mnt/backup", url).replace("2026-03-01T14:05:00Z", time)
+        command = from_archive.replace("file:///mnt/backup", url).replace("2026-03-01T14:05:00Z", time)
         assert shell("raftctl del /app/ --prefix", command)[-1] == "Reverted 2 keys at revision 10."
+        output = shell("mv backup.db history.db", "raftctl del /app/ --prefix", from_file)
+        assert output[-1] == "Reverted 2 keys at revision 12."

@@ -98,7 +98,9 @@ def test_the_example_of_the_guide(new_one: Cluster, tmp_path: Path) -> None:
         damage_value(member)
         path = os.pathsep.join((os.path.dirname(sys.executable), os.defpath))
         with closing(Shell(tmp_path, programs.environment(PATH=path))) as shell:
-            for command, printed in commands("guides/salvage.md"):
+            steps = [step for step in commands("recover.md") if "salvaged.db" in step[0] or "missing.txt" in step[0]]
+            assert len(steps) == 3
+            for command, printed in steps:
                 output = shell.run(command.replace("/var/lib/raftkv", str(member.data)))
                 assert printed is None or output == printed
     with restored(tmp_path / "new", 1, tmp_path / "salvaged.db") as new:
