@@ -1,4 +1,4 @@
-"""The figures for inputs in docs/reference/limits.md are those of the code."""
+"""The figures for inputs in docs/sizing.md are those of the code."""
 
 import re
 
@@ -63,7 +63,7 @@ def figures(cell: str) -> list[float]:
 
 
 def test_each_row_has_the_figures_of_the_code() -> None:
-    page = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/sizing.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| ([^|]*) \| (?!limit )([^|]*) \|", page.partition("\n## Inputs\n")[2], re.MULTILINE)
     stated = {next(filter(name.startswith, LIMITS), name): figures(cell) for name, cell in rows}
     assert (stated, len(rows)) == (LIMITS, len(LIMITS))

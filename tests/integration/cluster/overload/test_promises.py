@@ -49,7 +49,7 @@ class Row:
     soak: bool = False
 
 
-LIMITS = "docs/reference/limits.md"
+LIMITS = "docs/sizing.md"
 OVERLOAD = "docs/explanations/overload.md"
 WATCHERS = "docs/decisions/0004-watchers-share-responses.md"
 GUARANTEES = "docs/explanations/guarantees.md"

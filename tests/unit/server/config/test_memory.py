@@ -22,4 +22,4 @@ def test_a_low_limit_shrinks_the_budget_but_not_the_reserve(limit: int) -> None:
 @pytest.mark.parametrize("name", ["max_bytes", "max_index_bytes", "reserve_bytes"])
 def test_the_documented_sizes_are_the_real_ones(name: str) -> None:
     cells = [f"{getattr(memory_budget(limit * MIB).limits, name) >> 20:,} MiB" for limit in (256, 512, 2048)]
-    assert f"| {' | '.join(cells)} |" in (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
+    assert f"| {' | '.join(cells)} |" in (ROOT / "docs/sizing.md").read_text(encoding="utf-8")
