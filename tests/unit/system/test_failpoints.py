@@ -18,7 +18,7 @@ NAMES = sorted({name for file in (ROOT / "raftkv").rglob("*.py") for name in CAL
 @pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_every_failpoint_is_documented_and_tested(name: str) -> None:
-    assert f"`{name}`" in (ROOT / "docs" / "reference" / "formats.md").read_text()
+    assert f"`{name}`" in (ROOT / "docs" / "formats.md").read_text()
     tests = [file for file in (ROOT / "tests/integration").rglob("*.py") if re.search(f'"{name}["=]', file.read_text())]
     assert tests, f"no test in tests/integration uses the failpoint {name}"
 
