@@ -1,4 +1,4 @@
-"""The commands of docs/guides/repair.md, and a namespace in which to run them."""
+"""The repairs of docs/kubernetes.md, and a namespace in which to run them."""
 
 import json
 import pty
@@ -15,10 +15,10 @@ from tests.support.programs.raftctl import BOUND_SECONDS, environment
 
 BLOCKS = {
     section.partition("\n")[0]: re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
-    for section in (ROOT / "docs" / "guides" / "repair.md").read_text().split("\n## ")
+    for section in re.split(r"\n###? ", (ROOT / "docs" / "kubernetes.md").read_text())
 }
 """The commands of each section."""
-(SAVE,) = BLOCKS["# Repair a Kubernetes cluster from its store"]
+(SAVE,) = BLOCKS["Repair from the store"]
 RESOURCES = "deployments,replicasets,pods,services,configmaps,secrets,serviceaccounts,persistentvolumeclaims,widgets"
 OWNED = 140
 """Number of ConfigMaps that the Deployment owns. They need more than one transaction."""

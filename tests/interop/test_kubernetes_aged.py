@@ -179,7 +179,7 @@ def test_the_guide_with_local_keys(aged: Aged, tmp_path: Path) -> None:
         kubectl("create namespace copy")
         shell("kubectl apply -n default -f old.yaml", status=1)
         shell("kubectl convert -f - < old.yaml | kubectl apply -n default -f -")
-        shell(*BLOCKS["Copy a namespace"])
+        shell(BLOCKS["Copy objects"][1])
         assert (
             len(kubectl("-n copy get deploy/web pdb/web cm/settings secret/login widget/custom -o name").split()) == 5
         )

@@ -70,7 +70,7 @@ def test_the_repairs_of_single_objects(tmp_path: Path, kind: str) -> None:
 
             pods = shop.pods()
             plane.kubectl("create", "namespace", "stage")
-            shop.shell(*BLOCKS["Copy an object to another namespace or cluster"])
+            shop.shell(BLOCKS["Copy objects"][0])
             until(lambda: len(stage.pods()) == 3, "the copy has pods", START_SECONDS, pause=1)
             stage.kubectl("delete", "deployment/web", "--cascade=foreground")
             assert shop.pods() == pods

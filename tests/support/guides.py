@@ -15,10 +15,13 @@ BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ENDED = "the command has ended"
 
 
-def commands(page: str) -> list[tuple[str, str | None]]:
-    """Return the commands of a page, with their output if the page shows it."""
+def commands(page: str, section: str = "") -> list[tuple[str, str | None]]:
+    """Return the commands of a page, or of its section with this `##` heading, with the output that the page shows."""
+    text = (ROOT / "docs" / page).read_text()
+    if section:
+        text = text.split(f"\n## {section}\n")[1].partition("\n## ")[0]
     found: list[tuple[str, str | None]] = []
-    for kind, block in BLOCK.findall((ROOT / "docs" / page).read_text()):
+    for kind, block in BLOCK.findall(text):
         assert kind in ("sh", "console"), f"this block would not be run:\n{block}"
         if kind == "sh":
             found.append((block, None))

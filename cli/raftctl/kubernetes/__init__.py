@@ -16,4 +16,11 @@ cbor         custom resources that are stored as CBOR
 compression  compressed values
 numbers      numbers with all their digits
 quantity     the canonical form of quantities such as 1.5Gi
+
+Objects have output formats of their own, because scripts read keys, revisions and base64 from `-w json`. The schema
+is generated from Kubernetes' Go structs, because the published .proto files lack the JSON names and do not say which
+empty fields are printed. It keeps the kinds and fields that a release drops, because stores still hold them.
+
+`put -f` creates no objects, which would need defaults and a UID. It keeps an object's encoding, which the API servers
+are known to read: those before 1.38 cannot read compressed values.
 """

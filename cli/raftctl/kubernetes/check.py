@@ -2,6 +2,17 @@
 
 raftctl writes past the API server, which trusts what it finds in the store. A command adds all its writes, and then
 calls `enforce` before the first one. Values that are no objects break no rule, unless they lie among objects.
+
+Each rule prevents a harm that a test shows with a real API server. An unknown kind is not damage. Outside /registry/,
+JSON is an object only if its key has the form of a custom resource's, or if it has a UID and a creationTimestamp. An
+owner does not count as gone if its kind is not served, or is built in and has an alpha or beta version.
+
+Some current value must use the encryption key of each written value. For the configuration's first key and for KMS,
+any value in the store counts. Any other key, and plain text, must occur in the same resource, if that has encrypted
+values. In a store without encrypted values, new objects may use the first key, and `import` without a configuration any
+local key. Without a configuration, an empty resource shows nothing. A plain Secret is then refused if any value is
+encrypted, and another plain object if all Namespaces are. A value from before KMS keeps its form, but `import` creates
+no plain one.
 """
 
 import sys

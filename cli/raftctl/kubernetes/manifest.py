@@ -1,4 +1,9 @@
-"""An object without what its cluster has added, so that it can be applied in another namespace or cluster."""
+"""An object without what its cluster has added, so that it can be applied in another namespace or cluster.
+
+Of the metadata, the name, labels and annotations remain. The status goes, as do a Service's addresses and node ports, a
+Job's generated selector, a Pod's node and a claim's volume. A volume keeps the name and namespace of its claim, so that
+they bind again. Definitions of custom resources become v1, because Kubernetes 1.34 does not serve what it stores.
+"""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,8 +1,8 @@
 """Reads objects and writes YAML as kubectl does.
 
 Kubernetes uses go-yaml v2. Like PyYAML it follows YAML 1.1, in which a plain `no` is a boolean, but the two disagree
-about other plain scalars and about the order of keys. docs/reference/compatibility.md lists where the output
-differs from kubectl's.
+about other plain scalars and about the order of keys. The output differs from kubectl's in the notation of very small
+or large floats, in the quotes of a few strings such as `<<`, and in keeping all digits of a number.
 """
 
 import functools
