@@ -18,7 +18,7 @@ UNLISTED = {
 }
 """The defaults in etcd's source for which its help has no value."""
 DIFFERENT = {"cors", "corrupt-check-time", "data-dir", "initial-corrupt-check", "log-format", "log-outputs"}
-"""The flags with another default. docs/reference/compatibility.md gives the reason for each."""
+"""The flags with another default. docs/etcd.md lists them."""
 
 
 @pytest.mark.parametrize("program", [pytest.param(find("etcd"), marks=required), shutil.which("etcd")])
@@ -50,5 +50,5 @@ def test_a_default_differs_from_that_of_etcd_only_for_a_documented_reason() -> N
         if getattr(given, SETTINGS[flag].name) != getattr(ours, SETTINGS[flag].name):
             different.add(flag)
     assert different == DIFFERENT
-    rows = re.findall(r"^\| (.*default.*) \| .+ \|$", (ROOT / "docs/reference/compatibility.md").read_text(), re.M)
-    assert {flag for flag in SETTINGS if any(f"`--{flag}`" in row for row in rows)} == DIFFERENT
+    items = [item for item in (ROOT / "docs/etcd.md").read_text().split("\n- ")[1:] if "default" in item]
+    assert {flag for flag in SETTINGS if any(f"`--{flag}`" in item for item in items)} == DIFFERENT

@@ -1,4 +1,4 @@
-"""The commands of docs/guides/migrate.md, in both directions, with clients that hold leases, locks and watches."""
+"""The commands of docs/etcd.md that migrate, in both directions, with clients that hold leases, locks and watches."""
 
 import contextlib
 import os
@@ -20,7 +20,7 @@ from tests.support.programs.servers import serve, serve_members
 
 SECONDS = 60
 TTL = 600
-FROM_ETCD, TO_ETCD, START_MIRROR, STOP_MIRROR = (command for command, _ in commands("guides/migrate.md"))
+FROM_ETCD, TO_ETCD, START_MIRROR, STOP_MIRROR = (command for command, _ in commands("etcd.md", "Migrate"))
 
 
 @pytest.fixture

@@ -34,7 +34,8 @@ KEPT_PREVIOUS_BYTES = 256 << 10
 KEPT_PREVIOUS_CHANGES: Final = 2048
 """Limits on the previous values that a compaction keeps for the changes at the compacted revision.
 
-A revision with several changes loses its previous values if it exceeds either limit (docs/decisions/0013).
+A revision with several changes loses its previous values if it exceeds either limit. Otherwise, deleting all keys
+and compacting would free nothing.
 """
 
 VersionBatch = tuple[list[int], Interval | None, int]

@@ -1,4 +1,4 @@
-"""The commands of docs/guides/programs.md, with their own ports."""
+"""The commands of docs/etcd.md that start other programs, with their own ports."""
 
 import os
 import sys
@@ -44,5 +44,5 @@ def test_each_program_works_after_the_commands_of_the_guide(tmp_path: Path) -> N
     path = [programs.directory / "bin", Path(sys.executable).parent, Path(TRAEFIK).parent, os.environ["PATH"]]
     variables = {"PATH": os.pathsep.join(map(str, path)), "PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path)}
     variables |= {"RAFTCTL_COMMAND_TIMEOUT": "60s", "UCX_TLS": "tcp,self", "UCX_NET_DEVICES": "lo"}
-    guide = "".join(command for command, _ in commands("guides/programs.md"))
+    guide = "".join(command for command, _ in commands("etcd.md", "Replace a program's etcd"))
     run_isolated(guide + USE, tmp_path, **variables)
