@@ -32,8 +32,8 @@ def main() -> int:
     }
     shipped = (ast.parse(text) for name, text in texts.items() if re.fullmatch(r"(raftkv|cli)/.*\.py", name))
     nodes = [node for module in shipped for node in _statements(module)]
-    problems = [*missing_paths(texts), *missing_tests(texts), *missing_code(texts, nodes), *wrong_dependencies(nodes)]
-    problems += untested_promises(texts["SECURITY.md"])
+    problems = [*missing_paths(texts), *missing_code(texts, nodes), *wrong_dependencies(nodes)]
+    problems += untested_guarantees(texts)
     problems += empty_parts(texts)
     for problem in dict.fromkeys(problems):
         print(problem, file=sys.stderr)
@@ -57,16 +57,6 @@ def missing_paths(texts: dict[str, str]) -> Iterator[str]:
                 yield f"{name}: {path} does not exist"
 
 
-def missing_tests(texts: dict[str, str]) -> Iterator[str]:
-    """Report test functions that a page names after a file which lacks them, as in `FILE` `FUNCTION`, `FUNCTION`."""
-    for name, text in texts.items():
-        if name.endswith(".md"):
-            for file, tests in re.findall(r"`(tests/[\w/]+\.py)`(\s`test_\w+`(?:,\s`test_\w+`)*)", text):
-                for test in re.findall(r"\w+", tests):
-                    if f"def {test}(" not in texts.get(file, ""):
-                        yield f"{name}: {file} has no {test}"
-
-
 def empty_parts(texts: dict[str, str]) -> Iterator[str]:
     """Report what a reader of a clone finds empty in docs/: pages, sections, placeholders and directives of Sphinx."""
     for name, text in texts.items():
@@ -79,14 +69,17 @@ def empty_parts(texts: dict[str, str]) -> Iterator[str]:
                 yield f"{name}: nothing to read at {found[0].strip()!r}: write the text, or generate it into the page"
 
 
-def untested_promises(page: str) -> Iterator[str]:
-    """Report the lines under Promises in SECURITY.md that do not end in tests, which `missing_tests` then looks up."""
-    tests = r"`tests/[\w/]+\.py` `test_\w+`(, `test_\w+`)*"
-    section = page.split("\n## Promises\n")[1].partition("\n## ")[0]
-    for line in filter(None, section.splitlines()):
-        is_heading = line.startswith(("###", "| promise |", "|---"))
-        if not is_heading and not re.search(rf"\| {tests}(; {tests})* \|$", line):
-            yield f"SECURITY.md: this promise names no test: {line}"
+def untested_guarantees(texts: dict[str, str]) -> Iterator[str]:
+    """Report guarantees that no test names in a line "Guarantees: NAME, NAME.", and names that no page defines."""
+    pages = texts["docs/guarantees.md"] + texts["SECURITY.md"]
+    defined = set(re.findall(r"^- `([a-z-]+)`: ", pages, re.MULTILINE))
+    tested = set()
+    for file, text in texts.items():
+        if re.fullmatch(r"tests/.*/test_\w+\.py", file):
+            names = set(re.findall(r"[\w-]+", " ".join(re.findall(r"\bGuarantees: ([^.]*)\.", text))))
+            yield from (f"{file}: no page defines the guarantee {name}" for name in sorted(names - defined))
+            tested |= names
+    yield from (f"no test names the guarantee {name} in its docstring" for name in sorted(defined - tested))
 
 
 def missing_code(texts: dict[str, str], nodes: list[ast.AST]) -> Iterator[str]:

@@ -37,7 +37,7 @@ def test_no_code_can_execute_its_input() -> None:
 
 
 def test_the_default_limits_are_the_documented_ones() -> None:
-    assert f"budget or {ALL_UNAUTHENTICATED_BYTES >> 20} MiB" in SECURITY
+    assert f"memory budget or {ALL_UNAUTHENTICATED_BYTES >> 20} MiB" in SECURITY
     assert f"that or {ONE_UNAUTHENTICATED_BYTES >> 20} MiB" in SECURITY
 
 

@@ -1,7 +1,18 @@
 """Decides by the member's state whether a call is served, waits or is refused.
 
 A waiting call has not reached a replica, so it outlasts the start, a repair and a rejoin, and no request timeout runs.
-Only its own deadline ends the wait, except for Snapshot. docs/explanations/lifecycle.md has the table of states.
+Only its own deadline ends the wait, except for Snapshot. docs/guarantees.md has the table of states.
+
+A member that has not caught up would return deleted keys, apply old access rules, and send old changes to new watches.
+It withholds the SETTINGS frame of a gRPC connection, unless raftkv's client has marked it, and sends GOAWAY when it
+stops serving keys. A call of grpcio with no other member fails after 20 s.
+
+- A member that is catching up passes renewals to the leader, which alone can refuse them. Snapshot waits for 3 s.
+- A waiting or superseded member lets no call wait, because only an operator ends these states. Behind a proxy, Go's
+  client repeats unary calls at once, watches and renewals after 0.25 s, and never RangeStream, Snapshot or Observe.
+- A superseded member ends all streams. It answers logins, by its last access rules, because Snapshot needs root.
+- A draining member sends a snapshot, because it may have the best copy that is left. It refuses if the leader confirms
+  writes that it does not receive in time.
 """
 
 import asyncio

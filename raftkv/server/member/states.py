@@ -1,7 +1,10 @@
 """The states of a member, and the transitions between them.
 
-`lifecycle` and `starter` make the transitions. docs/explanations/lifecycle.md has a diagram, and a table of
-what each state answers to clients and probes.
+`lifecycle` and `starter` make the transitions. docs/guarantees.md has a table of what each state answers to clients and
+probes.
+
+A member has joined when it has applied the entry that publishes its name, and, if it replaces a voter, was promoted.
+A sole voter skips joining. Until it has published its name, membership changes wait, and MemberList for at most 3 s.
 """
 
 import asyncio

@@ -2,4 +2,4 @@
 
 
 class Violation(Exception):
-    """A guarantee was broken. The message begins with its number in docs/explanations/guarantees.md."""
+    """A guarantee was broken. The message begins with its number in `raftkv.simulation.invariants`."""

@@ -1,6 +1,6 @@
 """Clients that record their operations during faults, and the checks of what they recorded.
 
-docs/explanations/guarantees.md lists the guarantees that are checked.
+`raftkv.simulation.invariants` lists the guarantees that are checked.
 
 In reading order:
 

@@ -1,6 +1,8 @@
 """Real processes with network partitions. The checkers of the simulation verify what clients observed.
 
-`make partition` runs all scenarios. `docs/explanations/guarantees.md` describes the checks.
+`make partition` runs all scenarios. Each passes only after its fault has had an effect. Afterwards, the cluster must
+accept writes, and all members must have the same log, members and keys. Every response, watch event, lease and lock
+must agree with a replay of that log.
 """
 
 from dataclasses import replace

@@ -1,4 +1,7 @@
-"""etcd's robustness checks accept raftkv, and reject a raftkv with a bug and a run that proves nothing."""
+"""etcd's robustness checks accept raftkv, and reject a raftkv with a bug and a run that proves nothing.
+
+The checks are unchanged. These runs install no snapshots, and their leases do not expire.
+"""
 
 import json
 import random

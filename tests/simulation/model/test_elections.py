@@ -1,4 +1,8 @@
-"""Spin checks every state of elections.pml within some bounds, and finds a lost entry without any one of its rules."""
+"""Spin checks every state of elections.pml within some bounds, and finds a lost entry without any one of its rules.
+
+The model is written by hand, so it checks the rules and not the code. It omits liveness, snapshots, repairs, rollbacks,
+`accept-loss`, --force-new-cluster, and the commit index in heartbeats.
+"""
 
 import re
 import shutil

@@ -1,8 +1,8 @@
-"""`make lint` fails for a page of docs/ that is empty in a clone, or has such a part."""
+"""`make lint` fails for a page of docs/ with an empty part, and for a guarantee without a test."""
 
 import pytest
 
-from scripts.references import empty_parts
+from scripts.references import empty_parts, untested_guarantees
 
 
 @pytest.mark.parametrize(
@@ -20,3 +20,13 @@ from scripts.references import empty_parts
 )
 def test_empty_parts_are_found(page: str, problems: int) -> None:
     assert len(list(empty_parts({"docs/design.md": page}))) == problems
+
+
+@pytest.mark.parametrize(
+    ("names", "problems"), [("one, two-words", 0), ("one,\ntwo-words", 0), ("one", 1), ("one, two-words, three", 1)]
+)
+def test_each_guarantee_has_a_test_and_each_name_a_guarantee(names: str, problems: int) -> None:
+    # This file is checked too, so it must not contain such a line.
+    docstring = ": ".join(["Guarantees", f"{names}."])
+    texts = {"docs/guarantees.md": "- `one`: Text.", "SECURITY.md": "- `two-words`: Text."}
+    assert len(list(untested_guarantees(texts | {"tests/unit/test_promises.py": docstring}))) == problems

@@ -29,7 +29,7 @@ from tests.support.builders.founders import create_initial_data
 from tests.support.paths import ROOT
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 
-PAGE = ROOT / "docs/explanations/lifecycle.md"
+PAGE = ROOT / "docs/guarantees.md"
 SMALL_LOG = ("--snapshot-count", "5", "--snapshot-catchup-entries", "1")
 WAITS = "waits"
 WAIT_SECONDS = 1.0
@@ -97,9 +97,23 @@ PROBES: dict[str, Callable[[Process, float], str]] = {
 
 
 def documented() -> dict[State, dict[str, str]]:
-    lines = PAGE.read_text().partition("## What each state answers")[2].splitlines()
+    """Return the page's table, with the answers that the text below it derives."""
+    lines = PAGE.read_text().partition("## The states of a member")[2].splitlines()
     head, _, *rows = (line.strip("| ").split(" | ") for line in lines if line.startswith("|"))
-    return {State(state): dict(zip(head[1:], cells, strict=True)) for state, *cells in rows}
+    table = {
+        State(state): dict(zip(head[1:], cells, strict=True)) for states, *cells in rows for state in states.split(", ")
+    }
+    as_json = {"OK": "200", "UNAVAILABLE": "503", WAITS: WAITS}
+    for state, row in table.items():
+        is_ready = state is State.SERVING
+        unready = "NOT_SERVING" if row["Status"] == "OK" else "UNAVAILABLE"
+        row["gRPC health"] = "SERVING" if is_ready else unready
+        row["JSON range, serializable"], row["JSON put"] = as_json[row["serializable Range"]], as_json[row["Put"]]
+        row["`/readyz`"] = row["`/health`"] = "200" if is_ready else "503"
+        row["`/livez`"] = row["`/health?serializable=true`"] = "200"
+    grpc_calls = [*head[2:], "gRPC health"]
+    table[State.STOPPED] = {name: "UNAVAILABLE" if name in grpc_calls else "refused" for name in PROBES}
+    return table
 
 
 def wait_for(member: Process, state: State) -> None:

@@ -130,7 +130,7 @@ OUTCOMES: dict[str, tuple[str, Fault, str]] = {
     "damaged extent": ("wal/extent", lambda data, _: replaced(data, 16, b"junk"), "rewritten"),
     "stale extent": ("wal/extent", lambda _, old: old, "rewritten"),
 }
-"""The table in docs/explanations/guarantees.md. tests/unit/store/wal/test_votes.py has the rows of the vote."""
+"""The result of each fault at the next start. tests/unit/store/wal/test_votes.py has the rows of the vote."""
 
 
 @pytest.mark.parametrize(("path", "fault", "outcome"), OUTCOMES.values(), ids=OUTCOMES)
