@@ -71,7 +71,7 @@ def empty_parts(texts: dict[str, str]) -> Iterator[str]:
 
 def untested_guarantees(texts: dict[str, str]) -> Iterator[str]:
     """Report guarantees that no test names in a line "Guarantees: NAME, NAME.", and names that no page defines."""
-    pages = texts["docs/guarantees.md"] + texts["SECURITY.md"]
+    pages = texts["docs/guarantees.md"] + "\n" + texts["SECURITY.md"]
     defined = set(re.findall(r"^- `([a-z-]+)`: ", pages, re.MULTILINE))
     tested = set()
     for file, text in texts.items():

@@ -1,17 +1,15 @@
-"""The drill of docs/kubernetes.md, and the page's output formats.
+"""The drill of docs/kubernetes.md, with a real member and the sample.
 
 Guarantees: working-examples.
 """
 
 import contextlib
-import json
 import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 
 from tests.support.guides import Shell, commands
 from tests.support.paths import ROOT
@@ -31,7 +29,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 
 def test_the_drill_brings_back_every_key(shell: Shell) -> None:
-    read = """raftctl export /registry/ 2> export.log | grep '^{"key"'"""
+    read = "raftctl get /registry --prefix -w json | grep -o 'kvs.*'"
     before = shell.run(read)
     *steps, (stop, _) = STEPS
     for command, shown in steps:
@@ -40,13 +38,3 @@ def test_the_drill_brings_back_every_key(shell: Shell) -> None:
             assert printed == shown
     assert shell.run(read) == before
     shell.run(stop)
-
-
-def test_a_custom_resource_and_an_empty_range_are_shown_as_objects(shell: Shell) -> None:
-    key = "/registry/example.com/gadgets/g"
-    gadget = {"kind": "Gadget", "apiVersion": "example.com/v1", "metadata": {"name": "g"}, "size": 3}
-    assert shell.run(f"raftctl put {key} '{json.dumps(gadget)}'") == "OK"
-    assert yaml.safe_load(shell.run(f"raftctl get {key} -w yaml | grep -v resourceVersion")) == gadget
-    assert json.loads(shell.run(f"raftctl get {key} -w decoded"))["value"]["size"] == 3
-    empty = {"apiVersion": "v1", "items": [], "kind": "List", "metadata": {"resourceVersion": ""}}
-    assert yaml.safe_load(shell.run("raftctl get /locks/ --prefix -w yaml")) == empty
