@@ -219,7 +219,7 @@ def _secretbox(secret: bytes, nonce: bytes, key: bytes, data: bytes, *, encrypt:
         from nacl.exceptions import CryptoError
         from nacl.secret import SecretBox
     except ImportError:
-        raise Failure("secretbox needs PyNaCl: run `pip install 'raftkv[secretbox]'`") from None
+        raise Failure("secretbox needs PyNaCl: run `pip install '.[secretbox]'` in a clone of raftkv") from None
     try:
         return SecretBox(secret).encrypt(data, nonce).ciphertext if encrypt else SecretBox(secret).decrypt(data, nonce)
     except CryptoError:

@@ -18,5 +18,6 @@ class Damaged(ArchiveError):
 def missing_extra(purpose: str, extra: str) -> ArchiveError:
     """Return the error for an optional dependency that is not installed."""
     return ArchiveError(
-        f"{purpose} needs raftkv's extra {extra}, which is not installed: pip install 'raftkv[{extra}]'"
+        f"{purpose} needs raftkv's extra {extra}, which is not installed. In a clone of raftkv, run: "
+        f"pip install '.[{extra}]'"
     )

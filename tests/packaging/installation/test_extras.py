@@ -22,7 +22,8 @@ def test_the_extras_for_an_encrypted_backup_to_s3_are_installed(pure_wheel: Path
     flags = ("--backup-url", url, "--backup-recipient", str(Identity.generate().to_public()))
     with s3_server(tmp_path / "s3"), Cluster(tmp_path, 1, *flags, program=program) as one:
         for _ in ("s3", "age"):
-            (requirement,) = re.findall(r"pip install '(.*)'$", refusal(one.members[0]))
-            installation.add(requirement, "--find-links", pure_wheel.parent)
+            (extra,) = re.findall(r"pip install '\.(\[\w+\])'$", refusal(one.members[0]))
+            # The wheel stands in for the clone.
+            installation.add(f"raftkv{extra}", "--find-links", pure_wheel.parent)
         one.start()
         wait_archived(open_bucket(url), put(one, "key"))

@@ -202,7 +202,7 @@ def test_mistakes_with_keys_are_explained_without_showing_a_private_key(tmp_path
 def test_only_encryption_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
     assert decoded(BlockEncoder().encode(b"x")) == [b"x"]
-    with pytest.raises(ArchiveError, match=r"pip install 'raftkv\[age\]'"):
+    with pytest.raises(ArchiveError, match=r"pip install '\.\[age\]'"):
         BlockEncoder([PUBLIC])
 
 

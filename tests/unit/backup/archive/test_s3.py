@@ -115,5 +115,5 @@ def test_an_invalid_variable_is_named_but_not_shown(name: str, value: str, monke
 
 def test_the_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "obstore.store", None)
-    with pytest.raises(ArchiveError, match=r"pip install 'raftkv\[s3\]'"):
+    with pytest.raises(ArchiveError, match=r"pip install '\.\[s3\]'"):
         open_bucket("s3://bucket")
