@@ -1,4 +1,4 @@
-"""The modules that docs/reference/stability.md calls public keep what was released, and examples use no others.
+"""The modules that docs/install.md calls public keep what was released, and examples use no others.
 
 For a release, record the new names: `python -m tests.unit.test_public_api > tests/unit/data/public_api.txt`.
 """
@@ -15,7 +15,8 @@ from types import ModuleType
 import raftkv
 from tests.support.paths import ROOT
 
-PUBLIC = re.findall(r"^\| `(raftkv[\w.]+)` \|", (ROOT / "docs/reference/stability.md").read_text(), re.MULTILINE)
+(_MODULES,) = re.findall(r"^- the modules (.*)", (ROOT / "docs/install.md").read_text(), re.MULTILINE)
+PUBLIC = re.findall(r"`(raftkv[\w.]+)`", _MODULES)
 RELEASED = Path(__file__).parent / "data/public_api.txt"
 MESSAGES = "raftkv.pb.rpc_pb2"
 """test_proto.py compares this module with etcd's API."""
