@@ -1,4 +1,4 @@
-"""Runs HAProxy, nginx, Caddy or Traefik in front of members, with the settings of docs/guides/balancers.md."""
+"""Runs HAProxy, nginx, Caddy or Traefik in front of members, with the settings in deploy/balancers."""
 
 import contextlib
 import os
@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from raftkv.testing import until
-from tests.support.guides import BLOCK
 from tests.support.pages import page_if_served
 from tests.support.paths import ROOT
 from tests.support.programs import nginx
@@ -28,11 +27,10 @@ def needs(name: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(PROGRAMS[name] is None, reason=f"{name} is not installed: run .ci/install")
 
 
-def _settings(language: str, port: int, members: Sequence[str]) -> str:
-    """Return the guide's block in this language, with the addresses of the test."""
-    block = dict(BLOCK.findall((ROOT / "docs/guides/balancers.md").read_text()))[language]
+def _settings(file: str, port: int, members: Sequence[str]) -> str:
+    """Return a file of deploy/balancers, with the addresses of the test."""
     lines = []
-    for line in block.splitlines(keepends=True):
+    for line in (ROOT / "deploy/balancers" / file).read_text().splitlines(keepends=True):
         if "10.0.0.1:2379" in line:
             lines += [line.replace("m1", f"m{n}").replace("10.0.0.1:2379", one) for n, one in enumerate(members, 1)]
         elif not re.search(r"10\.0\.0\.[23]:", line):
@@ -43,17 +41,18 @@ def _settings(language: str, port: int, members: Sequence[str]) -> str:
 def _command(name: str, directory: Path, settings: Callable[[str], str]) -> list[str]:
     """Write the configuration, and return the program's arguments."""
     if name == "nginx":
-        return nginx.configure(directory, settings("nginx"))
+        return nginx.configure(directory, settings("nginx.conf"))
     if name == "haproxy":
         # By default, it sizes its tables by the limit of open files, which may be a billion.
-        (directory / "haproxy.cfg").write_text("global\n    maxconn 400\n" + settings("text"))
+        (directory / "haproxy.cfg").write_text("global\n    maxconn 400\n" + settings("haproxy.cfg"))
         return ["-db", "-f", "haproxy.cfg"]
     if name == "caddy":
         # The port of its administration API is fixed.
-        (directory / "Caddyfile").write_text(settings("caddyfile").replace("{", "{\nadmin off", 1))
+        (directory / "Caddyfile").write_text(settings("Caddyfile").replace("{", "{\nadmin off", 1))
         return ["run"]
-    (directory / "raftkv.yaml").write_text(settings("yaml"))
-    return [*shlex.split(settings("sh").replace("\\\n", ""))[1:], "--global.checkNewVersion=false"]
+    (directory / "traefik-routes.yaml").write_text(settings("traefik-routes.yaml"))
+    (flags,) = re.findall(r"^#   traefik (.*)", settings("traefik-routes.yaml"), re.MULTILINE)
+    return [*shlex.split(flags), "--global.checkNewVersion=false"]
 
 
 def _forwards(endpoint: str) -> bool:
@@ -69,7 +68,7 @@ def balancer(name: str, directory: Path, members: Sequence[str], without: str = 
     (port,) = free_ports(1)
     endpoint, home = f"127.0.0.1:{port}", directory / name
     home.mkdir(exist_ok=True)
-    arguments = _command(name, home, lambda language: _settings(language, port, members).replace(without, instead))
+    arguments = _command(name, home, lambda file: _settings(file, port, members).replace(without, instead))
     command = [str(PROGRAMS[name]), *arguments]
     with (
         (home / "output.log").open("wb") as log,

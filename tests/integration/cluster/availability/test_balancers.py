@@ -1,4 +1,4 @@
-"""Members behind each load balancer of docs/guides/balancers.md, with the settings of that page."""
+"""Members behind each load balancer of deploy/balancers, with the settings there."""
 
 import asyncio
 import contextlib
