@@ -16,7 +16,7 @@ from tests.support.programs.processes import START_SECONDS
 HELM = shutil.which("helm", path=CACHE / "helm-4.2.0/bin") or shutil.which("helm")
 needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")
 CHART = ROOT / "deploy/helm/raftkv"
-GUIDE = ROOT / "docs/guides/kubernetes-deployment.md"
+GUIDE = ROOT / "docs/helm.md"
 NAMESPACE = "store"
 TLS = {port: {"secretName": f"{port}-secret", "perPod": True, "revocationList": True} for port in ("client", "peer")}
 EVERYTHING: dict[str, Any] = {

@@ -148,8 +148,7 @@ def test_secrets_from_elsewhere_need_no_revocation_list() -> None:
 
 
 def test_the_chart_passes_lint_with_the_values_of_the_guide() -> None:
-    pages = GUIDE.read_text() + (GUIDE.parents[1] / "reference/chart.md").read_text()
-    blocks = re.findall(r"^```yaml\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
+    blocks = re.findall(r"^```yaml\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
     values = yaml.safe_load("".join(blocks))
     assert {"image", "tls", "backup", "extraEnv"} <= set(values)
     done = helm("lint", "--strict", "--kube-version=1.34.3", values=values)

@@ -1,6 +1,19 @@
 {{- /*
 Helm runs the hooks of an event by weight, and stops at the first failure. A rollback runs the hooks that were stored with
-its target revision, so those must hold whatever is installed by then. See docs/decisions/0040.
+its target revision, so those must hold whatever is installed by then.
+
+A StatefulSet knows nothing of a quorum: a rollout stops the pod with the highest number whatever the state of the others, and
+scaling down stops voters. So the chart checks before it changes, without an operator or access to Kubernetes' API from a pod:
+
+- While rendering, it compares the values with the ConfigMap NAME-members. That lasts as long as the volumes, so it also guards a
+  second installation. Members read their list from it, so a resize restarts none of them.
+- Before an upgrade or a rollback, these hooks check the settings and the members, and remove members. If one fails, Helm applies
+  nothing, so a pod stops only after its removal is committed. A preStop hook cannot tell a resize from a restart, and the pod
+  stops even if it fails.
+- The Job that adds members is no hook, because --wait runs post-upgrade hooks only once all pods are ready. It has no time
+  limit, and may outlive its release. Therefore only a hook may remove members.
+
+An operator could pause a rollout, but would be a second program to install, authorize and upgrade.
 */ -}}
 {{- $name := include "raftkv.name" . -}}
 {{- $installed := include "raftkv.installed" . | fromYaml -}}
