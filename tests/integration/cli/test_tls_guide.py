@@ -1,4 +1,4 @@
-"""An operator types the commands of docs/guides/tls.md into bash, while an application writes."""
+"""An operator types the commands of docs/tls.md into bash, while an application writes."""
 
 import contextlib
 import itertools
@@ -22,6 +22,11 @@ from tests.support.programs.raftctl import ETCDCTL, environment
 
 pytestmark = pytest.mark.etcd
 PORTS = ("client", "peer")
+ADD = """raftctl cluster add d=127.0.0.1:23706 --folder-only
+distribute
+raftkv --config-file machines/d/raftkv.yaml 2> d.log &
+raftctl cluster add d=127.0.0.1:23706"""
+MOVE = "kill $!; wait $!\n" + ADD.replace("add d=127.0.0.1:23706", "move d=127.0.0.1:23708")
 
 
 @contextlib.contextmanager
@@ -71,7 +76,8 @@ def test_from_nothing_to_new_cas_without_losing_a_write(tmp_path: Path) -> None:
     path = os.pathsep.join((os.path.dirname(sys.executable), os.path.dirname(ETCDCTL), os.defpath))
     variables = environment(PATH=path, RAFTCTL_COMMAND_TIMEOUT="60s", ETCDCTL_COMMAND_TIMEOUT="60s")
     folders, first = tmp_path / "raftkv-cluster", tmp_path / "first"
-    *steps, (stop, _) = commands("guides/tls.md")
+    *steps, (stop, _) = commands("tls.md")
+    steps += [(command, None) for command in (ADD, MOVE)]
     renewal = next(number for number, (command, _) in enumerate(steps) if "cluster renew" in command)
 
     def follow(command: str, printed: str | None) -> None:
