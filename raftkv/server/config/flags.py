@@ -1,7 +1,10 @@
 """Reading the settings of a member from the command line, the environment and a configuration file.
 
 A flag takes precedence over its environment variable (`RAFTKV_…`, then `ETCD_…`), which takes precedence over the
-file. etcd ignores its variables once it has a file, so those must not contradict a file that the user has named.
+file. etcd ignores its variables once it has a file, so those must not contradict a file that the user has named, unless
+a flag or a `RAFTKV_…` variable overrides both. One for a setting that the file omits applies, except an ETCD_DATA_DIR
+or ETCD_NAME that leads away from existing data.
+
 Every error is one line that names the setting, where it comes from, and the remedy.
 """
 

@@ -54,7 +54,7 @@ class Config:
     """The settings of one member, checked and complete.
 
     URLs have the form `http://host:port`; port 0 lets the system choose one, in listen URLs only.
-    docs/reference/configuration.md describes some settings in more detail.
+    docs/configuration.md describes some settings in more detail.
     """
 
     name: str = _setting(
