@@ -90,8 +90,6 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl
 	@$(BIN)/python scripts/proto.py --check
 	@$(BIN)/python scripts/sync_client.py --check
-	@$(BIN)/python -m scripts.settings --check
-	@$(BIN)/python -m scripts.start_table --check
 	@$(BIN)/python -m scripts.api_reference --check
 	@$(BIN)/python -m scripts.metrics --check
 	@$(BIN)/python -m tests.simulation.mutants > /dev/null
@@ -104,8 +102,6 @@ format: $(READY) ## format the code and sort its imports
 generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous client, parts of the docs and Kubernetes' types
 	@$(BIN)/python scripts/proto.py
 	@$(BIN)/python scripts/sync_client.py
-	@$(BIN)/python -m scripts.settings
-	@$(BIN)/python -m scripts.start_table
 	@$(BIN)/python -m scripts.api_reference
 	@$(BIN)/python -m scripts.metrics
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \

@@ -1,7 +1,7 @@
 """The data directory: locking it, and explaining why it cannot be used.
 
 As in etcd, all data of a member is in the subdirectory `member`, so that scripts which test for, move, replace or
-delete it have the effect that they intend (docs/decisions/0018). Other programs may keep files beside it.
+delete it have the effect that they intend. Other programs may keep files beside it.
 
 One process at a time may change that subdirectory (`raftkv.system.directory_lock`). A refused start leaves the
 disk unchanged: everything this process created is removed again, unless it has also created a log or a marker file.

@@ -1,4 +1,4 @@
-"""The one way into a cluster: look, ask, decide, act (docs/explanations/start.md).
+"""The one way into a cluster: look, ask, decide, act.
 
 - `directory`: `look` reads the data directory into a record.
 - `survey`: asks the peers, and groups their answers by cluster.

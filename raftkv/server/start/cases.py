@@ -1,4 +1,7 @@
-"""The situations in which a member can start. The table in docs/explanations/start.md is generated from `Case`."""
+"""The situations in which a member can start.
+
+A comment between two cases is the condition of those after it. "State" is --initial-cluster-state.
+"""
 
 from enum import Enum
 

@@ -153,7 +153,6 @@ def one_machine_of_three_boots(servers: Sequence[Server]) -> None:
     shown = first.wait_for(ActiveState="activating", StatusText="waiting for a quorum")
     assert shown["StatusText"] == re.findall(r'Status: "(.*)"', block("Status:"))[0]
     assert shown["StatusText"] in first.machine.attempt("systemctl", "status", "--full", "raftkv").stdout
-    # The guide says so.
     assert first.machine.attempt("systemctl", "is-system-running").stdout == "starting\n"
     assert count_stops() == stops + 1, "the shutdown has not stopped the member in order"
 
@@ -172,14 +171,14 @@ def renewed_certificates_need_no_restart(servers: Sequence[Server]) -> None:
 
 
 def grow_to_five(servers: Sequence[Server]) -> None:
-    servers[0].shell(f"{block('cluster add').strip()} --folder-only")
+    servers[0].shell(f"{block('n5=').strip()} --folder-only")
     for server in servers[3:]:
         server.boot()
         server.install(like=servers[0])
         server.receive(servers[0])
         server.enable()
         server.wait_for(ActiveState="activating", StatusText="waiting to be added")
-    servers[0].shell(block("cluster add"))
+    servers[0].shell(block("n5="))
     for server in servers:
         server.wait_serving()
     assert set(members(servers[4])) == {server.name for server in servers}

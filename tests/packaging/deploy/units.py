@@ -14,7 +14,7 @@ from tests.support.programs.installation import PIP, pins, run
 
 SYSTEMD = Path("/lib/systemd/systemd")
 PYTHON = Path("/usr/bin/python3")
-GUIDE = (ROOT / "docs/guides/systemd.md").read_text()
+GUIDE = (ROOT / "docs/cluster.md").read_text()
 RUNBOOK = (ROOT / "docs/runbook.md").read_text()
 SETTINGS = "/etc/raftkv/raftkv.env"
 SECONDS = 240
