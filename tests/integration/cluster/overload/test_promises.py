@@ -50,11 +50,8 @@ class Row:
 
 
 LIMITS = "docs/sizing.md"
-OVERLOAD = "docs/explanations/overload.md"
-WATCHERS = "docs/decisions/0004-watchers-share-responses.md"
-GUARANTEES = "docs/explanations/guarantees.md"
-LIFECYCLE = "docs/explanations/lifecycle.md"
-TRANSPORT = "docs/explanations/transport.md"
+ARCHITECTURE = "docs/architecture.md"
+GUARANTEES = "docs/guarantees.md"
 SECURITY = "SECURITY.md"
 
 TINY = Member(limit_mib=8)
@@ -95,7 +92,7 @@ ROWS = {
     ),
     "lists-beyond-the-limit": Row(
         promise="A read reserves its memory first, so lists that exceed the limit together do not exhaust it.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=REGULAR,
         load=[loads.stored(20, MIB), loads.lists(connections=16, calls=1, read=False), READS_WAIT],
         call=calls.page(1),
@@ -114,7 +111,7 @@ ROWS = {
     ),
     "full-replication": Row(
         promise="Clients that hold the budget neither raise NOSPACE nor stop the member from applying entries.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=PAIR,
         load=[loads.full_budget()],
         call=each(calls.put_long_keys(6 * MIB, at_peer=True), calls.page(1)),
@@ -185,7 +182,7 @@ ROWS = {
     # Clients that keep the reserve, or do not read
     "reserve-idle-streams": Row(
         promise="Connections whose streams keep over half of the reserve are closed for calls that wait.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=TINY,
         load=[PAGE_AND_LEASE, loads.unfinished("Lease/LeaseKeepAlive", connections=4, calls=450)],
         call=ESSENTIAL_CALLS,
@@ -193,7 +190,7 @@ ROWS = {
     ),
     "reserve-many-connections": Row(
         promise="Essential calls also continue if many connections keep a few streams each.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=TINY,
         load=[PAGE_AND_LEASE, loads.unfinished("Lease/LeaseKeepAlive", connections=100, calls=15)],
         call=ESSENTIAL_CALLS,
@@ -202,7 +199,7 @@ ROWS = {
     ),
     "reserve-unfinished-requests": Row(
         promise="Unfinished requests cannot keep the reserve from essential calls.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=TINY,
         load=[PAGE_AND_LEASE, loads.unfinished("KV/DeleteRange", connections=4, calls=150, sent_bytes=30_000)],
         call=ESSENTIAL_CALLS,
@@ -210,7 +207,7 @@ ROWS = {
     ),
     "flood-loses-its-calls": Row(
         promise="When too many calls wait, the connection with the most loses its own, even essential ones.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=Member(limit_mib=8, has_peer=True),
         load=[loads.peer_pauses(), loads.deletions(16_000, connections=1, calls=1500), load_is_refused(all_but=1499)],
         call=calls.delete_keys(),
@@ -218,7 +215,7 @@ ROWS = {
     ),
     "unread-lists": Row(
         promise="Clients that do not read their responses lose them to a call that waits.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=REGULAR,
         load=[loads.stored(25, MIB), loads.lists(connections=5, calls=1, read=False), loads.responses_arrive(5)],
         call=calls.list_keys(25),
@@ -226,7 +223,7 @@ ROWS = {
     ),
     "unread-events": Row(
         promise="Clients that do not read their events lose their streams or connections to a call that waits.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=SMALL,
         load=[
             loads.stored(40, MIB),
@@ -247,7 +244,7 @@ ROWS = {
     ),
     "one-connection-watchers": Row(
         promise="The watchers of one connection leave the last eighth of the budget to others.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=SMALL,
         load=[loads.watchers_of_one_connection()],
         call=each(calls.watch(), calls.put(MIB // 2), calls.receive(1)),
@@ -255,7 +252,7 @@ ROWS = {
     ),
     "one-connection-lists": Row(
         promise="The unread responses of one connection leave the last eighth of the budget to others.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=SMALL,
         load=[loads.stored(1, MIB), loads.lists_of_stalled_connection("KV/Range", calls=100), READS_WAIT],
         call=each(calls.watch(), calls.put(MIB // 2), calls.receive(1)),
@@ -263,7 +260,7 @@ ROWS = {
     ),
     "one-connection-streams": Row(
         promise="The cap on one connection's responses includes those of streams.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=SMALL,
         load=[loads.stored(2, MIB), loads.lists_of_stalled_connection("KV/RangeStream", calls=100), READS_WAIT],
         call=each(calls.watch(), calls.put(MIB // 2), calls.receive(1)),
@@ -363,7 +360,7 @@ ROWS = {
     # A member that does not serve yet
     "starting-put-waits": Row(
         promise="A call waits until the member serves, and its request timeout begins only then.",
-        page=LIFECYCLE,
+        page=GUARANTEES,
         member=Member(limit_mib=64, has_peer=True, state="starting", flags=REQUEST_TIMEOUT_11_S),
         call=calls.put(),
         outcome=Waits(until=loads.peer_starts(), seconds=12),
@@ -395,7 +392,7 @@ ROWS = {
     ),
     "catching-up-json-waits": Row(
         promise="Calls of the JSON gateway wait too.",
-        page=LIFECYCLE,
+        page=GUARANTEES,
         member=CATCHING_UP,
         call=calls.put_as_json(),
         outcome=Waits(until=loads.peer_starts()),
@@ -421,7 +418,7 @@ ROWS = {
     ),
     "catching-up-deadline": Row(
         promise="A waiting call ends at its deadline, and is never started after it.",
-        page=LIFECYCLE,
+        page=GUARANTEES,
         member=CATCHING_UP,
         call=each(calls.header("grpc-timeout", "1S"), calls.put()),
         outcome=Refused(StatusCode.DEADLINE_EXCEEDED, after_seconds=1),
@@ -429,7 +426,7 @@ ROWS = {
     ),
     "catching-up-stop": Row(
         promise="A member that stops refuses the calls that wait.",
-        page=LIFECYCLE,
+        page=GUARANTEES,
         member=CATCHING_UP,
         call=calls.put(),
         outcome=Waits(until=loads.member_stops(), then=Refused(UNAVAILABLE, "^raftkv: ")),
@@ -453,7 +450,7 @@ ROWS = {
     ),
     "revisions-beyond-the-queue": Row(
         promise="Revisions are not merged when a member applies them faster than a client can read.",
-        page=WATCHERS,
+        page=ARCHITECTURE,
         member=Member(limit_mib=2048, has_peer=True),
         load=[calls.watch(20), loads.peer_pauses(), loads.puts(10_000, connections=4, calls=25), loads.peer_resumes()],
         call=calls.receive(100, watchers=20),
@@ -461,7 +458,7 @@ ROWS = {
     ),
     "revisions-of-a-slow-client": Row(
         promise="Writes never wait for a client that does not read, and it still receives every event in order.",
-        page=WATCHERS,
+        page=ARCHITECTURE,
         member=REGULAR,
         load=[calls.watch(read=False), loads.puts(50_000, connections=4, calls=50), load_is_served(at_least=200)],
         call=calls.receive(200, resume=True),
@@ -470,7 +467,7 @@ ROWS = {
     # The event loop and the connection are shared
     "long-reads": Row(
         promise="Long reads run in small steps, so new reads and other calls do not wait for them.",
-        page=OVERLOAD,
+        page=ARCHITECTURE,
         member=REGULAR,
         load=[loads.stored(10_000, 1), calls.grant_lease(), loads.long_reads(4)],
         call=each(calls.put(), calls.page(10), calls.renew_lease()),
@@ -478,7 +475,7 @@ ROWS = {
     ),
     "unread-response-and-watch": Row(
         promise="An unread response does not block a watch on the same connection.",
-        page=TRANSPORT,
+        page=ARCHITECTURE,
         member=REGULAR,
         load=[loads.stored(4, MIB), calls.watch(), loads.own_unread_list()],
         call=each(calls.put(), calls.receive(1)),
@@ -486,7 +483,7 @@ ROWS = {
     ),
     "cancelled-calls": Row(
         promise="Cancelled calls are not treated as an attack.",
-        page=TRANSPORT,
+        page=ARCHITECTURE,
         member=REGULAR,
         load=[loads.own_cancelled_calls(1500)],
         call=calls.put(),
@@ -505,7 +502,7 @@ ROWS = {
     ),
     "slow-request": Row(
         promise="A request must arrive within 60 s, but an idle stream has no time limit.",
-        page=TRANSPORT,
+        page=ARCHITECTURE,
         member=REGULAR,
         load=[calls.watch()],
         call=calls.unfinished_put(),
