@@ -1,4 +1,7 @@
-"""A member that waits to be added or is superseded takes no calls from a healthy cluster, and still serves raftctl."""
+"""A member that waits to be added or is superseded takes no calls from a healthy cluster, and still serves raftctl.
+
+Guarantees: drained-clients.
+"""
 
 import contextlib
 import re

@@ -1,6 +1,8 @@
 """Permissions compared with etcd: both servers have the same users and roles, and get the same random requests.
 
 The responses and errors must be equal, except that a user who may write no key cannot revoke the leases of others.
+
+Guarantees: etcd-responses.
 """
 
 from collections import Counter

@@ -1,4 +1,7 @@
-"""A backup is moved from etcd to raftkv and back with the official tools. Clients see the same data each time."""
+"""A backup is moved from etcd to raftkv and back with the official tools. Clients see the same data each time.
+
+Guarantees: exact-restores.
+"""
 
 import contextlib
 import json

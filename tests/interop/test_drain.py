@@ -1,4 +1,7 @@
-"""etcd's Go client loses no put because a member drains its clients."""
+"""etcd's Go client loses no put because a member drains its clients.
+
+Guarantees: drained-clients.
+"""
 
 import contextlib
 import time

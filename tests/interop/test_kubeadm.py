@@ -1,4 +1,7 @@
-"""The etcd of a kubeadm control plane: its command line, certificates and probes."""
+"""The etcd of a kubeadm control plane: its command line, certificates and probes.
+
+Guarantees: runs-kubernetes.
+"""
 
 import subprocess
 import sys

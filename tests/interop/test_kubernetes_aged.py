@@ -1,6 +1,8 @@
 """Follows docs/guides/repair.md on a store that has been through an upgrade and a key rotation, with two tenants.
 
 After each task, the API server is started anew, because a running one hides unreadable values behind its caches.
+
+Guarantees: runs-kubernetes.
 """
 
 import contextlib

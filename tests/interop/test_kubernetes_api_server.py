@@ -2,6 +2,8 @@
 
 One serves reads and watches from its cache, like every API server by default, the other directly from raftkv.
 The newest release has to be built, so its tests are soak tests.
+
+Guarantees: unique-revisions, runs-kubernetes.
 """
 
 import contextlib

@@ -1,4 +1,7 @@
-"""`raftctl export` and `import` move what a real API server wrote between etcd and raftkv, without changing a byte."""
+"""`raftctl export` and `import` move what a real API server wrote between etcd and raftkv, without changing a byte.
+
+Guarantees: runs-kubernetes.
+"""
 
 import base64
 import contextlib

@@ -1,4 +1,7 @@
-"""What raftctl refuses to write does harm if it is forced, and what it writes or prints suits a real API server."""
+"""What raftctl refuses to write does harm if it is forced, and what it writes or prints suits a real API server.
+
+Guarantees: runs-kubernetes.
+"""
 
 import contextlib
 import json

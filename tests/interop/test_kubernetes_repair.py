@@ -1,4 +1,7 @@
-"""Follows docs/guides/repair.md under a control plane, and checks each result through the API."""
+"""Follows docs/guides/repair.md under a control plane, and checks each result through the API.
+
+Guarantees: runs-kubernetes.
+"""
 
 import json
 import re

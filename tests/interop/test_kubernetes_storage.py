@@ -1,4 +1,7 @@
-"""Kubernetes' own tests of its storage layer and its watch cache, with raftkv in place of an embedded etcd."""
+"""Kubernetes' own tests of its storage layer and its watch cache, with raftkv in place of an embedded etcd.
+
+Guarantees: runs-kubernetes.
+"""
 
 import subprocess
 import sys

@@ -1,4 +1,7 @@
-"""raftkv and etcd work with revisions of about 1.8e15, to which the command of `raftctl backup export` raises them."""
+"""raftkv and etcd work with revisions of about 1.8e15, to which the command of `raftctl backup export` raises them.
+
+Guarantees: exact-restores.
+"""
 
 import json
 import urllib.request

@@ -2,6 +2,8 @@
 
 Both use the client of the storage workload (benchmarks/README.md). The variables `TEST_SOAK_…` below set their sizes
 and limits. The results and their plot are written to build/soak.
+
+Guarantees: bounded-store.
 """
 
 import contextlib

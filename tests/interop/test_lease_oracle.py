@@ -1,6 +1,8 @@
 """Leases compared with etcd: both get the same random requests, and every field of every response is compared.
 
 TTLs are long, so no lease expires. For the remaining time, only whether there is any is compared.
+
+Guarantees: etcd-responses.
 """
 
 import random

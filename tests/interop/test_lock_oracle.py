@@ -1,5 +1,8 @@
 """The Lock and Election services compared with etcd, step by step: both return the same responses and errors, and wait
-at the same points."""
+at the same points.
+
+Guarantees: etcd-responses.
+"""
 
 import asyncio
 import signal

@@ -1,4 +1,7 @@
-"""etcdctl from Debian changes the members of a cluster, and shows etcd's error messages."""
+"""etcdctl from Debian changes the members of a cluster, and shows etcd's error messages.
+
+Guarantees: safe-membership.
+"""
 
 import os
 import shutil
@@ -90,7 +93,10 @@ def test_etcdctl_adds_promotes_updates_and_removes_a_member(tmp_path: Path) -> N
 
 
 def test_updating_a_learner_does_not_promote_it(tmp_path: Path) -> None:
-    """etcd 3.4 makes a learner a voter when its peer URLs are updated. In raftkv it remains a learner."""
+    """etcd 3.4 makes a learner a voter when its peer URLs are updated. In raftkv it remains a learner.
+
+    Known bug (etcd #21737): updating the peer URLs of a learner promoted it.
+    """
     with cluster(tmp_path, 1, *FAST) as running:
         etcdctl(running, "member", "add", "m1", "--peer-urls=http://127.0.0.1:9", "--learner")
         with running.members[0].client() as client:

@@ -1,4 +1,7 @@
-"""A snapshot of etcd is restored to raftkv. All data that clients can read is compared."""
+"""A snapshot of etcd is restored to raftkv. All data that clients can read is compared.
+
+Guarantees: exact-restores.
+"""
 
 import json
 import os

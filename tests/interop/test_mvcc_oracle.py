@@ -1,4 +1,7 @@
-"""The store compared with etcd: both get the same random requests, and every field of every response is compared."""
+"""The store compared with etcd: both get the same random requests, and every field of every response is compared.
+
+Guarantees: etcd-responses.
+"""
 
 import contextlib
 import random

@@ -1,4 +1,7 @@
-"""What fits into etcd's quota fits into that of raftkv, even if etcd's file is as small as it can be."""
+"""What fits into etcd's quota fits into that of raftkv, even if etcd's file is as small as it can be.
+
+Guarantees: bounded-store.
+"""
 
 from pathlib import Path
 

@@ -3,6 +3,8 @@
 After each step, all responses that it causes are read from both servers, so the results do not depend on timing. Two
 things are not compared: IDs and terms, which differ between clusters, and the order in which several watchers receive
 one revision.
+
+Guarantees: etcd-responses.
 """
 
 import random

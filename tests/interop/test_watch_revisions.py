@@ -1,6 +1,8 @@
 """A watcher that keeps up gets one response for each revision, as from etcd, whatever its member applies at once.
 
 NIXL discards a response with several events, and go-micro reads only the first.
+
+Guarantees: ordered-watches.
 """
 
 import http.client

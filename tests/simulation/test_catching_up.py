@@ -1,4 +1,7 @@
-"""After a start or a repair, a member serves nothing from its old state, and calls wait for as long as it takes."""
+"""After a start or a repair, a member serves nothing from its old state, and calls wait for as long as it takes.
+
+Guarantees: drained-clients, member-states.
+"""
 
 import asyncio
 import contextlib

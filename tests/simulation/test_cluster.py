@@ -1,4 +1,7 @@
-"""Three members in virtual time: elections, replication, restarts and disk failures."""
+"""Three members in virtual time: elections, replication, restarts and disk failures.
+
+Guarantees: fast-failover.
+"""
 
 import errno
 import os

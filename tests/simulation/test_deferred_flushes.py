@@ -1,4 +1,7 @@
-"""An idle member writes nothing, and small changes share a flush without delaying anything else."""
+"""An idle member writes nothing, and small changes share a flush without delaying anything else.
+
+Guarantees: bounded-store.
+"""
 
 import contextlib
 from collections import Counter

@@ -1,4 +1,7 @@
-"""A founding beside an archive, and founders that are slow or crash. Time is virtual."""
+"""A founding beside an archive, and founders that are slow or crash. Time is virtual.
+
+Guarantees: one-history.
+"""
 
 import asyncio
 from collections.abc import Iterator

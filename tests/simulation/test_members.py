@@ -1,4 +1,7 @@
-"""Member changes in virtual time."""
+"""Member changes in virtual time.
+
+Guarantees: safe-membership.
+"""
 
 import json
 from collections.abc import Iterator

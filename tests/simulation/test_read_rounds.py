@@ -1,4 +1,7 @@
-"""Round trips and messages of linearizable reads, in virtual time."""
+"""Round trips and messages of linearizable reads, in virtual time.
+
+Guarantees: read-latency.
+"""
 
 import asyncio
 import contextlib

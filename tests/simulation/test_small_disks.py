@@ -1,4 +1,7 @@
-"""Rules for a lack of disk space that random faults do not reach, in a simulated cluster of three."""
+"""Rules for a lack of disk space that random faults do not reach, in a simulated cluster of three.
+
+Guarantees: full-disks.
+"""
 
 import os
 import random

@@ -1,4 +1,7 @@
-"""Stalled disks in virtual time, with an election timeout of one second: who leads, and who is still served."""
+"""Stalled disks in virtual time, with an election timeout of one second: who leads, and who is still served.
+
+Guarantees: slow-disks, lease-expiry.
+"""
 
 import gc
 import logging

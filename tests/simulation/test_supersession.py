@@ -1,4 +1,7 @@
-"""When a history is superseded and when it is not, and what stands still meanwhile. Time is virtual."""
+"""When a history is superseded and when it is not, and what stands still meanwhile. Time is virtual.
+
+Guarantees: one-history.
+"""
 
 import fnmatch
 from collections.abc import Iterator

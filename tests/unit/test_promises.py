@@ -14,6 +14,7 @@ from tests.support.promises import SECURITY
 
 @pytest.mark.slow
 def test_no_code_can_execute_its_input() -> None:
+    """Guarantees: inert-input."""
     found = set()
     for path in (*(ROOT / "raftkv").rglob("*.py"), *(ROOT / "cli").rglob("*.py")):
         source = path.read_bytes()
@@ -37,17 +38,20 @@ def test_no_code_can_execute_its_input() -> None:
 
 
 def test_the_default_limits_are_the_documented_ones() -> None:
+    """Guarantees: bounded-strangers."""
     assert f"memory budget or {ALL_UNAUTHENTICATED_BYTES >> 20} MiB" in SECURITY
     assert f"that or {ONE_UNAUTHENTICATED_BYTES >> 20} MiB" in SECURITY
 
 
 def test_the_default_addresses_are_local() -> None:
+    """Guarantees: local-defaults."""
     assert shown_default("listen-client-urls") == "http://localhost:2379"
     assert shown_default("listen-peer-urls") == "http://localhost:2380"
     assert shown_default("listen-metrics-urls") == "none"
 
 
 def test_the_image_keeps_the_default_addresses_and_compose_names_its_own() -> None:
+    """Guarantees: local-defaults."""
     assert not re.search(r"(?i)listen.\w+.urls", (ROOT / "Dockerfile").read_text())
     for service in yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"].values():
         assert all(port.startswith("127.0.0.1:") for port in service["ports"])
@@ -58,6 +62,7 @@ def test_the_image_keeps_the_default_addresses_and_compose_names_its_own() -> No
 
 
 def test_no_container_has_privileges() -> None:
+    """Guarantees: hardened-deployment."""
     services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
     assert services
     for service in services.values():
@@ -67,6 +72,7 @@ def test_no_container_has_privileges() -> None:
 
 
 def test_every_dependency_is_pinned_with_a_hash() -> None:
+    """Guarantees: hardened-deployment."""
     locks = "".join(lock.read_text() for lock in (ROOT / "requirements").rglob("*.lock"))
     requirements = locks.replace("\\\n", "").splitlines()
     assert requirements

@@ -1,4 +1,7 @@
-"""A leader's clock is wrong. No history is deleted, and `--time` is exact or refused."""
+"""A leader's clock is wrong. No history is deleted, and `--time` is exact or refused.
+
+Guarantees: exact-restores.
+"""
 
 import time
 from pathlib import Path

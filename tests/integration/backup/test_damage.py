@@ -1,4 +1,7 @@
-"""Objects are damaged or deleted. The leader reports that, takes a new base backup, and verifies it."""
+"""Objects are damaged or deleted. The leader reports that, takes a new base backup, and verifies it.
+
+Guarantees: exact-restores.
+"""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""A member does not find the cluster's archive. It keeps serving, reports that, and creates no other archive."""
+"""A member does not find the cluster's archive. It keeps serving, reports that, and creates no other archive.
+
+Guarantees: separate-timelines.
+"""
 
 import contextlib
 import signal

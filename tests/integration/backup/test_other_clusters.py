@@ -1,4 +1,7 @@
-"""Two histories meet in one archive. The cluster reports that, and no command chooses between them."""
+"""Two histories meet in one archive. The cluster reports that, and no command chooses between them.
+
+Guarantees: separate-timelines.
+"""
 
 import re
 import shutil

@@ -1,4 +1,7 @@
-"""A member has other recipients than its archive, or none. It keeps serving, reports that, and uploads nothing."""
+"""A member has other recipients than its archive, or none. It keeps serving, reports that, and uploads nothing.
+
+Guarantees: separate-timelines.
+"""
 
 import os
 import shutil

@@ -1,6 +1,8 @@
 """--restore-from on real processes: one cluster comes of it, once, whatever crashes or is forgotten.
 
 Tests of the protocol restore a file, because that has no timeline to watch.
+
+Guarantees: separate-timelines.
 """
 
 import asyncio

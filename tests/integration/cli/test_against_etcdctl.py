@@ -2,6 +2,8 @@
 
 Standard output must be equal, byte for byte, except for durations and the size of the database file. Exit statuses and
 the server's errors on stderr must be equal as well. Other error messages differ in their wording.
+
+Guarantees: etcd-responses.
 """
 
 import re

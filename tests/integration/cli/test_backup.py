@@ -1,4 +1,7 @@
-"""`raftctl backup` on archives that real members have written."""
+"""`raftctl backup` on archives that real members have written.
+
+Guarantees: exact-restores.
+"""
 
 import json
 import re

@@ -2,6 +2,8 @@
 
 Times, IDs and revisions differ in each run. A value in a transcript stands for the one that was really printed,
 which then replaces it in later commands, as if the reader had copied it.
+
+Guarantees: exact-restores.
 """
 
 import contextlib

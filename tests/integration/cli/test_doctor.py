@@ -1,4 +1,7 @@
-"""`raftctl doctor` and `raftctl du` with real members of raftkv and etcd."""
+"""`raftctl doctor` and `raftctl du` with real members of raftkv and etcd.
+
+Guarantees: honest-doctor.
+"""
 
 import contextlib
 import json

@@ -53,6 +53,7 @@ def wait_for(site: Site, flags: list[str], *codes: str) -> list[dict[str, Any]]:
 
 
 def test_a_missed_revocation_is_named_and_cured(site: Site) -> None:
+    """Guarantees: lasting-revocations."""
     older, stale = site.duplicate(), elsewhere(site, "reports")
     site.steal("reports")
     site.run("revoke", "reports", "--replace")
@@ -70,6 +71,7 @@ def test_a_missed_revocation_is_named_and_cured(site: Site) -> None:
 
 @pytest.mark.soak
 def test_a_member_that_missed_a_rotation_is_not_taken_for_down(site: Site) -> None:
+    """Guarantees: lasting-revocations."""
     site.run("rotate-ca", "start")
     site.copy()
     for step in ("switch", "finish"):

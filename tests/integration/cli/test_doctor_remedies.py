@@ -762,6 +762,7 @@ def test_frequent_elections_end_with_a_longer_timeout() -> None:
 
 
 def test_a_shared_ca_is_reported_while_a_member_cannot_name_its_certificate(tmp_path: Path) -> None:
+    """Guarantees: separate-peers."""
     with with_tls(tmp_path, 1) as (sole, authority, flags), behind_proxy(authority) as url:
         member, warning = sole.members[0], "is behind a proxy that replaces certificates"
         with member.client() as client:

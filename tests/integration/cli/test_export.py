@@ -1,4 +1,7 @@
-"""`raftctl export` and `raftctl import` with real members of raftkv and etcd."""
+"""`raftctl export` and `raftctl import` with real members of raftkv and etcd.
+
+Guarantees: safe-edits.
+"""
 
 import base64
 import io

@@ -1,4 +1,7 @@
-"""`raftctl history` with real members of raftkv and etcd."""
+"""`raftctl history` with real members of raftkv and etcd.
+
+Guarantees: complete-reads.
+"""
 
 import json
 import random

@@ -244,6 +244,7 @@ def test_the_steps_have_every_command() -> None:
 
 
 def test_names_stay_text(tmp_path: Path) -> None:
+    """Guarantees: inert-input."""
     directory, archive = tmp_path / LEGAL, (tmp_path / "archive").as_uri()
     directory.mkdir()
     assert zygote.raftctl("backup", "init", archive).status == 0
@@ -289,6 +290,7 @@ def test_names_stay_text(tmp_path: Path) -> None:
 
 @required
 def test_names_from_etcd_stay_text(tmp_path: Path) -> None:
+    """Guarantees: inert-input."""
     group = MemberGroup(1, program=ETCD, directory=tmp_path, start=False)
     (member,) = group.members
     member.set_flag("--name", HOSTILE)

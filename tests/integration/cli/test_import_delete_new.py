@@ -1,4 +1,7 @@
-"""`raftctl import --delete-new` with an export, which also compares clusters."""
+"""`raftctl import --delete-new` with an export, which also compares clusters.
+
+Guarantees: safe-edits.
+"""
 
 import gzip
 from pathlib import Path

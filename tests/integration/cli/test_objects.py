@@ -1,6 +1,8 @@
 """The check of Kubernetes objects, their encryption and `revert --deleted`, on both servers.
 
 tests/interop/test_kubernetes_harm.py shows with an API server why each rule exists.
+
+Guarantees: runs-kubernetes.
 """
 
 import base64

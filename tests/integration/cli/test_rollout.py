@@ -1,4 +1,7 @@
-"""`raftctl check rollout` against real members."""
+"""`raftctl check rollout` against real members.
+
+Guarantees: safe-rollouts.
+"""
 
 from pathlib import Path
 

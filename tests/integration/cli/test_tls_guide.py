@@ -1,4 +1,7 @@
-"""An operator types the commands of docs/tls.md into bash, while an application writes."""
+"""An operator types the commands of docs/tls.md into bash, while an application writes.
+
+Guarantees: safe-rollouts.
+"""
 
 import contextlib
 import itertools

@@ -1,4 +1,7 @@
-"""Elections of both clients on one member."""
+"""Elections of both clients on one member.
+
+Guarantees: exclusive-locks.
+"""
 
 import contextlib
 

@@ -1,4 +1,7 @@
-"""The programs in examples/: their size, their types, and their results while the leader of the cluster fails."""
+"""The programs in examples/: their size, their types, and their results while the leader of the cluster fails.
+
+Guarantees: exclusive-locks, working-examples.
+"""
 
 import contextlib
 import os

@@ -1,5 +1,8 @@
 """What each call does when a server fails in a certain way. tests/integration/client/test_members.py has real
-clusters."""
+clusters.
+
+Guarantees: safe-client.
+"""
 
 import time
 from collections.abc import Callable

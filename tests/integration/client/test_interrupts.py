@@ -1,4 +1,7 @@
-"""Exceptions from signal handlers, cancellation and `close` leave nothing held, and end nothing silently."""
+"""Exceptions from signal handlers, cancellation and `close` leave nothing held, and end nothing silently.
+
+Guarantees: safe-client.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterator

@@ -1,4 +1,7 @@
-"""Locks of both clients on one member."""
+"""Locks of both clients on one member.
+
+Guarantees: exclusive-locks.
+"""
 
 import asyncio
 import contextlib

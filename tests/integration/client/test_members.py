@@ -1,4 +1,7 @@
-"""Calls to a real cluster whose members freeze, stop, learn and are replaced."""
+"""Calls to a real cluster whose members freeze, stop, learn and are replaced.
+
+Guarantees: safe-client.
+"""
 
 import signal
 import threading

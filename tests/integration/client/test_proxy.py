@@ -1,4 +1,7 @@
-"""Both clients behind nginx, which allows 128 streams and 1,000 requests on a connection."""
+"""Both clients behind nginx, which allows 128 streams and 1,000 requests on a connection.
+
+Guarantees: safe-client.
+"""
 
 import asyncio
 import contextlib

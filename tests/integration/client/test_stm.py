@@ -165,6 +165,7 @@ def test_concurrent_increments_are_not_lost(keys: Namespace[bytes]) -> None:
 
 
 def test_a_commit_with_an_unknown_outcome_is_not_repeated(connect: Callable[..., Client]) -> None:
+    """A transaction was executed twice (etcd #14890)."""
     with faulty(close) as server:
         with pytest.raises(OutcomeUnknown):
             connect(server.endpoint).stm(lambda stm: stm.put("k", "v"))

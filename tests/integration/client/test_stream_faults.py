@@ -1,4 +1,7 @@
-"""Watches, leases, locks and elections of both clients while members fail."""
+"""Watches, leases, locks and elections of both clients while members fail.
+
+Guarantees: safe-client.
+"""
 
 import contextlib
 import signal

@@ -1,4 +1,7 @@
-"""Conditions, transactions, conditional writes and fences."""
+"""Conditions, transactions, conditional writes and fences.
+
+Guarantees: exclusive-locks.
+"""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,6 +1,8 @@
 """Random storage faults in one member of three, on real processes with --auto-rejoin (docs/explanations/guarantees.md).
 
 `TEST_SEED` repeats the choice of faults, and `TEST_FAULTS` changes their number in the soak test.
+
+Guarantees: self-repair.
 """
 
 import itertools

@@ -96,6 +96,7 @@ def test_tools_work_at_a_copy_that_is_a_learner(root):
 
 
 def test_remote_and_relayed_calls_need_their_credentials(copies):
+    """Guarantees: enforced-roles."""
     credentials, to_b = copies.folders / "users/root", f"#member={copies.ids['b']:x}"
     opened, closed, _ = (credentials / "endpoints").read_text().strip().split(",")
     with Client(opened, tls=ClientTls(ca=credentials / "ca.crt"), timeout=1) as outsider, pytest.raises(NotConnected):

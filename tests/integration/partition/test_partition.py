@@ -3,6 +3,8 @@
 `make partition` runs all scenarios. Each passes only after its fault has had an effect. Afterwards, the cluster must
 accept writes, and all members must have the same log, members and keys. Every response, watch event, lease and lock
 must agree with a replay of that log.
+
+Guarantees: linearizable, lease-expiry, exclusive-locks.
 """
 
 from dataclasses import replace

@@ -1,4 +1,7 @@
-"""The checkout runs in one cluster with the last release."""
+"""The checkout runs in one cluster with the last release.
+
+Guarantees: rolling-upgrades.
+"""
 
 import shutil
 from pathlib import Path

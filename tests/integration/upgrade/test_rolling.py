@@ -1,4 +1,7 @@
-"""Real members are upgraded to a version with a newer log operation, and rolled back in time or too late."""
+"""Real members are upgraded to a version with a newer log operation, and rolled back in time or too late.
+
+Guarantees: rolling-upgrades.
+"""
 
 import shutil
 import sys

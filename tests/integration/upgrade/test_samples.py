@@ -1,4 +1,7 @@
-"""This version opens all that released versions have written, and finds all of its contents."""
+"""This version opens all that released versions have written, and finds all of its contents.
+
+Guarantees: rolling-upgrades.
+"""
 
 import contextlib
 import re

@@ -1,6 +1,8 @@
 """etcd's robustness checks accept raftkv, and reject a raftkv with a bug and a run that proves nothing.
 
 The checks are unchanged. These runs install no snapshots, and their leases do not expire.
+
+Guarantees: etcd-responses.
 """
 
 import json

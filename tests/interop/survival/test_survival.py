@@ -2,6 +2,8 @@
 
 Results vary, so a test fails only if a result is worse in each of three runs on raftkv than in each of three on etcd.
 Both servers run at the same time, which gives them the same busy machine. With `-s`, all differences are printed.
+
+Guarantees: drained-clients.
 """
 
 import contextlib

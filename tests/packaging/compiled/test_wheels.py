@@ -1,4 +1,7 @@
-"""What users install: both wheels of `scripts/wheels.sh`, and a build from source with and without a C compiler."""
+"""What users install: both wheels of `scripts/wheels.sh`, and a build from source with and without a C compiler.
+
+Guarantees: installs.
+"""
 
 import json
 import subprocess

@@ -1,4 +1,7 @@
-"""The alerts and the dashboard: the runbook, the unit tests, and a real Prometheus that scrapes a cluster."""
+"""The alerts and the dashboard: the runbook, the unit tests, and a real Prometheus that scrapes a cluster.
+
+Guarantees: safe-rollouts.
+"""
 
 import contextlib
 import json

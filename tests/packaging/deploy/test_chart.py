@@ -1,4 +1,7 @@
-"""What the Helm chart renders and rejects, and what a real API server says about it."""
+"""What the Helm chart renders and rejects, and what a real API server says about it.
+
+Guarantees: safe-rollouts.
+"""
 
 import json
 import re

@@ -1,4 +1,7 @@
-"""The command lines and probes of the Helm chart, as real processes, through restarts and lost volumes."""
+"""The command lines and probes of the Helm chart, as real processes, through restarts and lost volumes.
+
+Guarantees: safe-rollouts.
+"""
 
 import re
 import signal

@@ -1,4 +1,7 @@
-"""The unit in deploy/systemd: what systemd-analyze says about it, and real members with its command and variables."""
+"""The unit in deploy/systemd: what systemd-analyze says about it, and real members with its command and variables.
+
+Guarantees: safe-rollouts.
+"""
 
 import contextlib
 import re

@@ -1,4 +1,7 @@
-"""A cluster's life under a real systemd, by the guide, while etcd's Go client writes and checks."""
+"""A cluster's life under a real systemd, by the guide, while etcd's Go client writes and checks.
+
+Guarantees: safe-rollouts.
+"""
 
 import re
 from collections.abc import Sequence

@@ -1,4 +1,7 @@
-"""raftkv shares a process with other etcd packages from PyPI, whichever is imported first."""
+"""raftkv shares a process with other etcd packages from PyPI, whichever is imported first.
+
+Guarantees: installs.
+"""
 
 import shutil
 from pathlib import Path

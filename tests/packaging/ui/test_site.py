@@ -1,4 +1,7 @@
-"""The server of the console, without a browser: who may use it, and what its calls return."""
+"""The server of the console, without a browser: who may use it, and what its calls return.
+
+Guarantees: safe-edits.
+"""
 
 import asyncio
 import contextlib
@@ -44,6 +47,7 @@ def url(endpoint: str) -> Iterator[str]:
 
 
 def test_it_listens_only_on_loopback(url: str) -> None:
+    """Guarantees: local-defaults."""
     # A listener on all addresses would also accept this one.
     with pytest.raises(ConnectionRefusedError):
         request(url.replace("127.0.0.1", "127.0.0.2"))
@@ -53,6 +57,8 @@ def test_it_listens_only_on_loopback(url: str) -> None:
     ("path", "body"), [("", None), ("dom.js", None), ("api/overview", {}), ('api/changes?{"prefix":""}', None)]
 )
 def test_every_request_needs_the_token_and_the_same_origin(url: str, path: str, body: object) -> None:
+    """Guarantees: local-defaults."""
+
     def status(base: str, headers: dict[str, str] | None = None) -> int:
         if path.startswith("api/changes"):
             return 200 if first_message(base + path, headers) else 403

@@ -2,6 +2,8 @@
 
 A browser starts each scene. The checks then ignore what its script reported, and examine the members' states, their
 messages and the clients' operations.
+
+Guarantees: working-examples.
 """
 
 import os

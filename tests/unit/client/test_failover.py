@@ -1,4 +1,7 @@
-"""The client's rules for ranges, endpoints, errors, pages and failover, without a server."""
+"""The client's rules for ranges, endpoints, errors, pages and failover, without a server.
+
+Guarantees: safe-client.
+"""
 
 import pickle
 

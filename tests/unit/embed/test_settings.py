@@ -37,6 +37,7 @@ def test_a_member_with_a_host_name_listens_on_all_addresses():
 
 
 def test_a_sole_member_has_no_peer_port():
+    """Guarantees: local-defaults."""
     assert config().listen_peer_urls == config("a=127.0.0.1:2380").listen_peer_urls == ()
 
 

@@ -20,6 +20,7 @@ INPUTS = 300
 @pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_the_corpus_causes_no_errors(name: str) -> None:
+    """Guarantees: inert-input."""
     target = TARGETS[name]
     for data in (*target.seeds, *target.kept()):
         target.check(data)

@@ -121,6 +121,7 @@ async def test_a_request_above_the_cap_is_refused_without_waiting() -> None:
 
 
 async def test_a_connection_borrows_half_of_a_part_and_a_bulk_call_nothing() -> None:
+    """Guarantees: bounded-clients."""
     memory = full_memory()
     assert not take_all(Account(memory), Priority.BULK)
     assert not Allocation(Account(memory), Priority.URGENT).try_resize(100_000)

@@ -36,6 +36,7 @@ def admits(account: Account, size: int, priority: Priority) -> bool:
 
 
 async def test_a_flood_replaces_only_its_own_connections() -> None:
+    """Guarantees: bounded-strangers."""
     budget = new_budget()
     others = [connect(budget, Trust.CLIENT), connect(budget, port="other"), connect(budget, host="other")]
     flood = [connect(budget) for _ in range(200)]
@@ -55,6 +56,7 @@ async def test_clients_leave_places_to_members_and_probes() -> None:
 
 
 async def test_unauthenticated_connections_are_capped_alone_and_together() -> None:
+    """Guarantees: bounded-strangers."""
     budget = new_budget()
     probe, greedy, *crowd = [connect(budget) for _ in range(7)]
     assert not admits(greedy, 12 * MIB, Priority.URGENT)

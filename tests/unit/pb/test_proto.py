@@ -1,4 +1,7 @@
-"""The generated modules have the wire format of etcd and gRPC, and leave protobuf's default pool alone."""
+"""The generated modules have the wire format of etcd and gRPC, and leave protobuf's default pool alone.
+
+Guarantees: installs.
+"""
 
 import copy
 import os

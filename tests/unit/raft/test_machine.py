@@ -1,4 +1,7 @@
-"""Raft with unreliable networks and crashes, in any order that hypothesis generates."""
+"""Raft with unreliable networks and crashes, in any order that hypothesis generates.
+
+Guarantees: linearizable.
+"""
 
 import pytest
 from hypothesis import HealthCheck, settings

@@ -161,6 +161,11 @@ def test_a_removal_is_committed_again_if_the_leader_crashed_before_announcing_it
 
 
 def test_a_configuration_survives_a_compaction_and_a_restart() -> None:
+    """Known bug (etcd-io/raft e515a67).
+
+    A restart in a joint configuration lost the outgoing voters. raftkv has no joint configurations, so the test
+    checks voters and learners.
+    """
     group = group_with_leader(3, spare=2)
     change(group, 1, b"+4")
     change(group, 1, b"~5")
@@ -182,6 +187,10 @@ def test_a_commit_after_a_change_needs_a_majority_of_the_new_voters() -> None:
 
 
 def test_a_member_does_not_campaign_before_it_has_applied_a_committed_configuration() -> None:
+    """Known bug (etcd-io/raft e6ce296, f1f74e0).
+
+    A member campaigned with an unapplied membership change, or before its snapshot was durable.
+    """
     group = group_with_leader(3)
     follower = group.nodes[2]
     group.nodes[1].propose_conf_change(b"-3")
@@ -204,6 +213,7 @@ def test_a_member_does_not_campaign_before_it_has_applied_a_committed_configurat
 
 
 def test_a_removed_member_does_not_campaign() -> None:
+    """A removed member that was told to take over became leader (etcd-io/raft 816fc51)."""
     group = group_with_leader(3)
     change(group, 1, b"-3")
     removed = group.nodes[3]
@@ -223,6 +233,10 @@ def test_a_candidate_steps_down_when_it_is_removed() -> None:
 
 
 def test_a_promoted_learner_votes_before_it_knows_of_its_promotion() -> None:
+    """Known bug (etcd-io/raft abb533c).
+
+    A learner that did not know of its promotion refused to vote, and nobody could be elected.
+    """
     group = group_with_leader(2, spare=1)
     change(group, 1, b"~3")
     group.nodes[1].propose_conf_change(b"+3")

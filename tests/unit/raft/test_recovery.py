@@ -1,4 +1,7 @@
-"""A node that has lost the end of its log (docs/decisions/0027). The simulation combines these cases with others."""
+"""A node that has lost the end of its log (docs/decisions/0027). The simulation combines these cases with others.
+
+Guarantees: crash-safety.
+"""
 
 from dataclasses import replace
 

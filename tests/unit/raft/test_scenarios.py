@@ -16,6 +16,8 @@ state, up to the next command or comment (`#`). Entries are shown as INDEX/TERM=
     drop                               lose all messages in transit
     crash NODE                         restart a node without its unfinished writes
     logs                               print the term of each entry, and | after the last committed one
+
+Guarantees: linearizable.
 """
 
 from pathlib import Path

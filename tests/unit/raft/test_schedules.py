@@ -57,7 +57,10 @@ def lead(node: RaftNode) -> RaftNode:
 def test_an_entry_that_is_replaced_and_restored_is_durable_after_its_second_write() -> None:
     """An ABA problem: the entry at index 1 is written in term 1, replaced in term 2, and restored by a leader of term
     3. The second write is about to overwrite the first, so the end of the first proves nothing, although index and term
-    match."""
+    match.
+
+    Known bug (etcd-io/raft 897e1cf): the completion of an old write counted for the entries that had replaced it.
+    """
     node = start([])
     node.step(AppendEntries(sender=2, to=1, term=1, prev_log_index=0, prev_log_term=0, entries=[entry(1, 1)], commit=0))
     first = node.ready()
@@ -88,6 +91,7 @@ def test_the_entries_of_a_write_that_were_not_replaced_are_durable() -> None:
 
 
 def test_lost_appends_do_not_fill_the_window_forever() -> None:
+    """Byte counters leaked until no more proposals were accepted (etcd-io/raft a370b6f, e419ba5)."""
     group = Group(3, max_inflight_bytes=100)
     group.elect(1)
     for _ in range(3):
@@ -102,7 +106,10 @@ def test_lost_appends_do_not_fill_the_window_forever() -> None:
 
 def test_late_responses_do_not_confirm_a_later_read_with_the_same_context() -> None:
     """A follower repeats its request with the same context, and a response to the heartbeat of the first round arrives
-    late."""
+    late.
+
+    Known bug (etcd #20418): late heartbeat responses confirmed a later read with the same context.
+    """
     leader = lead(start([1], commit=1))
     leader.step(accepted(sender=2, term=2, index=2))
     leader.step(accepted(sender=3, term=2, index=2))
@@ -259,6 +266,10 @@ def test_messages_are_sent_without_a_ready_only_if_there_is_no_other_output() ->
 
 
 def test_a_member_does_not_campaign_before_its_snapshot_is_durable() -> None:
+    """Known bug (etcd-io/raft e6ce296, f1f74e0).
+
+    A member campaigned with an unapplied membership change, or before its snapshot was durable.
+    """
     node = start([])
     metadata = SnapshotMetadata(index=9, term=1, conf_state=ConfState(voters=(1, 2, 3)))
     node.step(InstallSnapshot(sender=2, to=1, term=1, metadata=metadata))
@@ -273,6 +284,10 @@ def test_a_member_does_not_campaign_before_its_snapshot_is_durable() -> None:
 
 
 def test_a_new_leader_refuses_membership_changes_before_its_first_commit() -> None:
+    """Known bug (dissertation, section 4.1 and its erratum).
+
+    Membership changes of two leaders led to two disjoint majorities.
+    """
     leader = lead(start([1], commit=1, applied=1))
     with pytest.raises(ProposalDropped):
         leader.propose_conf_change(b"early")

@@ -1,4 +1,7 @@
-"""Elections after followers have seen the leader's process die. No node ticks unless a test says so."""
+"""Elections after followers have seen the leader's process die. No node ticks unless a test says so.
+
+Guarantees: fast-failover.
+"""
 
 import itertools
 import random

@@ -1,4 +1,7 @@
-"""The rules of the Raft dissertation, one by one: figure 3.1 and sections 3.6 to 3.10, 4.2.3, 6.4, 9.6 and 10.2.1."""
+"""The rules of the Raft dissertation, one by one: figure 3.1 and sections 3.6 to 3.10, 4.2.3, 6.4, 9.6 and 10.2.1.
+
+Guarantees: linearizable.
+"""
 
 import random
 
@@ -269,6 +272,7 @@ def test_an_entry_of_an_earlier_term_is_not_committed_by_counting_copies() -> No
 
 
 def test_a_candidate_counts_its_own_vote_once_it_is_durable() -> None:
+    """A candidate counted its own vote before it was durable (etcd-io/raft e9e525d)."""
     core = node([], size=1)
     core.campaign()
     assert core.role is Role.CANDIDATE
@@ -305,7 +309,10 @@ def test_a_leader_sends_entries_before_writing_them_but_counts_its_copy_after() 
 
 
 def test_a_leader_counts_only_its_durable_entries() -> None:
-    """Two writes are in progress. The end of the first proves nothing about the second."""
+    """Two writes are in progress. The end of the first proves nothing about the second.
+
+    Known bug (etcd #14370): a sole member acknowledged writes before its fsync.
+    """
     group = Group(3)
     group.elect(1)
     leader = group.nodes[1]
@@ -418,6 +425,10 @@ def test_a_leader_without_a_quorum_steps_down() -> None:
 
 
 def test_a_lagging_pre_candidate_learns_the_newer_term() -> None:
+    """Known bug (etcd-io/raft d4471b2).
+
+    Vote responses carried the voter's outdated term and were ignored, so nobody could be elected.
+    """
     core = node([1], term=5)
     core.step(vote_request(sender=2, term=3, last_log_index=1, last_log_term=1, pre_vote=True))
     (answer,) = output(core)
@@ -514,6 +525,7 @@ def test_a_read_contacts_all_followers_if_a_chosen_one_is_unreachable() -> None:
 
 
 def test_a_new_leader_answers_reads_only_after_its_first_commit() -> None:
+    """A new leader served reads before the first commit of its term (etcd-io/raft 3189a66)."""
     core = node([1], commit=1, pre_vote=False)
     core.campaign()
     core.advance(core.ready())
@@ -586,6 +598,7 @@ def test_a_follower_forwards_proposals_only_to_the_leader_of_its_term() -> None:
 
 
 def test_uncommitted_bytes_are_limited_and_released_on_commit() -> None:
+    """Byte counters leaked until no more proposals were accepted (etcd-io/raft a370b6f, e419ba5)."""
     group = Group(3, max_uncommitted_bytes=100)
     group.elect(1)
     leader = group.nodes[1]

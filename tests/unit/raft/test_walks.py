@@ -3,6 +3,8 @@
 A walk is determined by its number: which kinds of steps occur and how often (most walks omit many of them), the order
 of messages, and which disks are slow. Partitions delay messages instead of losing them, and some messages are delivered
 again much later. A failure shows the number of the walk and its last steps. `Walk(NUMBER).run()` repeats it.
+
+Guarantees: safe-membership.
 """
 
 import random

@@ -1,4 +1,7 @@
-"""The files of `raftctl cluster`, and how members and clients read them."""
+"""The files of `raftctl cluster`, and how members and clients read them.
+
+Guarantees: safe-rollouts.
+"""
 
 import itertools
 import re

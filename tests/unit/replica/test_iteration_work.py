@@ -3,6 +3,8 @@
 Generated requests go to the services of a real replica. The work of an iteration is the number of lines of Python that
 it executes, so the result depends neither on timing nor on the costs that the code reports. The store and the requests
 are so large that one pass over them, at one line per key or operation, exceeds the limit.
+
+Guarantees: overload.
 """
 
 import asyncio

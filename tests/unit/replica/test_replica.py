@@ -1,4 +1,7 @@
-"""A replica whose disk is controlled by the test."""
+"""A replica whose disk is controlled by the test.
+
+Guarantees: lease-expiry.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""The search for secrets in the output of all tests finds secrets that are logged on purpose."""
+"""The search for secrets in the output of all tests finds secrets that are logged on purpose.
+
+Guarantees: no-secrets.
+"""
 
 import logging
 import os

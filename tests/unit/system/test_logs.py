@@ -229,6 +229,7 @@ def test_lines_and_memory_are_bounded_for_any_number_of_hosts(output: Output, re
 @pytest.mark.parametrize("log_format", ["text", "json"])
 @pytest.mark.parametrize("separator", ["\n", "\r", "\x0b", "\x85", "\u2028", "\x1b[1G"])
 def test_a_caller_cannot_begin_a_line(output: Output, log_format: str, separator: str) -> None:
+    """Guarantees: honest-logs."""
     direct(output, log_format)
     name = f"ann{separator}forged"
     log("user %s", name, fields={"key": name}, exc_info=(ValueError, ValueError(name), None))

@@ -18,6 +18,7 @@ SUGGESTION = command("raftctl", "get", "a  b")
 
 @pytest.mark.parametrize("shell", ["bash", "zsh"])
 def test_a_shell_receives_the_words(shell: str) -> None:
+    """Guarantees: inert-input."""
     if not shutil.which(shell):
         pytest.skip(f"{shell} is not installed")
     choose = random.Random(1)

@@ -1,4 +1,7 @@
-"""A killed leader is replaced without an election timeout, which is 50 s here."""
+"""A killed leader is replaced without an election timeout, which is 50 s here.
+
+Guarantees: fast-failover.
+"""
 
 from pathlib import Path
 

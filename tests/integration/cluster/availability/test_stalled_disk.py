@@ -1,4 +1,7 @@
-"""Real members whose disks stall: leadership moves away from a single one, and stays if all are slow."""
+"""Real members whose disks stall: leadership moves away from a single one, and stays if all are slow.
+
+Guarantees: slow-disks.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,7 @@
-"""Continuous backup of real members to a directory, while members and the archive fail."""
+"""Continuous backup of real members to a directory, while members and the archive fail.
+
+Guarantees: archive-lag.
+"""
 
 import fcntl
 import json

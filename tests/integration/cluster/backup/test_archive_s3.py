@@ -1,4 +1,7 @@
-"""Continuous backup to a real S3 server."""
+"""Continuous backup to a real S3 server.
+
+Guarantees: archive-lag, safe-edits.
+"""
 
 import shutil
 import signal

@@ -1,4 +1,7 @@
-"""Restoring a backup to a cluster with raftctl."""
+"""Restoring a backup to a cluster with raftctl.
+
+Guarantees: exact-restores.
+"""
 
 import shlex
 import time

@@ -1,4 +1,7 @@
-"""Revisions do not go back: a restore and a forced start leave a gap, and keep the history before it."""
+"""Revisions do not go back: a restore and a forced start leave a gap, and keep the history before it.
+
+Guarantees: unique-revisions.
+"""
 
 import json
 import re

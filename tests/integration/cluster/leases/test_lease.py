@@ -1,4 +1,7 @@
-"""Leases never expire early, whatever happens to the leader, and always expire in the end."""
+"""Leases never expire early, whatever happens to the leader, and always expire in the end.
+
+Guarantees: lease-expiry.
+"""
 
 import asyncio
 import contextlib
@@ -61,6 +64,7 @@ def check_everywhere(three: Cluster, key: str, lease_id: int) -> None:
 
 
 def test_a_leader_paused_for_longer_than_a_lease_does_not_expire_it(three: Cluster) -> None:
+    """A leader that had been paused revoked all leases (etcd #15247)."""
     with Client(three.endpoints, timeout=10.0) as client, client.lease(TTL) as lease:
         client.put("kept", "v", lease=lease.id)
         paused = three.leader()

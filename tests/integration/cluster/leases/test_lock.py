@@ -1,4 +1,7 @@
-"""A lock is never held twice, even if the leader is killed."""
+"""A lock is never held twice, even if the leader is killed.
+
+Guarantees: exclusive-locks.
+"""
 
 import asyncio
 import contextlib

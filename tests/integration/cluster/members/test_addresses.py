@@ -1,4 +1,7 @@
-"""Members whose lists of addresses are out of date, and copies of members at other addresses."""
+"""Members whose lists of addresses are out of date, and copies of members at other addresses.
+
+Guarantees: copied-members.
+"""
 
 import shutil
 import time
@@ -161,7 +164,10 @@ def test_a_forwarded_change_goes_to_the_url_at_which_the_leader_responds(three: 
 
 def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, tmp_path: Path) -> None:
     """The copy has the longest log, and one vote would elect it. The voter has missed a membership change, and
-    therefore believes what the copy announces."""
+    therefore believes what the copy announces.
+
+    Guarantees: copied-members.
+    """
     original, other, third = three.members
     other.kill()
     move(original, original)

@@ -1,4 +1,7 @@
-"""Members of different histories have the same IDs, but refuse each other and keep their data."""
+"""Members of different histories have the same IDs, but refuse each other and keep their data.
+
+Guarantees: one-history.
+"""
 
 import shutil
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""Adding, promoting, updating and removing members while the cluster serves requests."""
+"""Adding, promoting, updating and removing members while the cluster serves requests.
+
+Guarantees: safe-membership.
+"""
 
 import io
 import re
@@ -298,6 +301,7 @@ def test_a_new_member_does_not_start_if_it_was_not_added_or_lost_its_data(three:
 
 
 def test_a_learner_that_never_started_is_not_promoted(three: Cluster) -> None:
+    """A learner that had never started was promoted (etcd #15096)."""
     with three.client() as client:
         added = client.admin.add_member(["http://127.0.0.1:9"], learner=True)
         with pytest.raises(ClientError, match="can only promote a learner member which is in sync with leader"):

@@ -1,4 +1,7 @@
-"""`raftctl member reconcile` and --auto-rejoin resize a cluster of real processes, while a client writes."""
+"""`raftctl member reconcile` and --auto-rejoin resize a cluster of real processes, while a client writes.
+
+Guarantees: safe-membership.
+"""
 
 import contextlib
 import itertools

@@ -1,4 +1,7 @@
-"""With --auto-rejoin, a member whose data or log is lost replaces itself, and nobody else does."""
+"""With --auto-rejoin, a member whose data or log is lost replaces itself, and nobody else does.
+
+Guarantees: wiped-members.
+"""
 
 import contextlib
 import shutil

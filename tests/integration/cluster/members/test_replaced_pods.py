@@ -2,6 +2,8 @@
 
 Each process has its own network namespace and its own `/etc/hosts`. One line of that file is what a kubelet writes,
 and the others stand for a DNS cache. Addresses that were given up drop all packets.
+
+Guarantees: copied-members, safe-rollouts.
 """
 
 import contextlib

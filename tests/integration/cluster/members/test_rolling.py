@@ -1,4 +1,7 @@
-"""All members of a cluster are replaced under load while members are killed. No acknowledged write is lost."""
+"""All members of a cluster are replaced under load while members are killed. No acknowledged write is lost.
+
+Guarantees: safe-membership.
+"""
 
 import contextlib
 import random

@@ -1,4 +1,7 @@
-"""Which of two histories with one cluster ID serves (docs/decisions/0043), and how an operator keeps either."""
+"""Which of two histories with one cluster ID serves (docs/decisions/0043), and how an operator keeps either.
+
+Guarantees: one-history.
+"""
 
 import contextlib
 import http.client

@@ -1,4 +1,7 @@
-"""Neither reads from a cold disk nor large writes delay the heartbeats of a leader."""
+"""Neither reads from a cold disk nor large writes delay the heartbeats of a leader.
+
+Guarantees: overload.
+"""
 
 import contextlib
 import re

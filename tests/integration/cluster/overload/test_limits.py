@@ -1,4 +1,7 @@
-"""Members reject clients that exceed a limit, without affecting other clients."""
+"""Members reject clients that exceed a limit, without affecting other clients.
+
+Guarantees: overload.
+"""
 
 import contextlib
 import json
@@ -235,6 +238,7 @@ def hold_open(address: str, path: str, fields: dict[str, str], opened: contextli
 
 
 def test_flags_limit_the_streams_of_a_connection_and_large_headers(tmp_path: Path) -> None:
+    """Guarantees: bounded-clients."""
     flags = ("--max-concurrent-streams", "20", "--memory-limit-bytes", "2000000")
     with cluster(tmp_path, 1, *flags) as running, contextlib.ExitStack() as opened:
         [member] = running.members
@@ -248,6 +252,7 @@ def test_flags_limit_the_streams_of_a_connection_and_large_headers(tmp_path: Pat
 
 
 def test_a_flag_limits_the_operations_of_a_transaction(tmp_path: Path) -> None:
+    """Guarantees: bounded-clients."""
     with cluster(tmp_path, 1, "--max-txn-ops", "3") as running, running.client() as client:
         puts = [Put(f"k{number}", "") for number in range(4)]
         with pytest.raises(ClientError, match="too many operations"):
@@ -292,6 +297,7 @@ def documented_bytes(words: str) -> int:
 
 @pytest.mark.parametrize("words", WATCHES, ids=["gRPC", "JSON"])
 def test_a_watch_needs_at_most_the_documented_memory(words: str, tmp_path: Path) -> None:
+    """Guarantees: bounded-clients."""
     path, fields, body = WATCHES[words]
     count = 2000
     with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
@@ -308,6 +314,7 @@ def test_a_watch_needs_at_most_the_documented_memory(words: str, tmp_path: Path)
 
 
 def test_an_idle_connection_needs_at_most_the_documented_memory(tmp_path: Path) -> None:
+    """Guarantees: bounded-clients."""
     count = 300
     with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
         [member] = running.members
@@ -331,7 +338,10 @@ def status_of_stream(member: Process, name: str) -> grpc.StatusCode:
 
 
 async def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) -> None:
-    """One hundred unfinished bodies from as many connections would need 400 MiB, before any caller is identified."""
+    """One hundred unfinished bodies from as many connections would need 400 MiB, before any caller is identified.
+
+    Guarantees: bounded-clients.
+    """
     output = unfinished(DESCRIBE, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
 
     async def ask(url: str) -> bytes:

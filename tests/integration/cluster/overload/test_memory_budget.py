@@ -136,6 +136,7 @@ def test_a_full_member_is_replaced_by_an_equal_one(tmp_path: Path) -> None:
 
 
 def test_the_repeated_ranges_of_one_connection_leave_memory_to_the_others(tmp_path: Path) -> None:
+    """Guarantees: bounded-clients."""
     with cluster(tmp_path, 1, "--memory-limit-bytes", str(192 * MIB)) as running:
         (member,) = running.members
         fill(member, 4, 1_000_000)

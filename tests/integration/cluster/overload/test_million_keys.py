@@ -1,4 +1,7 @@
-"""Reads of a million keys cause no election, and other reads are served in the meantime."""
+"""Reads of a million keys cause no election, and other reads are served in the meantime.
+
+Guarantees: overload.
+"""
 
 import contextlib
 import json

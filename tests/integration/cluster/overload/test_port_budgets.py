@@ -29,6 +29,7 @@ def probe(address: str) -> None:
 
 
 def test_floods_on_all_ports_leave_descriptors_to_the_store_peers_probes_and_users(tmp_path: Path) -> None:
+    """Guarantees: bounded-strangers."""
     metrics = f"http://127.0.0.1:{free_ports(1)[0]}"
     with Cluster(tmp_path, 2, *CHEAP, program=FEW_FILES) as running, contextlib.ExitStack() as opened:
         first, second = running.members
@@ -131,6 +132,7 @@ def send(connection: socket.socket, output: bytes) -> None:
 
 @pytest.mark.parametrize("load", LOADS)
 def test_no_buffer_takes_a_member_past_its_memory_limit(target: Target, load: str) -> None:
+    """Guarantees: bounded-clients."""
     (member, metrics, user), (port, count, create) = target, LOADS[load]
     address, output = {"client": member.endpoint, "peer": member.peer_url, "metrics": metrics}[port], create()
     with contextlib.ExitStack() as opened, client_of(member, user, timeout=60) as client:

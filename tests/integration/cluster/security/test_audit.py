@@ -141,6 +141,7 @@ def test_the_first_renewal_of_a_lease_is_recorded(member: Process, log: Path) ->
 
 
 def test_the_audit_log_contains_no_values(member: Process, log: Path) -> None:
+    """Guarantees: no-secrets."""
     with client_of(member, "root") as root:
         root.put("last", VALUE)
     await_line(log, lambda line: line.get("request") == {"key": "last"})
@@ -227,6 +228,7 @@ def replace(path: Path, target: Path | str) -> None:
 
 
 def test_requests_that_cannot_be_recorded_are_rejected_until_the_disk_has_space(tmp_path: Path) -> None:
+    """Guarantees: complete-audit."""
     target = tmp_path / "audit.log"
     with cluster(tmp_path, 1, "--audit-log", str(target)) as running, client_of(running) as client:
         [member] = running.members

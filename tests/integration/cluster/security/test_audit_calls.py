@@ -284,6 +284,7 @@ def test_every_call_that_needs_authentication_is_recorded() -> None:
 
 @pytest.mark.parametrize("path", sorted(path for path in RULES if path.startswith(AUDITED)))
 def test_a_call_is_recorded_with_its_user_request_and_result(path: str, member: Member) -> None:
+    """Guarantees: complete-audit."""
     assert path in CASES, "add a case with the recorded part of the request"
     case = CASES[path]
     token = member.token()

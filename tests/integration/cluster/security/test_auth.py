@@ -74,7 +74,10 @@ OPEN_TO_USERS = {
 
 @pytest.mark.parametrize("path", [path for path in SERVED if RULES[path] is not Rule.ANYONE])
 def test_cve_2026_33413_every_rpc_needs_a_user_with_permission(path: str, one: Process) -> None:
-    """An RPC without an access rule fails this test, and prevents members from starting."""
+    """An RPC without an access rule fails this test, and prevents members from starting.
+
+    Guarantees: enforced-roles.
+    """
     code, text = call(one.endpoint, path, "", request_for(path))
     if code is grpc.StatusCode.UNIMPLEMENTED:
         return
@@ -197,6 +200,7 @@ sys.exit(main())
 
 
 def test_cve_2026_33413_a_member_does_not_start_if_an_access_rule_is_missing(tmp_path: Path) -> None:
+    """Guarantees: enforced-roles."""
     urls = ("--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:1")
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT_RULE, "--data-dir", str(tmp_path / "data"), *urls, "--listen-peer-urls", PEER],
@@ -272,7 +276,10 @@ def test_ghsa_xg4h_6gfc_h4m8_permission_for_one_key_does_not_include_later_keys(
 
 
 def test_a_watch_ends_when_its_permission_is_revoked(one: Process) -> None:
-    """etcd continues the watch."""
+    """etcd continues the watch.
+
+    Guarantees: enforced-roles.
+    """
     with client_of(one, "root") as root, client_of(one, "ann") as ann:
         grant(root, "r", b"shared")
         with ann.watch("shared") as shared, ann.watch("/ann/w") as own:
@@ -370,7 +377,10 @@ def test_the_json_gateway_checks_permissions(one: Process) -> None:
 
 
 def test_cve_2021_28235_no_password_reaches_the_log_or_the_disk(one: Process) -> None:
-    """The member's output contains no tokens either. The write-ahead log does, as in etcd."""
+    """The member's output contains no tokens either. The write-ahead log does, as in etcd.
+
+    Guarantees: safe-logins.
+    """
     token = token_of(one.endpoint, "ann")
     files = [path for path in one.data.rglob("*") if path.is_file()]
     assert len(files) >= 2
@@ -549,6 +559,7 @@ async def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_p
 
 
 def test_a_member_learns_of_users_from_a_snapshot(tmp_path: Path) -> None:
+    """A member that had installed a snapshot kept its previous users (etcd #14571)."""
     with cluster(tmp_path, 3, *CHEAP, "--snapshot-count", "20", "--snapshot-catchup-entries", "5") as running:
         with client_of(running) as client:
             set_up(client)

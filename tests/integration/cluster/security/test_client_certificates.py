@@ -47,6 +47,7 @@ def admits(member: Process, port: str, authority: Authority, pair: tuple[Path, P
 
 
 def test_a_member_starts_only_once_every_caller_needs_a_certificate_of_its_ca(tmp_path: Path) -> None:
+    """Guarantees: verified-certificates."""
     with locked(tmp_path) as (one, authorities):
         (member,) = one.members
         secure = member.flag("--listen-client-urls")
@@ -68,6 +69,7 @@ def test_a_member_starts_only_once_every_caller_needs_a_certificate_of_its_ca(tm
 
 @pytest.mark.parametrize("port", PORTS)
 def test_a_revocation_lasts_until_its_line_is_deleted(tmp_path: Path, port: str) -> None:
+    """Guarantees: lasting-revocations."""
     with locked(tmp_path) as (one, authorities):
         (member,), authority = one.members, authorities[port]
         ann, thief = authority.issue("ann"), authority.issue("thief")

@@ -57,6 +57,7 @@ def serial(tls: ClientTls) -> int:
 
 
 def test_a_revocation_outlasts_older_lists_restarts_and_the_data(tmp_path: Path) -> None:
+    """Guarantees: lasting-revocations."""
     with running(tmp_path) as site:
         member, bob = site.member, site.authority.client_tls("bob")
         assert site.report(site.ann)
@@ -110,6 +111,7 @@ def test_the_socket_is_served_and_relays_but_a_port_without_tls_is_not(tmp_path:
 
 
 def test_disabling_authentication_ends_the_streams_of_users(tmp_path: Path) -> None:
+    """Guarantees: fail-closed."""
     with running(tmp_path) as site, site.client(site.root) as root, site.client(site.ann) as ann:
         set_up(root)
         with ann.watch(prefix="/ann/") as hers, root.watch(prefix="/ann/") as his:

@@ -52,6 +52,7 @@ def check_limited(member: Process, began: float) -> None:
 
 
 def test_a_flood_of_foreign_certificates_hides_no_other_host(tmp_path: Path) -> None:
+    """Guarantees: honest-logs."""
     ca, other = Authority(tmp_path / "ca"), Authority(tmp_path / "other", "other")
     certificate, key = ca.issue("server")
     monitor = f"127.0.0.1:{free_ports(1)[0]}"
@@ -94,6 +95,7 @@ def post(member: Process, source: str, path: str, body: dict[str, str], token: s
 
 
 def test_a_flood_of_wrong_passwords_hides_no_other_host(tmp_path: Path) -> None:
+    """Guarantees: honest-logs."""
     forger, wrong, stale = 'eve\u202e"} {"msg": "forged"}', "wrong horse", "StaleStaleStale.1"
     with cluster(tmp_path, 1, *JSON, *CHEAP) as running:
         (member,), began = running.members, time.monotonic()

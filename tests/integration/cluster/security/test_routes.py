@@ -241,6 +241,7 @@ def is_allowed(listener: str, path: str, protocol: str, credential: Credential) 
 
 @pytest.mark.parametrize(("listener", "path"), ROUTES)
 def test_every_route_serves_exactly_the_credentials_in_the_table(site, listener, path):
+    """Guarantees: separate-peers."""
     site.reset()
     for credential in CREDENTIALS:
         for protocol, answer in site.answers(listener, path, credential):
@@ -252,6 +253,7 @@ def test_every_route_serves_exactly_the_credentials_in_the_table(site, listener,
 
 
 def test_failing_closed_refuses_users_on_every_route(tmp_path):
+    """Guarantees: fail-closed."""
     monitoring = ("/grpc.health.", "/metrics", "/health", "/livez", "/readyz", "/certificates")
     with contextlib.ExitStack() as stack:
         site = Site(tmp_path, stack, "--fail-closed")
@@ -272,6 +274,7 @@ def test_failing_closed_refuses_users_on_every_route(tmp_path):
 
 
 async def test_the_table_has_every_route_that_a_member_serves(tmp_path, monkeypatch):
+    """Guarantees: separate-peers."""
     served = {("client", route.call) for route in json_routes().values()}
 
     def record(module, name):

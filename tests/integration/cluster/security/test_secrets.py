@@ -1,4 +1,7 @@
-"""Logs, audit log and metrics contain no passwords, tokens or values, whatever is requested and however it fails."""
+"""Logs, audit log and metrics contain no passwords, tokens or values, whatever is requested and however it fails.
+
+Guarantees: no-secrets.
+"""
 
 import base64
 import contextlib
@@ -66,7 +69,10 @@ def check(member: Process) -> None:
 
 
 def test_requests_of_every_rpc_are_not_revealed(member: Process) -> None:
-    """Complete and truncated requests, and an invalid token."""
+    """Complete and truncated requests, and an invalid token.
+
+    Guarantees: no-secrets.
+    """
     root = token_of(member.endpoint, "root")
     for path in PATHS:
         request = filled(path).SerializeToString()
@@ -119,7 +125,10 @@ def test_malformed_requests_are_not_revealed(member: Process) -> None:
 
 
 def test_valid_tokens_and_passwords_are_not_revealed(member: Process) -> None:
-    """Valid tokens and passwords are as secret as invalid ones."""
+    """Valid tokens and passwords are as secret as invalid ones.
+
+    Guarantees: no-secrets.
+    """
     tokens = [token_of(member.endpoint, user) for user in ("ann", "root")]
     for token in tokens:
         call(member.endpoint, "/etcdserverpb.KV/Range", token, pb.RangeRequest(key=b"/ann/a").SerializeToString())

@@ -73,6 +73,7 @@ def hashed(password: bytes, cost: bytes = b"04") -> str:
 
 
 def test_a_given_hash_is_stored_or_refused(member, root):
+    """Guarantees: safe-logins."""
     root.call(rpcs.USER_ADD, pb.AuthUserAddRequest(name="bob", hashedPassword=hashed(b"first")))
     assert root.auth.authenticate("bob", "first")
     root.call(rpcs.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="bob", hashedPassword=hashed(b"new")))
@@ -85,6 +86,7 @@ def test_a_given_hash_is_stored_or_refused(member, root):
 
 
 def test_an_empty_password_never_logs_in(member, root):
+    """Guarantees: safe-logins."""
     for name, given in (("bob", ""), ("eve", hashed(b""))):
         root.call(rpcs.USER_ADD, pb.AuthUserAddRequest(name=name, hashedPassword=given))
         with pytest.raises(errors.AuthFailed):
@@ -98,6 +100,7 @@ def test_an_empty_password_never_logs_in(member, root):
 
 @pytest.mark.parametrize("member", [("--auth-token-ttl", "3")], indirect=True)
 def test_streams_outlive_their_token_and_password_but_not_their_user(member, root):
+    """Guarantees: withdrawn-access."""
     held, lease = root.lease(1000), root.lease(1000)
     root.put("/ann/lock/1", "", lease=held)
     lock = v3lock_pb2.LockRequest(name=b"/ann/lock", lease=lease.id).SerializeToString()
@@ -136,6 +139,7 @@ def test_streams_outlive_their_token_and_password_but_not_their_user(member, roo
 
 @pytest.mark.parametrize("path", ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"])
 def test_a_waiter_who_may_no_longer_write_does_not_get_its_turn(member, root, path):
+    """Guarantees: withdrawn-access."""
     lease = root.lease(1000)
     root.put("/ann/lock/1", "")
     request = v3lock_pb2.LockRequest(name=b"/ann/lock", lease=lease.id).SerializeToString()
@@ -152,6 +156,7 @@ def test_a_waiter_who_may_no_longer_write_does_not_get_its_turn(member, root, pa
 
 @pytest.mark.parametrize("path", ["/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/Snapshot"])
 def test_a_download_outlives_its_password_but_not_its_role_or_user(member, root, path):
+    """Guarantees: withdrawn-access."""
     for number in range(40):
         root.put(f"/large/{number}", bytes(200_000))
     request = pb.RangeRequest(key=b"/large/", range_end=b"/large0").SerializeToString()
@@ -177,6 +182,7 @@ def test_a_download_outlives_its_password_but_not_its_role_or_user(member, root,
 
 
 def test_every_write_of_a_large_transaction_is_audited(root, tmp_path):
+    """Guarantees: complete-audit."""
     keys = [[f"{outer}/{inner}" for inner in range(50)] for outer in range(50)]
     nested = [{"request_txn": {"success": [{"request_put": {"key": key.encode()}} for key in some]}} for some in keys]
     root.call(rpcs.TXN, pb.TxnRequest(success=[*nested, {"request_delete_range": {"key": b"last"}}]))
@@ -186,6 +192,7 @@ def test_every_write_of_a_large_transaction_is_audited(root, tmp_path):
 
 
 def test_changes_from_peers_are_audited(member, root, tmp_path):
+    """Guarantees: complete-audit."""
     header = root.call(rpcs.STATUS, pb.StatusRequest()).header
     learner = root.admin.add_member("http://127.0.0.1:1", learner=True).id
     claims = PeerAuthenticator(header.cluster_id, 0xB, str).metadata(header.member_id)
@@ -198,6 +205,7 @@ def test_changes_from_peers_are_audited(member, root, tmp_path):
 
 
 def test_forwarded_writes_are_audited_but_never_refused(tmp_path):
+    """Guarantees: complete-audit."""
     audit = tmp_path / "audit"
     with Cluster(tmp_path, 2, *CHEAP) as running:
         leader, follower = running.members
@@ -236,6 +244,7 @@ def test_forwarded_writes_are_audited_but_never_refused(tmp_path):
 
 
 def test_unauthenticated_callers_flood_no_log_and_hide_no_user(member, root, tmp_path):
+    """Guarantees: honest-logs."""
     began, times, peers = time.monotonic(), 200, member.peer_url.removeprefix("http://")
     wordy = pb.MemberAddRequest(peerURLs=["x" * 100] * 20)
     for metadata in ((), as_user(member, "roleless")):
@@ -268,6 +277,7 @@ def test_unauthenticated_callers_flood_no_log_and_hide_no_user(member, root, tmp
 
 @pytest.mark.parametrize("user", ["roleless", "reader"])
 def test_a_denied_request_does_not_reach_the_log(member, root, user):
+    """Guarantees: enforced-roles."""
     token, key = token_of(member.endpoint, user), b"/ann/a"
     requests = {
         "etcdserverpb.KV/Put": pb.PutRequest(key=key),
@@ -289,6 +299,7 @@ def test_a_denied_request_does_not_reach_the_log(member, root, user):
 
 
 def test_requests_that_need_no_permission_cannot_fill_the_log(member):
+    """Guarantees: limited-readers."""
     padded, roleless = pb.LeaseRevokeRequest(ID=7), as_user(member, "roleless")
     # A value is an unknown field of this request.
     padded.MergeFromString(pb.PutRequest(value=bytes(10_000)).SerializeToString())
@@ -299,6 +310,7 @@ def test_requests_that_need_no_permission_cannot_fill_the_log(member):
 
 @pytest.mark.parametrize("member", [("--quota-backend-bytes", "1000000")], indirect=True)
 def test_only_users_who_may_write_can_fill_the_store_with_leases(member, root):
+    """Guarantees: limited-readers."""
     grant = pb.LeaseGrantRequest(TTL=1000)
     found = codes(member.endpoint, GRANT, grant, 400, as_user(member, "reader"))
     assert found.keys() == {OK, grpc.StatusCode.RESOURCE_EXHAUSTED}
@@ -309,6 +321,7 @@ def test_only_users_who_may_write_can_fill_the_store_with_leases(member, root):
 
 @pytest.mark.parametrize("user", ["roleless", "reader"])
 def test_a_user_who_may_not_write_revokes_only_its_own_leases(member, user):
+    """Guarantees: limited-readers."""
     with client_of(member, "ann") as ann, client_of(member, user) as other:
         for lease_id, client in enumerate((ann, other), 1):
             client.call(rpcs.LEASE_GRANT, pb.LeaseGrantRequest(ID=lease_id, TTL=1000))
@@ -323,6 +336,8 @@ def test_a_user_who_may_not_write_revokes_only_its_own_leases(member, user):
 
 @pytest.mark.parametrize("member", [("--cors", "https://app.example")], indirect=True)
 def test_web_pages_need_cors_but_other_websocket_clients_do_not(member):
+    """Guarantees: local-defaults."""
+
     def status(method, path, **headers):
         connection = http.client.HTTPConnection(member.endpoint, timeout=CALL_SECONDS)
         connection.request(method, path, headers=headers)
@@ -346,6 +361,7 @@ def test_web_pages_need_cors_but_other_websocket_clients_do_not(member):
 
 
 def test_an_open_data_directory_is_reported(member):
+    """Guarantees: no-secrets."""
     assert "chmod" not in member.log()
     member.stop()
     member.data.chmod(0o777)
@@ -354,6 +370,7 @@ def test_an_open_data_directory_is_reported(member):
 
 
 def test_the_metrics_port_does_not_name_the_archive(tmp_path):
+    """Guarantees: no-secrets."""
     (port,), archive = free_ports(1), tmp_path / "archive"
     archive.mkdir()
     with cluster(

@@ -27,6 +27,7 @@ def make_site(tmp_path: Path) -> Iterator[Callable[[int], Site]]:
 
 
 def test_users_are_refused_and_members_are_not(make_site):
+    """Guarantees: separate-peers."""
     site = make_site(3)
     site.start()
     first = site.members[0]
@@ -54,6 +55,7 @@ def test_users_are_refused_and_members_are_not(make_site):
 
 
 def test_enabling_authentication_ends_the_open_stream_of_a_user(make_site):
+    """Guarantees: separate-peers."""
     site = make_site(2)
     site.start(locked=False)
     first, batches = site.members[0], queue.SimpleQueue()
@@ -71,6 +73,7 @@ def test_enabling_authentication_ends_the_open_stream_of_a_user(make_site):
 
 
 def test_a_member_catches_up_although_it_knows_no_current_member(make_site):
+    """Guarantees: separate-peers."""
     site = make_site(1)
     site.start()
     (first,) = site.members

@@ -48,6 +48,7 @@ def calling(member: Process) -> Iterator[Caller]:
 
 
 def test_a_sole_member_serves_only_the_members_that_are_added(tmp_path):
+    """Guarantees: separate-peers."""
     with cluster(tmp_path, 1) as sole, sole.client() as client, calling(sole.members[0]) as caller:
         client.put("key", "value")
         assert {path: caller.call(0xB, path) for path in CLOSED} == dict.fromkeys(CLOSED, ALONE)
@@ -65,6 +66,7 @@ def test_a_sole_member_serves_only_the_members_that_are_added(tmp_path):
 
 @pytest.mark.parametrize("is_removed", [True, False])
 def test_an_open_stream_writes_nothing_after_the_last_removal(tmp_path, is_removed):
+    """Guarantees: separate-peers."""
     with cluster(tmp_path, 1) as sole, sole.client() as client, calling(sole.members[0]) as caller:
         learner = client.admin.add_member([f"http://127.0.0.1:{free_ports(1)[0]}"], learner=True).id
         sender, batches = learner if is_removed else 0xB, queue.SimpleQueue()

@@ -237,6 +237,7 @@ def port_of(secured: Secured, which: str) -> int:
 def test_ghsa_3wh4_j44w_pg92_every_listener_rejects_invalid_certificates(
     listener: str, certificate: str, secured: Secured
 ) -> None:
+    """Guarantees: verified-certificates."""
     which, attempt = LISTENERS[listener]
     port = port_of(secured, which)
     assert not attempt(port, REJECTED[certificate](secured), secured.ca.file)
@@ -245,6 +246,7 @@ def test_ghsa_3wh4_j44w_pg92_every_listener_rejects_invalid_certificates(
 
 @pytest.mark.parametrize("which", ["client", "metrics", "peer"])
 def test_every_listener_presents_its_certificate_and_accepts_only_tls(which: str, secured: Secured) -> None:
+    """Guarantees: verified-certificates."""
     port, ca = port_of(secured, which), secured.ca.file
     assert accepts_http(port, secured.alice, ca)
     assert not accepts_http(port, secured.alice, Authority(secured.directory / "other").file)

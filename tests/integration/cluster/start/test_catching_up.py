@@ -1,4 +1,7 @@
-"""What clients that never repeat a call see at a real member that starts: they wait, and then get the present."""
+"""What clients that never repeat a call see at a real member that starts: they wait, and then get the present.
+
+Guarantees: member-states.
+"""
 
 import contextlib
 import json

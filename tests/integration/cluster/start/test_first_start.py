@@ -1,4 +1,7 @@
-"""A member without data may start for the first time, however late, but not after it has lost its data."""
+"""A member without data may start for the first time, however late, but not after it has lost its data.
+
+Guarantees: wiped-members.
+"""
 
 import asyncio
 import contextlib

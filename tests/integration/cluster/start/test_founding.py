@@ -1,4 +1,7 @@
-"""Empty members found no cluster beside known data: that of an absent member, or a timeline in their archive."""
+"""Empty members found no cluster beside known data: that of an absent member, or a timeline in their archive.
+
+Guarantees: one-history.
+"""
 
 import re
 import shlex

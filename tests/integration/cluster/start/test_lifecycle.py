@@ -1,4 +1,7 @@
-"""What a real member answers in each of its states, and what it still knows after a restart."""
+"""What a real member answers in each of its states, and what it still knows after a restart.
+
+Guarantees: member-states, wiped-members.
+"""
 
 import contextlib
 import http.client

@@ -1,4 +1,7 @@
-"""Wrong or forgotten flags at a start lose no write, and mix no clusters."""
+"""Wrong or forgotten flags at a start lose no write, and mix no clusters.
+
+Guarantees: one-history.
+"""
 
 import shutil
 import socket

@@ -1,4 +1,7 @@
-"""Alarms of three members that exceed their quota."""
+"""Alarms of three members that exceed their quota.
+
+Guarantees: overload.
+"""
 
 import os
 import subprocess

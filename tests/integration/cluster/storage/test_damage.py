@@ -1,4 +1,7 @@
-"""Damaged files of a store give DATA_LOSS or a refusal to start, with the file and the remedy: never a wrong answer."""
+"""Damaged files of a store give DATA_LOSS or a refusal to start, with the file and the remedy: never a wrong answer.
+
+Guarantees: damage-contained.
+"""
 
 import os
 from collections.abc import Callable, Iterator
@@ -55,6 +58,7 @@ def damaged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Process,
 
 @pytest.mark.parametrize("call", ["get", "list", "compare", "hash"])
 def test_a_call_that_needs_a_damaged_value_fails_with_data_loss(damaged: tuple[Process, Path], call: str) -> None:
+    """Guarantees: damage-contained."""
     member, path = damaged
     with member.client() as client:
         calls: dict[str, Callable[[], object]] = {
@@ -86,6 +90,7 @@ def test_a_watcher_that_needs_a_damaged_value_is_canceled(damaged: tuple[Process
 
 
 def test_a_damaged_value_is_not_backed_up(damaged: tuple[Process, Path], tmp_path: Path) -> None:
+    """Guarantees: damage-contained."""
     member, path = damaged
     with member.client() as client, pytest.raises(ClientError) as error:
         client.admin.save_snapshot(tmp_path / "backup.db")
@@ -106,6 +111,7 @@ def test_other_keys_are_served_beside_a_damaged_value(damaged: tuple[Process, Pa
 
 
 def test_a_damaged_value_is_neither_rewritten_nor_sent_until_it_has_been_replaced(tmp_path: Path) -> None:
+    """Guarantees: damage-contained."""
     with cluster(tmp_path, 1, "--snapshot-count", "5", "--snapshot-catchup-entries", "1") as one:
         (leader,) = one.members
         with leader.client() as client:

@@ -1,4 +1,7 @@
-"""Reclaiming space while a member serves requests: by itself after a compaction, and by defragmentation."""
+"""Reclaiming space while a member serves requests: by itself after a compaction, and by defragmentation.
+
+Guarantees: crash-safety, defrag-erases.
+"""
 
 import contextlib
 import random

@@ -1,4 +1,7 @@
-"""A member on a small file system that becomes full rejects writes, keeps its data, and recovers."""
+"""A member on a small file system that becomes full rejects writes, keeps its data, and recovers.
+
+Guarantees: durable-writes.
+"""
 
 import os
 import signal

@@ -1,4 +1,7 @@
-"""A real member serves writes that its stalled log lacks, and then crashes (docs/decisions/0045)."""
+"""A real member serves writes that its stalled log lacks, and then crashes (docs/decisions/0045).
+
+Guarantees: slow-disks.
+"""
 
 import contextlib
 import resource

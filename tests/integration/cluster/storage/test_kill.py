@@ -1,4 +1,7 @@
-"""No acknowledged write is lost when members are killed with SIGKILL."""
+"""No acknowledged write is lost when members are killed with SIGKILL.
+
+Guarantees: durable-writes, linearizable.
+"""
 
 import contextlib
 import json

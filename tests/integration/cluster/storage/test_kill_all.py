@@ -1,4 +1,7 @@
-"""All members are killed under large writes. Any two of them serve again, and have every acknowledged write."""
+"""All members are killed under large writes. Any two of them serve again, and have every acknowledged write.
+
+Guarantees: durable-writes.
+"""
 
 import random
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""Real members that have lost the end of their logs (docs/decisions/0027)."""
+"""Real members that have lost the end of their logs (docs/decisions/0027).
+
+Guarantees: crash-safety.
+"""
 
 import shlex
 import shutil

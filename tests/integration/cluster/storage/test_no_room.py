@@ -1,4 +1,7 @@
-"""A store that does not fit on the disk of one member does not stop the puts of the others."""
+"""A store that does not fit on the disk of one member does not stop the puts of the others.
+
+Guarantees: full-disks.
+"""
 
 import json
 import os

@@ -1,4 +1,7 @@
-"""Snapshots, rewrites, defragmentations and open readers share one disk, and none of them leaves it jammed."""
+"""Snapshots, rewrites, defragmentations and open readers share one disk, and none of them leaves it jammed.
+
+Guarantees: full-disks.
+"""
 
 import contextlib
 import random

@@ -1,4 +1,7 @@
-"""A member whose store is damaged, or differs from a majority, fetches another one and returns."""
+"""A member whose store is damaged, or differs from a majority, fetches another one and returns.
+
+Guarantees: self-repair.
+"""
 
 import os
 import shutil

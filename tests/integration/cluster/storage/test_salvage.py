@@ -1,4 +1,7 @@
-"""A sole member with damaged data advises a salvage, and following that advice brings back what is intact."""
+"""A sole member with damaged data advises a salvage, and following that advice brings back what is intact.
+
+Guarantees: safe-salvage.
+"""
 
 import base64
 import json

@@ -1,4 +1,7 @@
-"""A follower that needs entries before the start of the log gets a snapshot, even if members are killed at any step."""
+"""A follower that needs entries before the start of the log gets a snapshot, even if members are killed at any step.
+
+Guarantees: crash-safety.
+"""
 
 import os
 import random
@@ -202,6 +205,7 @@ def test_the_size_of_the_log_is_limited_and_a_member_restarts_from_a_compacted_l
 
 @pytest.mark.soak
 def test_a_watch_receives_every_change_once_while_its_member_gets_a_snapshot(three: Cluster) -> None:
+    """Watches repeated events after a snapshot (etcd #15271)."""
     # The appends that are in flight reach the follower when it continues, so the log must be compacted beyond them.
     in_flight = RaftConfig(id=1, random=random.Random()).max_inflight_messages
     puts = in_flight + 200

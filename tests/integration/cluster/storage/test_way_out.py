@@ -1,4 +1,7 @@
-"""Whatever has filled the disk or the quota, the runbook leads back to working puts, and loses no other key."""
+"""Whatever has filled the disk or the quota, the runbook leads back to working puts, and loses no other key.
+
+Guarantees: full-disks.
+"""
 
 import contextlib
 import os

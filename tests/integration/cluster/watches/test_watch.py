@@ -1,4 +1,7 @@
-"""Watches on three members: every watcher receives every change once and in order, whichever member is killed."""
+"""Watches on three members: every watcher receives every change once and in order, whichever member is killed.
+
+Guarantees: ordered-watches.
+"""
 
 import itertools
 import random

@@ -1,6 +1,8 @@
 """Watchers of real members keep up with writers that never pause.
 
 The writers use transactions, because with single puts a Python client could not keep the members busy.
+
+Guarantees: watch-cost.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""The chart on real nodes, through the tasks of its guide and with the guide's commands, while a client writes."""
+"""The chart on real nodes, through the tasks of its guide and with the guide's commands, while a client writes.
+
+Guarantees: safe-rollouts.
+"""
 
 import contextlib
 import json

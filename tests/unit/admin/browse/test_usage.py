@@ -1,4 +1,7 @@
-"""The sums of `raftctl du`."""
+"""The sums of `raftctl du`.
+
+Guarantees: complete-reads.
+"""
 
 import tracemalloc
 from typing import Any

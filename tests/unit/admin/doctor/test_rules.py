@@ -1,4 +1,7 @@
-"""The rules of `raftctl doctor`, applied to invented observations."""
+"""The rules of `raftctl doctor`, applied to invented observations.
+
+Guarantees: honest-doctor.
+"""
 
 import re
 from dataclasses import replace

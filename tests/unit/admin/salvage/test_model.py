@@ -2,6 +2,8 @@
 
 The model is an undamaged store in memory, which applies the same random log. If the member does not know how much of
 its log is committed, the file must agree with the model after each entry that may be the last committed one.
+
+Guarantees: safe-salvage.
 """
 
 import random

@@ -1,5 +1,8 @@
 """What a salvage keeps, lists and refuses for each kind of damage. `tests/unit/admin/salvage/test_model.py` shows that
-it never keeps too much, and these tests that it keeps enough."""
+it never keeps too much, and these tests that it keeps enough.
+
+Guarantees: safe-salvage.
+"""
 
 import os
 from collections.abc import Callable

@@ -115,6 +115,7 @@ def test_the_blocks_of_a_manifest_share_a_small_limit(name: str) -> None:
 
 
 def test_a_block_cannot_hide_its_size() -> None:
+    """Guarantees: sealed-archives."""
     frame = zstd.compress(bytes(200))
     undeclared = zstd.compress(bytes(200), options={zstd.CompressionParameter.content_size_flag: 0})
     understated = frame[:5] + bytes([100]) + frame[6:]
@@ -148,6 +149,7 @@ def test_a_foreign_object_and_a_newer_format_are_named() -> None:
 
 
 def test_only_the_key_of_a_recipient_opens_a_block() -> None:
+    """Guarantees: sealed-archives."""
     data = BlockEncoder([PUBLIC]).encode(LARGE[:100])
     assert LARGE[:16] in BlockEncoder().encode(LARGE[:100])
     assert LARGE[:16] not in data

@@ -1,4 +1,7 @@
-"""A time is resolved exactly or refused, whatever has happened to the clock."""
+"""A time is resolved exactly or refused, whatever has happened to the clock.
+
+Guarantees: exact-restores.
+"""
 
 import contextlib
 from types import SimpleNamespace

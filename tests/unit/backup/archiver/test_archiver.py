@@ -1,4 +1,7 @@
-"""Writing an archive: what it holds, and what happens when it fails. Elections are tested by the simulation."""
+"""Writing an archive: what it holds, and what happens when it fails. Elections are tested by the simulation.
+
+Guarantees: archive-lag.
+"""
 
 import asyncio
 import logging

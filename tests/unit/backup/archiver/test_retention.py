@@ -1,4 +1,7 @@
-"""The policies that work on names alone: base backups, retention and merging."""
+"""The policies that work on names alone: base backups, retention and merging.
+
+Guarantees: archive-lag.
+"""
 
 import pytest
 from hypothesis import given

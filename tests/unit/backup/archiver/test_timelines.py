@@ -1,4 +1,7 @@
-"""The leader's manifest, and its report of other timelines."""
+"""The leader's manifest, and its report of other timelines.
+
+Guarantees: separate-timelines.
+"""
 
 import asyncio
 import shutil

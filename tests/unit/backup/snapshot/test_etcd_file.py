@@ -1,4 +1,7 @@
-"""A snapshot of etcd with flipped bits or a missing end is rejected with a clear error, or read correctly."""
+"""A snapshot of etcd with flipped bits or a missing end is rejected with a clear error, or read correctly.
+
+Guarantees: exact-restores.
+"""
 
 import struct
 from collections.abc import Callable

@@ -104,7 +104,10 @@ def simple() -> SimpleTokens:
 async def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This includes the first login after a start."""
+    """This includes the first login after a start.
+
+    Guarantees: safe-logins.
+    """
     world, check = TwoUsers(simple()), bcrypt.checkpw
     checked: list[bytes] = []
 
@@ -120,6 +123,7 @@ async def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(
 
 @pytest.mark.loop("virtual")
 async def test_a_user_without_permissions_cannot_fill_the_log_with_logins() -> None:
+    """Guarantees: limited-readers."""
     world = TwoUsers(simple())
     world.without_permissions = {"ann", "bob"}
     # An attacker's guess does not use up the allowance.
@@ -194,6 +198,7 @@ async def test_a_login_is_checked_again_if_users_change_meanwhile(stage: str, pa
 )
 @pytest.mark.loop("virtual")
 async def test_wrong_passwords_do_not_starve_other_logins(flood: Callable[[int], tuple[str, str, str, str]]) -> None:
+    """Guarantees: safe-logins."""
     world = TwoUsers(simple())
     wrong = [world.log_in(*flood(n)) for n in range(100)]
     assert all(await world.outcomes([world.log_in("ann", "right", "host", str(n)) for n in range(100)]))
@@ -262,6 +267,7 @@ async def test_abandoned_logins_cost_no_bcrypt() -> None:
 @pytest.mark.parametrize("logged_in", [False, True])
 @pytest.mark.loop("virtual")
 async def test_guesses_at_a_remembered_password_are_not_answered_without_bcrypt(logged_in: bool) -> None:
+    """Guarantees: safe-logins."""
     world = TwoUsers(simple())
     assert await world.outcomes([world.log_in("ann", "right")]) == [True]
     guesses = [world.log_in("ann", guess, logged_in=logged_in) for guess in ("wrong 1", "nul\0", "wrong 2", "right")]
@@ -306,6 +312,7 @@ async def test_few_tokens_are_signed_in_one_iteration() -> None:
 
 @pytest.mark.loop("virtual")
 async def test_waiting_logins_are_limited_and_one_host_cannot_take_all_places(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Guarantees: safe-logins."""
     monkeypatch.setattr(module, "MAX_WAITING_LOGINS", 6)
     monkeypatch.setattr(module, "RESERVED_LOGINS", 2)
     world = TwoUsers(simple())

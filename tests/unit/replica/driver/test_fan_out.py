@@ -1,4 +1,7 @@
-"""Delivery to a large group of watchers is paced, and holds up no entry."""
+"""Delivery to a large group of watchers is paced, and holds up no entry.
+
+Guarantees: watch-cost.
+"""
 
 import asyncio
 from pathlib import Path

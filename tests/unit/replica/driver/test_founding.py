@@ -1,4 +1,7 @@
-"""Founders and restored members record their history in the same write as the entries that follow the winner."""
+"""Founders and restored members record their history in the same write as the entries that follow the winner.
+
+Guarantees: one-history.
+"""
 
 import random
 

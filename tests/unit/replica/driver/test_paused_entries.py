@@ -1,4 +1,7 @@
-"""Entries that take many event loop iterations: what others see meanwhile, and how much one iteration does."""
+"""Entries that take many event loop iterations: what others see meanwhile, and how much one iteration does.
+
+Guarantees: overload.
+"""
 
 import asyncio
 from contextlib import closing

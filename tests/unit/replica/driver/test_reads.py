@@ -1,4 +1,7 @@
-"""Rounds of linearizable reads on a follower whose leader responds slowly."""
+"""Rounds of linearizable reads on a follower whose leader responds slowly.
+
+Guarantees: read-latency.
+"""
 
 import asyncio
 from pathlib import Path

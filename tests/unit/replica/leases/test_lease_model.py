@@ -1,4 +1,7 @@
-"""Random elections, stale leaders, late entries and renewals: no lease expires early, and all expire in the end."""
+"""Random elections, stale leaders, late entries and renewals: no lease expires early, and all expire in the end.
+
+Guarantees: lease-expiry.
+"""
 
 import random
 

@@ -1,4 +1,7 @@
-"""Renewals, queries and expiry of leases across members. The test controls consensus."""
+"""Renewals, queries and expiry of leases across members. The test controls consensus.
+
+Guarantees: lease-expiry.
+"""
 
 import asyncio
 import random

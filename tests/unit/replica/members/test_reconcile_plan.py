@@ -1,4 +1,7 @@
-"""The steps towards a list of members never cost the quorum, and lead to that list."""
+"""The steps towards a list of members never cost the quorum, and lead to that list.
+
+Guarantees: safe-membership.
+"""
 
 import itertools
 from collections.abc import Collection, Sequence

@@ -1,4 +1,7 @@
-"""The leader's rules for replacing a member, and what the entry does to the members."""
+"""The leader's rules for replacing a member, and what the entry does to the members.
+
+Guarantees: wiped-members.
+"""
 
 import random
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""When the cluster version rises, and what a version refuses that does not support it."""
+"""When the cluster version rises, and what a version refuses that does not support it.
+
+Guarantees: rolling-upgrades.
+"""
 
 import asyncio
 from contextlib import closing

@@ -2,6 +2,8 @@
 
 Each line of the file is an entry: the start of the state's hash after it, its term, its kind, its data in hexadecimal,
 and a comment. Never change a line. To add one, append it with `?` as its hash, and copy the hash from the failure.
+
+Guarantees: rolling-upgrades.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,7 @@
-"""Large reads share the event loop with each other, with small reads and with writes."""
+"""Large reads share the event loop with each other, with small reads and with writes.
+
+Guarantees: overload.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -158,7 +158,10 @@ async def two_participants(member: Member) -> tuple[v3lock_pb2.LockResponse, "as
 
 
 async def test_a_lock_is_not_granted_to_an_expired_lease() -> None:
-    """Both leases expire in the same batch, so when the waiting caller finds no older key, its own key is also gone."""
+    """Both leases expire in the same batch, so when the waiting caller finds no older key, its own key is also gone.
+
+    Known bug (etcd #11456): a lock was granted to an expired lease.
+    """
     member = Member()
     _, second = await two_participants(member)
     for lease_id in (A, B):

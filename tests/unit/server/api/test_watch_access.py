@@ -1,4 +1,7 @@
-"""Changes of users and roles beside watchers: what they cancel, and what they cost."""
+"""Changes of users and roles beside watchers: what they cancel, and what they cost.
+
+Guarantees: watch-cost.
+"""
 
 from collections.abc import Callable
 from contextlib import closing

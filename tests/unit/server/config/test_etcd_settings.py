@@ -248,6 +248,7 @@ def test_values_that_etcd_corrects_cause_a_warning() -> None:
 
 @pytest.mark.parametrize("name", ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE", "ETCD_CA_FILE", "ETCD_PEER_CA_FILE"])
 def test_a_variable_that_asks_for_a_missing_protection_is_refused(name: str) -> None:
+    """Guarantees: fail-closed."""
     with pytest.raises(ConfigError, match=f"^{name} is set.*(auth enable|TRUSTED_CA_FILE)") as refusal:
         parse([], {name: "s3cret"})
     assert "s3cret" not in str(refusal.value)

@@ -6,6 +6,7 @@ from tests.support.certificates import Authority
 
 
 def test_a_ca_is_shared_through_a_bundle_or_its_issuer_but_not_by_its_name(tmp_path):
+    """Guarantees: separate-peers."""
     root, namesake = Authority(tmp_path), Authority(tmp_path / "other")
     east, west = (Authority(tmp_path, name, root).file for name in ("east", "west"))
     bundle = tmp_path / "bundle"

@@ -225,5 +225,6 @@ async def test_a_write_that_hangs_at_exit_is_reported_with_the_calls_that_it_kep
 
 @pytest.mark.parametrize("key", ["a\nb", "a\x85b", "a\u2028b", "a\u2029b", "a\udcffb", "é"])
 def test_a_record_is_one_line_for_any_reader(key: str) -> None:
+    """Guarantees: honest-logs."""
     (line,) = audit_log._encode(0, {"key": key}).decode().splitlines()
     assert (json.loads(line)["key"], line.isprintable()) == (key, True)

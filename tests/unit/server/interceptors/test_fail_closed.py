@@ -93,6 +93,7 @@ async def download(world: ClosedMember) -> None:
 
 @pytest.mark.parametrize("call", [write, read, download])
 async def test_a_call_in_progress_gains_nothing_when_authentication_is_disabled(world: ClosedMember, call) -> None:
+    """Guarantees: fail-closed."""
     with pytest.raises(errors.AuthenticationOff):
         await call(world)
     await world.call(KV + "Put", PUT, "root")

@@ -1,4 +1,7 @@
-"""Every case of the decision, from a real survey of prepared answers. The member under test is `a`."""
+"""Every case of the decision, from a real survey of prepared answers. The member under test is `a`.
+
+Guarantees: one-history.
+"""
 
 import asyncio
 from collections.abc import Iterable

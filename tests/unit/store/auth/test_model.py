@@ -87,6 +87,7 @@ def compare_many(cases: int) -> None:
 
 @pytest.mark.slow
 def test_permissions_match_the_model() -> None:
+    """Guarantees: enforced-roles."""
     compare_many(5_000)
 
 

@@ -1,4 +1,7 @@
-"""Damage gives an error that names the file, or does not matter. It never gives a wrong answer."""
+"""Damage gives an error that names the file, or does not matter. It never gives a wrong answer.
+
+Guarantees: damage-contained.
+"""
 
 import errno
 import io

@@ -166,6 +166,8 @@ def test_elections_do_not_keep_a_lease_alive_forever(world: LeaseCluster) -> Non
     """Without checkpoints, an election every 100 s would keep a lease of 1,000 s alive forever.
 
     Each election may extend it by one checkpoint interval and the election timeout.
+
+    Known bug (etcd #17132): a lease checkpoint was lost at a later election.
     """
     world.grant(7, 1000)
     elections = 0
@@ -280,6 +282,7 @@ def test_a_lost_checkpoint_needs_only_one_reset(world: LeaseCluster) -> None:
 
 
 def test_a_pause_of_the_leader_does_not_count(world: LeaseCluster) -> None:
+    """A leader that had been paused revoked all leases (etcd #15247)."""
     world.grant(7, 10)
     world.run(5)
     world.sleep(1000)

@@ -1,4 +1,7 @@
-"""Collections stop the event loop, so the number of tracked objects must not grow with the number of keys."""
+"""Collections stop the event loop, so the number of tracked objects must not grow with the number of keys.
+
+Guarantees: lease-expiry.
+"""
 
 import gc
 import sys

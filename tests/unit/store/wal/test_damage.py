@@ -1,4 +1,7 @@
-"""Every fault in every file of the log is harmless, begins a recovery, or is refused."""
+"""Every fault in every file of the log is harmless, begins a recovery, or is refused.
+
+Guarantees: crash-safety.
+"""
 
 import contextlib
 import random

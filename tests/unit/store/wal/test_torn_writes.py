@@ -1,4 +1,7 @@
-"""The log after torn writes and bit flips: it returns every acknowledged group, or refuses to open."""
+"""The log after torn writes and bit flips: it returns every acknowledged group, or refuses to open.
+
+Guarantees: crash-safety.
+"""
 
 import errno
 import os
@@ -146,7 +149,11 @@ def test_written_groups_are_read_back(made: Groups, tmp_path_factory: pytest.Tem
 def test_a_torn_last_group_is_removed(
     made: Groups, data: st.DataObject, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    """A crash during the last write: any subset of its sectors is on disk, the others are still zero."""
+    """A crash during the last write: any subset of its sectors is on disk, the others are still zero.
+
+    Known bug (etcd #15069, NATS 2.12.1): a torn write was refused as damage, or damage was accepted as a torn
+    write.
+    """
     directory = tmp_path_factory.mktemp("wal")
     name, start, end = write(directory, made)[-1]
     path = directory / name
@@ -171,7 +178,11 @@ def test_a_torn_last_group_is_removed(
 @LIMITS
 @given(made=groups(), data=st.data())
 def test_a_flipped_bit_is_detected(made: Groups, data: st.DataObject, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """All acknowledged groups are read, or the log is refused and not changed."""
+    """All acknowledged groups are read, or the log is refused and not changed.
+
+    Known bug (etcd #15069, NATS 2.12.1): a torn write was refused as damage, or damage was accepted as a torn
+    write.
+    """
     directory = tmp_path_factory.mktemp("wal")
     places = write(directory, made)
     number = data.draw(st.integers(0, len(places) - 1))

@@ -1,4 +1,7 @@
-"""The two copies of term, vote and identity: what survives crashes and damage, and what is refused."""
+"""The two copies of term, vote and identity: what survives crashes and damage, and what is refused.
+
+Guarantees: crash-safety.
+"""
 
 import contextlib
 import errno

@@ -1,4 +1,7 @@
-"""Large groups of watchers. The clients check each response against the guarantees."""
+"""Large groups of watchers. The clients check each response against the guarantees.
+
+Guarantees: watch-cost.
+"""
 
 from collections.abc import Callable
 from contextlib import closing

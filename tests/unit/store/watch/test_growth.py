@@ -1,4 +1,7 @@
-"""No cost of the hub is a product of two sizes, and no step visits all watchers of a stream."""
+"""No cost of the hub is a product of two sizes, and no step visits all watchers of a stream.
+
+Guarantees: watch-cost.
+"""
 
 import itertools
 from collections.abc import Callable, Iterator

@@ -1,4 +1,7 @@
-"""etcd's guarantees for watches. The client in `world` checks each response."""
+"""etcd's guarantees for watches. The client in `world` checks each response.
+
+Guarantees: ordered-watches.
+"""
 
 from pathlib import Path
 
@@ -116,6 +119,10 @@ def test_no_events_before_the_start_revision_within_a_batch(world: WatchedStore)
     ],
 )
 def test_invalid_requests_are_refused(world: WatchedStore, request_: pb.WatchCreateRequest, reason: str) -> None:
+    """A watch from revision -1 was accepted, and other watchers missed events (etcd #20709).
+
+    A refused watch canceled the watch with ID 0 (etcd #14563).
+    """
     client = world.client()
     client.create(watching(b"x", watch_id=3))
     client.create(request_)
@@ -137,6 +144,7 @@ def test_watch_ids_are_the_next_free_ones(world: WatchedStore) -> None:
 
 
 def test_a_canceled_watcher_receives_nothing_more(world: WatchedStore) -> None:
+    """A refused watch canceled the watch with ID 0 (etcd #14563)."""
     client = world.client()
     client.create(watching(b"k"))
     client.create(watching(b"k"))

@@ -1,6 +1,8 @@
 """Regression tests for bugs of etcd and its alternatives, in progress responses and compaction.
 
 The numbers are issues of etcd-io/etcd, k3s-io/kine, t4db/t4 and xline-kv/Xline.
+
+Guarantees: ordered-watches.
 """
 
 from pathlib import Path

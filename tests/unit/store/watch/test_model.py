@@ -1,6 +1,8 @@
 """Random operations on watchers, with each stream compared with the whole history.
 
 Queues and batches are tiny, so that watchers often become unsynced and synced again.
+
+Guarantees: ordered-watches.
 """
 
 import gc

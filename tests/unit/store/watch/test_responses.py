@@ -1,4 +1,7 @@
-"""Each revision has its own response, except in history and for a slow client."""
+"""Each revision has its own response, except in history and for a slow client.
+
+Guarantees: ordered-watches.
+"""
 
 from collections.abc import Iterable
 from pathlib import Path

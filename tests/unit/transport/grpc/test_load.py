@@ -1,5 +1,8 @@
 """Limits on the bytes in flight and open streams of all clients together, and on the time of requests; over real
-sockets."""
+sockets.
+
+Guarantees: overload.
+"""
 
 import asyncio
 import contextlib

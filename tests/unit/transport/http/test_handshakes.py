@@ -84,6 +84,7 @@ async def test_a_client_that_always_has_a_byte_waiting_is_dropped(tmp_path: Path
 
 
 async def test_the_data_that_waits_for_a_step_is_limited(tmp_path: Path) -> None:
+    """Guarantees: bounded-clients."""
     new, started = Dial(tmp_path), Dial(tmp_path)
     new.send(new.next_flight() + bytes(MAX_WAITING_BYTES))
     assert new.socket.closing

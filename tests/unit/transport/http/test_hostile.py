@@ -1,4 +1,7 @@
-"""Attacks over real sockets: others are served, memory use is limited, and nothing is left behind."""
+"""Attacks over real sockets: others are served, memory use is limited, and nothing is left behind.
+
+Guarantees: overload.
+"""
 
 import asyncio
 import contextlib

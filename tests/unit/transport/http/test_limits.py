@@ -1,4 +1,7 @@
-"""Timeouts and limits of connections, over real sockets."""
+"""Timeouts and limits of connections, over real sockets.
+
+Guarantees: overload.
+"""
 
 import asyncio
 import socket

@@ -52,6 +52,7 @@ def world(tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("serial", [0, 2], ids=["random serials", "equal serials"])
 async def test_the_whole_chain_is_checked_against_every_list(world, serial):
+    """Guarantees: lasting-revocations."""
     (_, ann), (bobs, bob) = world.client(world.east, "ann", serial), world.client(world.west, "bob", serial)
     async with serving(world.tls) as server:
         world.publish(world.root.revoke(), world.east.revoke(), world.west.revoke(bobs))
@@ -77,6 +78,7 @@ async def test_a_revoked_ca_is_refused_although_the_client_does_not_present_it(w
     ids=["missing", "empty", "between the lists", "in a header", "in the second list"],
 )
 async def test_an_unreadable_list_keeps_the_last_good_one(world, tmp_path, caplog, cut_before):
+    """Guarantees: lasting-revocations."""
     (anns, ann), (bobs, bob) = world.client(world.east, "ann"), world.client(world.west, "bob")
     world.publish(world.root.revoke(), world.west.revoke(bobs))
     async with serving(ListenerTls(world.tls, revocations.Revocations(world.lists, tmp_path / "record"))) as server:
@@ -102,6 +104,8 @@ async def test_a_missing_list_does_not_delay_the_others(world):
 
 
 async def test_a_revocation_closes_open_connections_but_a_renewal_does_not(world):
+    """Guarantees: lasting-revocations."""
+
     async def connect(server, authority, name):
         _, context = world.client(authority, name)
         reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
@@ -124,6 +128,7 @@ async def test_a_revocation_closes_open_connections_but_a_renewal_does_not(world
 
 
 async def test_a_member_sends_nothing_more_to_a_revoked_member(world):
+    """Guarantees: lasting-revocations."""
     dialer = Dialer(DialTls(ca=world.root.file, revoked=world.lists))
     tls = Tls(certificate=world.tls.certificate, key=world.tls.key)
     async with asyncio.timeout(WAIT_SECONDS), serving(tls) as server:
@@ -145,6 +150,7 @@ async def served(world: CaHierarchy, record: Path | None, *clients: ssl.SSLConte
 @pytest.mark.slow
 @pytest.mark.parametrize("serial", [0, 2], ids=["random serials", "equal serials"])
 async def test_a_record_keeps_every_entry(world, tmp_path, serial):
+    """Guarantees: lasting-revocations."""
     (_, ann), (bobs, bob) = world.client(world.east, "ann", serial), world.client(world.west, "bob", serial)
     record = tmp_path / "revoked/client"
     world.publish(world.west.revoke(bobs))

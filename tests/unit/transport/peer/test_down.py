@@ -1,4 +1,7 @@
-"""When a transport reports a peer as down, over real sockets. The backoff is an hour, so nothing may wait for it."""
+"""When a transport reports a peer as down, over real sockets. The backoff is an hour, so nothing may wait for it.
+
+Guarantees: fast-failover.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,7 @@
-"""The streams of founders, which are opened before their members know their history."""
+"""The streams of founders, which are opened before their members know their history.
+
+Guarantees: one-history.
+"""
 
 import pytest
 

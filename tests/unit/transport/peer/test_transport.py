@@ -1,4 +1,7 @@
-"""Transports of two or three members over real sockets, hosted by the server that members use."""
+"""Transports of two or three members over real sockets, hosted by the server that members use.
+
+Guarantees: rolling-upgrades.
+"""
 
 import asyncio
 import logging
