@@ -1,4 +1,4 @@
-"""The examples of docs/guides/client.md, which run in order, and what their comments say that they print."""
+"""The examples of docs/client.md, which run in order, and what their comments say that they print."""
 
 import re
 import shutil
@@ -7,10 +7,14 @@ from pathlib import Path
 from tests.support.certificates import Authority
 from tests.support.paths import ROOT
 
-GUIDE = (ROOT / "docs" / "guides" / "client.md").read_text()
-# These two sections have programs that need a process of their own.
-_IN_PROCESS = re.sub(r"^## (Forks|gevent)\n.*?(?=^## )", "", GUIDE, flags=re.MULTILINE | re.DOTALL)
+GUIDE = (ROOT / "docs" / "client.md").read_text()
+# These sections have programs that need a process of their own.
+_IN_PROCESS = re.sub(
+    r"^## (A service with an election|Forks|gevent)\n.*?(?=^## )", "", GUIDE, flags=re.MULTILINE | re.DOTALL
+)
 EXAMPLES: list[str] = re.findall(r"^```python\n(.*?)^```$", _IN_PROCESS, re.MULTILINE | re.DOTALL)
+FURTHER_CALLS = Path(__file__).with_name("client_calls.txt").read_text()
+"""A program in the same form, with the calls that the page leaves to the reference. It expects an empty store."""
 
 
 def printed(example: str) -> list[str]:

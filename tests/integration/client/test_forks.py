@@ -19,7 +19,7 @@ from tests.support.programs.processes import STABLE_LEADER, Process, cluster, fr
 from tests.support.programs.servers import serve
 from tests.support.programs.uwsgi import uwsgi
 
-GUIDE = (ROOT / "docs" / "guides" / "client.md").read_text()
+GUIDE = (ROOT / "docs" / "client.md").read_text()
 
 
 def example(section: str) -> str:

@@ -77,10 +77,10 @@ def check_examples(installation: Installation, endpoints: str) -> None:
 def check_guide(installation: Installation, directory: Path) -> None:
     """Run the examples of the client's guide, which expect a single member."""
     client_guide.write_certificates(installation.directory)
-    program = "\n".join(client_guide.EXAMPLES)
-    with serve("raftkv", directory) as endpoint:
-        output = installation.run("python", "-I", "-c", program, ETCD_ENDPOINTS=endpoint)
-    assert output.splitlines() == client_guide.printed(program)
+    for name, program in (("page", "\n".join(client_guide.EXAMPLES)), ("further", client_guide.FURTHER_CALLS)):
+        with serve("raftkv", directory / name) as endpoint:
+            output = installation.run("python", "-I", "-c", program, ETCD_ENDPOINTS=endpoint)
+        assert output.splitlines() == client_guide.printed(program)
 
 
 def check(installation: Installation, directory: Path) -> None:
