@@ -2,6 +2,9 @@
 
 The socket stays in its directory, whose permissions decide who reaches it. Only the path to that directory is replaced,
 so processes need not agree on it.
+
+Without /proc, the link is in `~/.raftkv-links` if other users cannot change the home directory. Otherwise it is in a
+`.raftkv-links` above the socket, whose parent has a short enough path and is not writable by other users.
 """
 
 import contextlib

@@ -29,7 +29,7 @@ UWSGI = ["--enable-threads", "--need-app", "--home", "/usr"]
 def shop(root, tmp_path, monkeypatch):
     """A directory with the guide's project."""
     (tmp_path / "shop").mkdir()
-    guide = (ROOT / "docs/guides/embed.md").read_text()
+    guide = (ROOT / "docs/embed.md").read_text()
     for name, code in re.findall(r"^```python\n# (shop/\w+\.py)\n(.*?)^```$", guide, re.MULTILINE | re.DOTALL):
         data = f'"{root}/data", client_options={{"timeout": {CALL_SECONDS}}}'
         (tmp_path / name).write_text(code.replace('"/var/lib/shop/raftkv"', data))

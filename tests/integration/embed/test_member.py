@@ -219,8 +219,8 @@ def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
     assert not is_supervised(root / "a")
 
 
-def test_the_example_of_the_readme(root, capfd):
-    code = re.search(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)[1]
+def test_the_first_example_of_the_guide(root, capfd):
+    code = re.search(r"^```python\n(.*?)^```$", (ROOT / "docs/embed.md").read_text(), re.MULTILINE | re.DOTALL)[1]
     assert len(code.splitlines()) <= 12
     ports = iter(free_ports(3))
     code = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda _: str(next(ports)), code)

@@ -14,7 +14,7 @@ from tests.support.folders import on_loopback, prepare
 from tests.support.paths import ROOT
 from tests.support.programs.processes import START_SECONDS, free_ports
 
-CRON = re.search(r"## Scripts.*?```python\n(.*?)```", (ROOT / "docs/guides/embed.md").read_text(), re.DOTALL)[1]
+CRON = re.search(r"## Scripts.*?```python\n(.*?)```", (ROOT / "docs/embed.md").read_text(), re.DOTALL)[1]
 
 
 def drops(caplog):

@@ -18,7 +18,7 @@ from tests.support.programs.processes import START_SECONDS
 TTL = 4
 LATENESS_SECONDS = 1.5
 """A deadline is rounded up to a whole second, and the end of a run is known to a fraction of one."""
-CRON = re.search(r"## Scripts.*?```python\n(.*?)```", (ROOT / "docs/guides/embed.md").read_text(), re.DOTALL)[1]
+CRON = re.search(r"## Scripts.*?```python\n(.*?)```", (ROOT / "docs/embed.md").read_text(), re.DOTALL)[1]
 CRASH = f"""
 import os, pathlib
 def send_report():
