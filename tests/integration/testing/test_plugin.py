@@ -35,13 +35,15 @@ def run_pytest(directory: Path, code: str, *wrapper: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize(
-    ("page", "tests"), [("docs/README.md", 1), ("docs/guides/testing.md", 8), ("docs/reference/testing.md", 4)]
-)
-def test_the_examples_pass(page: str, tests: int, tmp_path: Path) -> None:
-    blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
-    output = run_pytest(tmp_path, "\n".join(block for block in blocks if "def test_" in block))
-    assert f"\n{tests} passed in" in output, output
+def test_the_examples_pass(tmp_path: Path) -> None:
+    blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/testing.md").read_text(), re.MULTILINE | re.DOTALL)
+    output = run_pytest(tmp_path, "\n".join(blocks))
+    assert "\n4 passed in" in output, output
+
+
+def test_markers_redirected_clients_damage_and_patched_clocks(tmp_path: Path) -> None:
+    output = run_pytest(tmp_path, Path(__file__).with_name("project.txt").read_text())
+    assert "\n9 passed in" in output, output
 
 
 def test_no_fault_needs_root_and_other_programs_find_the_cluster(tmp_path: Path) -> None:

@@ -297,7 +297,7 @@ def test_the_console_works_after_all_first_members_are_replaced(page: Page) -> N
 
 
 def test_the_documentation_lists_the_scenes() -> None:
-    tour = (ROOT / "docs/guides/lab.md").read_text().partition("## The tour")[2]
+    tour = (ROOT / "docs/testing.md").read_text().partition("## The tour")[2]
     assert re.findall(r"^\| ([A-Z].*?) \|", tour, re.MULTILINE) == [scene.title for scene in SCENES]
 
 
