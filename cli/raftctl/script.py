@@ -1,4 +1,9 @@
-"""The lines that `txn` and `watch -i` read. They are split like etcdctl's, but nothing in them is skipped."""
+"""The lines that `txn` and `watch -i` read. They are split like etcdctl's, but nothing in them is skipped.
+
+Only ASCII white space separates words, and keys and values may have any other bytes. Nothing is sent if text is left
+over: after a comparison, as a further argument, next to a closing quote, or after the third part. An unclosed quote is
+an error too, and so is a Unicode space such as U+3000 that ends a request's last word.
+"""
 
 import contextlib
 import re

@@ -2,6 +2,10 @@
 
 On Linux this process adopts orphans (PR_SET_CHILD_SUBREAPER in prctl(2)), so no descendant leaves the tree. Elsewhere a
 process leaves it if its parent exits before the first signal. On Windows, every signal kills.
+
+A new process can miss SIGTERM. Between fork and exec it still has its parent's handlers, such as a script's `trap`,
+which can consume the signal. A fork in progress can also outlast the search for processes: on Linux, the signal is
+delayed by up to a second in total for such forks, and on macOS the new process can escape.
 """
 
 import contextlib

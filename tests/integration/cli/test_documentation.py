@@ -1,5 +1,4 @@
-"""Runs the examples of docs/reference/cli.md in order and compares their output. Examples without output are only
-parsed. The Python code and the first commands of the front pages are run as well."""
+"""Runs the examples of README and docs/raftctl.md, and longer transcripts, in order, and compares their output."""
 
 import contextlib
 import re
@@ -21,11 +20,33 @@ from tests.support.programs.zygote import raftctl
 from tests.support.terminal import ERASE_LINE, run_on_terminal
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-WITHOUT_OUTPUT = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 README = (ROOT / "README.md").read_text()
-FRONT_PAGE = (ROOT / "docs" / "README.md").read_text()
-FRONT_PAGE_PYTHON = re.findall(r"^```python\n(.*?)^```$", FRONT_PAGE, re.MULTILINE | re.DOTALL)
-ENDPOINTS = "localhost:2379,localhost:22379,localhost:32379"
+WITHOUT_OUTPUT = [
+    "raftctl watch /registry --prefix --prev-kv",
+    "raftctl watch /registry/hello --rev 1 -w json",
+    "raftctl watch /registry --prefix -- sh -c 'echo \"$ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY\"'",
+    "raftctl get /registry --prefix --keys-only --from etcd.db",
+    "raftctl du --from backup.db -w json",
+    "raftctl hashkv backup.db --rev 1000 -w table",
+    "raftctl defrag --data-dir default.raftkv",
+    'raftctl backup export file:///mnt/backup before.db --time "10m ago"',
+    "raftctl elect /elections/scheduler 10.0.0.1",
+    "raftctl elect -l /elections/scheduler",
+]
+CLIENT_PROGRAM = """
+import sys
+from raftkv.client import Client, Key, Put
+
+with Client(sys.argv[1]) as client:
+    client.put("/registry/hello", "world")
+    print(client.get("/registry/hello").value)
+    client.txn(when=[Key("jobs/owner").missing], then=[Put("jobs/owner", "ann"), Put("jobs/state", "new")])
+    with client.lock("jobs/nightly") as held:  # kept alive until the block ends
+        client.put("jobs/done", "1", fence=held)  # written only while the lock is held
+    with client.watch(prefix="/registry/") as changes:
+        for event in changes:  # resumes after a lost connection, without gaps or repeats
+            print(event.key, event.value)
+"""
 VARYING = [
     (re.compile(r"\b[0-9a-f]{12,16}\b"), "ID"),
     (re.compile(r"\b\d{17,20}\b"), "ID"),
@@ -37,9 +58,10 @@ VARYING = [
 
 
 def examples(page: str) -> list[tuple[str, str]]:
-    """Return the command lines of a page with their output."""
+    """Return the command lines of a page or a transcript with their output."""
     found = []
-    for block in BLOCK.findall((ROOT / page).read_text()):
+    text = (ROOT / page).read_text()
+    for block in BLOCK.findall(text) if page.endswith(".md") else [text]:
         for part in block.removeprefix("$ ").split("\n$ "):
             command, _, printed = part.partition("\n")
             found.append((command.removeprefix(".venv/bin/"), printed.rstrip("\n")))
@@ -59,7 +81,14 @@ def live(tmp_path: Path) -> Iterator[str]:
         yield endpoint
 
 
-@pytest.mark.parametrize(("page", "minimum"), [("docs/reference/cli.md", 15), ("docs/guides/keys.md", 9)])
+@pytest.mark.parametrize(
+    ("page", "minimum"),
+    [
+        ("docs/raftctl.md", 13),
+        ("tests/integration/cli/transcript.txt", 15),
+        ("tests/integration/cli/transcript_of_keys.txt", 9),
+    ],
+)
 def test_examples_with_output(live: str, tmp_path: Path, page: str, minimum: int) -> None:
     assert len(examples(page)) >= minimum
     start = f'raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}\n'
@@ -94,21 +123,21 @@ def test_the_readme_is_short() -> None:
     assert len(README.splitlines()) <= 130
 
 
-def test_the_front_page_starts_and_uses_a_member_without_flags(tmp_path: Path) -> None:
+def test_a_member_starts_and_serves_raftctl_without_flags(tmp_path: Path) -> None:
     """The default ports are free in a new network namespace. Its processes end with the shell."""
     isolated = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "sh", "-ec"]
     if not (shutil.which("unshare") and shutil.which("ip")):
         pytest.skip("unshare or ip is not installed")
     if run([*isolated, "ip link set lo up"]).status:
         pytest.skip("not permitted here: a network namespace")
-    server, *commands = re.search(r"^pip install \.\n(.*?)\n```", FRONT_PAGE, re.MULTILINE | re.DOTALL)[1].splitlines()
+    commands = ["raftctl put /registry/hello world", "raftctl get /registry --prefix"]
     script = [
         *(f'{name}() {{ "{sys.executable}" -m {name} "$@"; }}' for name in ("raftkv", "raftctl")),
-        *(f'cd "{tmp_path}"', "ip link set lo up", f"({server}\n) &", *commands),
+        *(f'cd "{tmp_path}"', "ip link set lo up", "raftkv &", *commands),
     ]
     done = run([*isolated, "\n".join(script)], RAFTCTL_COMMAND_TIMEOUT="60s")
     assert (done.status, done.stdout) == (0, b"OK\n/registry/hello\nworld\n"), done.stderr
-    assert [f"./{path.name}" for path in tmp_path.iterdir()] == re.findall(r"data in (\S+)", server)
+    assert [path.name for path in tmp_path.iterdir()] == ["default.raftkv"]
 
 
 @pytest.mark.parametrize(
@@ -131,13 +160,9 @@ def test_the_make_targets_of_the_readme(shown: str, runs: str) -> None:
     assert done.stdout.decode().rstrip().rpartition(".venv/bin/")[2] == runs
 
 
-def test_the_client_example_of_the_front_page(live: str, tmp_path: Path) -> None:
-    code = FRONT_PAGE_PYTHON[0]
-    assert ENDPOINTS in code
-    script = tmp_path / "example.py"
-    script.write_text(code.replace(ENDPOINTS, live))
+def test_a_program_with_the_client_shares_keys_with_raftctl(live: str) -> None:
     process = subprocess.Popen(
-        [sys.executable, "-u", str(script)], stdout=subprocess.PIPE, text=True, env=environment()
+        [sys.executable, "-u", "-c", CLIENT_PROGRAM, live], stdout=subprocess.PIPE, text=True, env=environment()
     )
     try:
         assert process.stdout is not None
@@ -164,13 +189,7 @@ def test_the_client_example_of_the_front_page(live: str, tmp_path: Path) -> None
 
 def test_examples_without_output_have_valid_commands_and_flags() -> None:
     """--help prints the help only if all arguments before it are valid."""
-    lines = [
-        line
-        for block in WITHOUT_OUTPUT.findall((ROOT / "docs" / "reference" / "cli.md").read_text())
-        for line in block.splitlines()
-    ]
-    assert len(lines) >= 10
-    for line in lines:
+    for line in WITHOUT_OUTPUT:
         name, *arguments = shlex.split(line)
         end = arguments.index("--") if "--" in arguments else len(arguments)
         done = raftctl(*arguments[:end], "--help")
