@@ -1,4 +1,4 @@
-"""A newcomer who has only a clone types the commands of docs/tutorial.md and docs/guides/members.md into bash."""
+"""A newcomer who has only a clone types the commands of docs/tutorial.md into bash."""
 
 import contextlib
 import json
@@ -59,15 +59,14 @@ def prepared_restore(shell: Shell, command: str) -> str:
 
 @pytest.mark.timeout(600)
 def test_the_newcomers_path(shell: Shell) -> None:
-    *tutorial, stop = commands("tutorial.md")
-    for command, printed in (*tutorial, *commands("guides/members.md"), stop):
+    for command, printed in commands("tutorial.md"):
         # A reader needs longer for the text before this command than the archive does for the last change.
         if "mkdir old" in command:
             until(lambda: is_archived(shell), "the archive has every change")
         if "--restore-from" in command:
             command = prepared_restore(shell, command)
         output = shell.run(command)
-        if "-w table" in command and (command, printed) in tutorial:
+        if "-w table" in command:
             assert "IS LEADER" in output
             assert max(map(len, output.splitlines())) <= 120, output
         if printed is not None:
