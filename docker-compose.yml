@@ -5,7 +5,7 @@
 # From this machine:        raftctl --endpoints localhost:2379,localhost:22379,localhost:32379 endpoint status -w table
 # From a container:         docker compose exec a raftctl member list
 #
-# With TLS (docs/guides/tls.md). The containers run as another user; raftkv-cluster itself stays private:
+# With TLS (docs/tls.md). The containers run as another user; raftkv-cluster itself stays private:
 #   raftctl cluster init tls-a=tls-a,tls-b=tls-b,tls-c=tls-c
 #   chmod -R a+rX raftkv-cluster/members
 #   docker compose --profile tls up --build --detach
@@ -19,7 +19,7 @@
 #   RAFTKV_IMAGE            name of the image
 #   BASE_IMAGE              base image, see Dockerfile
 #   RAFTKV_BACKUP_URL       file:///backup archives the cluster of three in the volume `backup`
-#   RAFTKV_RESTORE_FROM     file:///backup restores it if the members' volumes are empty (docs/guides/restore.md)
+#   RAFTKV_RESTORE_FROM     file:///backup restores it if the members' volumes are empty (docs/recover.md)
 
 x-member: &member
   image: ${RAFTKV_IMAGE:-raftkv}

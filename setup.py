@@ -1,4 +1,4 @@
-"""Compile the busiest modules into wheels (docs/decisions/0011). All other settings are in pyproject.toml."""
+"""Compile the busiest modules into wheels (scripts/compile.py). All other settings are in pyproject.toml."""
 
 import contextlib
 import os

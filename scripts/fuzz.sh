@@ -1,6 +1,6 @@
 #!/bin/sh
 # scripts/fuzz.sh SECONDS [TARGET...] fuzzes with coverage guidance, by default the network's targets.
-# They share the time equally. docs/guides/fuzzing.md has an example.
+# They share the time equally. CONTRIBUTING.md#fuzzing has an example.
 set -eu
 cd "$(dirname "$0")/.."
 

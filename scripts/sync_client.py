@@ -1,7 +1,7 @@
 """Generate the blocking client from the asynchronous one, or check that it is up to date (--check).
 
 Each module of raftkv/client/_async gets a twin in raftkv/client/_sync, without `async` and `await`. The modules that do
-the I/O are written by hand for each side (decision 0021).
+the I/O are written by hand for each side (see raftkv/client/_async/__init__.py).
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The signals and child processes of `lock`, `elect` and `watch` (docs/reference/cli.md#signals-and-child-processes).
+"""The signals and child processes of `lock`, `elect` and `watch` (docs/raftctl.md#locks-and-child-processes).
 
 COMMAND stays in the caller's process group, so it can read the terminal, and gets Ctrl-C and Ctrl-Z from there. A
 group of its own would be easier to signal, but would need the job control of a shell.

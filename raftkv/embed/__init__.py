@@ -1,4 +1,4 @@
-"""A member that an application carries with it, so that there is nothing else to run (docs/guides/embed.md).
+"""A member that an application carries with it, so that there is nothing else to run (docs/embed.md).
 
     peers = {"a": "127.0.0.1:2380", "b": "127.0.0.1:2381", "c": "127.0.0.1:2382"}
     with EmbeddedMember("a", "data/a", peers) as client:

@@ -1,4 +1,4 @@
-"""What the launch that a process wants would change about an earlier one (docs/decisions/0038)."""
+"""What the launch that a process wants would change about an earlier one (raftkv/supervision/daemon.py)."""
 
 import os
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""`raftkv lab`: a real cluster with faults, in the browser (docs/guides/lab.md).
+"""`raftkv lab`: a real cluster with faults, in the browser (docs/testing.md#the-lab).
 
 command     starts everything
 probe       a member that reports its Raft state

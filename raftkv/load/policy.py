@@ -1,4 +1,4 @@
-"""The limits of a member, and their derivations (docs/explanations/overload.md).
+"""The limits of a member, and their derivations (docs/architecture.md#overload).
 
 Other modules compare their counts with these limits. `make lint` refuses a fraction of the budget anywhere else.
 Costs and the sizes of objects are estimates. A round number without a calculation is a choice.

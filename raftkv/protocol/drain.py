@@ -1,4 +1,4 @@
-"""Constants for draining, in which a member that cannot serve sends its clients to others (docs/decisions/0030)."""
+"""Constants for draining, in which a member that cannot serve sends its clients to others (docs/design.md#draining)."""
 
 USER_AGENT = "raftkv-client"
 """The beginning of the user agent of raftkv's client."""

@@ -1,4 +1,4 @@
-"""Responses that differ only in their first bytes, and share the rest (docs/decisions/0037).
+"""Responses that differ only in their first bytes, and share the rest (raftkv/replica/reads/shared_ranges.py).
 
 This module is not compiled, because the JSON gateway keeps weak references to bodies.
 """

@@ -281,7 +281,7 @@ class Leader:
         return True
 
     def _fetch(self, peer: NodeId, progress: Progress, hi: int) -> None:
-        """Ask the driver for the compacted entries [next, hi), or send a snapshot (docs/decisions/0047)."""
+        """Ask the driver for the compacted entries [next, hi), or send a snapshot (raftkv/replica/persistence/catch_up.py)."""
         prev = progress.next - 1
         # An empty follower needs a snapshot, because the state before the first entry need not be empty.
         if not self._config.fetches_entries or not prev or progress.disk_full:
@@ -487,7 +487,7 @@ class Leader:
             self._send_heartbeats(self._confirmers or self._peers(), name)
 
     def _read_requested(self, message: ReadIndex) -> None:
-        """Answer a follower at once if its request is the only confirmation that we need (docs/decisions/0046).
+        """Answer a follower at once if its request is the only confirmation that we need (docs/design.md#reads).
 
         The request shows that its sender was still in our term after its own reads had arrived. It may have been
         delayed since, so it never counts for a round, which other reads share.

@@ -7,7 +7,7 @@
 
 A snapshot point (index and term) represents the log up to `snapshot_index`. Durability and commitment are independent:
 the other members may commit an entry before it is durable here. It is then applied *early*, so that one slow disk
-delays no client (docs/decisions/0045). The state machine must not persist anything beyond `durable`.
+delays no client (docs/design.md#slow-disks). The state machine must not persist anything beyond `durable`.
 """
 
 from bisect import bisect_right

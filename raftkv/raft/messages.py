@@ -60,7 +60,7 @@ class HardState:
     increments it at startup; the Raft core only reads it.
     """
     recovering: bool = False
-    """Whether the log may still lack entries that the node has acknowledged (docs/decisions/0027)."""
+    """Whether the log may still lack entries that the node has acknowledged (docs/design.md#a-shortened-log)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

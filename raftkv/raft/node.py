@@ -15,7 +15,7 @@ leads (`_follow`).
 
 Differences from the dissertation: PreVote (9.6) and CheckQuorum (6.2) are on by default; followers forward proposals;
 and a configuration takes effect when it is applied, not when it is appended. A node may also restart without the end of
-its log, and is `recovering` until a leader has sent it again (docs/decisions/0027). Followers do not wait for their
+its log, and is `recovering` until a leader has sent it again (docs/design.md#a-shortened-log). Followers do not wait for their
 election timeout if they see that the leader's process has died (`succession.py`).
 """
 
@@ -302,7 +302,7 @@ class RaftNode:
 
     @_guarded
     def extend_log(self, message: AppendEntries) -> None:
-        """As a pre-candidate, append entries from a voter that cannot lead, and campaign again (docs/decisions/0026).
+        """As a pre-candidate, append entries from a voter that cannot lead, and campaign again (docs/design.md#repair).
 
         The sender is not a leader, so the entries must continue our log exactly, replace nothing, and are not
         acknowledged. We then hold a longer prefix of some leader's log, just as if that leader's last appends had
@@ -419,7 +419,7 @@ class RaftNode:
         """Take the pending messages without building a Ready, if there is no other output. No `advance` is needed.
 
         This fast path serves most messages: heartbeats and their responses, on which linearizable reads wait. If the
-        list is empty, there may still be a Ready. See docs/decisions/0019 for the measured gain.
+        list is empty, there may still be a Ready.
         """
         if not self._out.messages or self._has_more_than_messages():
             return []

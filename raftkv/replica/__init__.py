@@ -1,7 +1,7 @@
 """One member's replicated state machine: Raft, the log and the stores, connected on the event loop.
 
 A replica consists of components. Each receives what it uses through its constructor, so it can be read and tested
-alone. docs/explanations/architecture.md has a diagram. To follow a write, begin with `driver`.
+alone. docs/architecture.md has a diagram. To follow a write, begin with `driver`.
 
 The interface:
     replica             `Replica`, which starts and stops the components

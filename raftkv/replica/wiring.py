@@ -4,7 +4,7 @@
 other subpackages and calls them.
 
 A component is complete before it is passed to another. Calls in the other direction go through subscriptions, such as
-that of the Ready loop to the `Wakeup` (docs/decisions/0019).
+that of the Ready loop to the `Wakeup` (docs/architecture.md#the-components-of-a-replica).
 """
 
 import asyncio

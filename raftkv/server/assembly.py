@@ -136,7 +136,7 @@ def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
 
     The result includes a voter whose addition is in the log but not yet applied. Such a voter learns its ID only when
     the election cannot succeed without it, because a leader could still replace that entry, and the new member would be
-    left with an ID that the cluster does not know (docs/decisions/0027).
+    left with an ID that the cluster does not know (docs/design.md#a-shortened-log).
     """
     awaited, log = replica.node.awaited_votes(), replica.node.log
     if not awaited:

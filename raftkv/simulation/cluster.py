@@ -151,7 +151,7 @@ class SimulatedCluster:
     def flags(self, machine: Machine) -> Config:
         """Return the settings of a machine as a careful operator keeps them, with the current members.
 
-        The flags of an initial member stay as they were for as long as that is safe (docs/decisions/0001).
+        The flags of an initial member stay as they were for as long as that is safe (docs/design.md#wiped-members).
         """
         config = machine.config
         if config.initial_cluster_state == "new":

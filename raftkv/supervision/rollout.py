@@ -1,4 +1,4 @@
-"""Keeps an embedded member running with the newest launch that works (docs/decisions/0038)."""
+"""Keeps an embedded member running with the newest launch that works (raftkv/supervision/daemon.py)."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""The files through which the processes of an application share an embedded member (docs/decisions/0038).
+"""The files through which the processes of an application share an embedded member (raftkv/supervision/daemon.py).
 
 They are in the directory `embed` of the data directory. Three are locked with flock(2), so the kernel keeps track of
 processes that fork or are killed:

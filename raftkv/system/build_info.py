@@ -1,4 +1,4 @@
-"""The version of raftkv, and whether this copy is compiled (docs/decisions/0011)."""
+"""The version of raftkv, and whether this copy is compiled (scripts/compile.py)."""
 
 from raftkv import __version__
 from raftkv.system import histogram

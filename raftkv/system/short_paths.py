@@ -1,7 +1,10 @@
-"""Short paths to Unix sockets, whose addresses have room for only about 100 bytes (decision 38).
+"""Short paths to Unix sockets, whose addresses have room for only about 100 bytes.
 
 The socket stays in its directory, whose permissions decide who reaches it. Only the path to that directory is replaced,
 so processes need not agree on it.
+
+Without /proc, the link is in `~/.raftkv-links` if other users cannot change the home directory. Otherwise it is in a
+`.raftkv-links` above the socket, whose parent has a short enough path and is not writable by other users.
 """
 
 import contextlib

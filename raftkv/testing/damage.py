@@ -21,7 +21,7 @@ FILES = {
     "manifest": f"store/{MANIFEST}",
     "segment": "store/*.seg",
 }
-"""Every kind of file in `member/` (docs/reference/formats.md), and the pattern of its paths. The manifest
+"""Every kind of file in `member/` (docs/formats.md), and the pattern of its paths. The manifest
 includes the delta files that it names."""
 FAULTS = ("flip", "zero", "stale", "truncate", "delete")
 BLOCK_BYTES = 4096

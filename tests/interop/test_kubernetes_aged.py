@@ -1,6 +1,8 @@
-"""Follows docs/guides/repair.md on a store that has been through an upgrade and a key rotation, with two tenants.
+"""Follows docs/kubernetes.md#repair-from-the-store on a store that has been through an upgrade and a key rotation, with two tenants.
 
 After each task, the API server is started anew, because a running one hides unreadable values behind its caches.
+
+Guarantees: runs-kubernetes.
 """
 
 import contextlib
@@ -179,7 +181,7 @@ def test_the_guide_with_local_keys(aged: Aged, tmp_path: Path) -> None:
         kubectl("create namespace copy")
         shell("kubectl apply -n default -f old.yaml", status=1)
         shell("kubectl convert -f - < old.yaml | kubectl apply -n default -f -")
-        shell(*BLOCKS["Copy a namespace"])
+        shell(BLOCKS["Copy objects"][1])
         assert (
             len(kubectl("-n copy get deploy/web pdb/web cm/settings secret/login widget/custom -o name").split()) == 5
         )

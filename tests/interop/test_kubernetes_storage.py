@@ -1,4 +1,7 @@
-"""Kubernetes' own tests of its storage layer and its watch cache, with raftkv in place of an embedded etcd."""
+"""Kubernetes' own tests of its storage layer and its watch cache, with raftkv in place of an embedded etcd.
+
+Guarantees: runs-kubernetes.
+"""
 
 import subprocess
 import sys
@@ -12,7 +15,7 @@ from tests.support.programs.kubernetes import VERSION
 
 SERVER = Path(__file__).parent / "data" / "testserver.go"
 DIFFERENCES = (
-    # Expects that a watch from the compacted revision fails; see docs/decisions/0013.
+    # Expects that a watch from the compacted revision fails; see docs/etcd.md#watches-and-leases.
     "^TestWatch$/^WatchFromZero$",
     # Expects that the cache stays at the revision of the last consistent read. Progress notifications move it on.
     "^TestLists$/^ListFromCacheSnapshot=/^ConsistentList$/^Non-consistent_request_after_consistent_read$",

@@ -1,4 +1,4 @@
-"""What etcd's Go client sees of a watch that loses its permission, as docs/reference/compatibility.md describes it."""
+"""What etcd's Go client sees of a watch that loses its permission, as docs/etcd.md#differences describes it."""
 
 import subprocess
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A follower's request confirms no stale read (docs/decisions/0046).
+"""A follower's request confirms no stale read (docs/design.md#reads).
 
 Each scenario overwrites `old` with `new`, and then begins a read. With the scenario's mutant, that read returns `old`.
 """

@@ -1,6 +1,6 @@
 """The format of an export: one line of JSON for each key, and a last line that describes them all.
 
-docs/reference/formats.md specifies it.
+docs/formats.md specifies it.
 """
 
 import base64

@@ -1,4 +1,4 @@
-# docs/guides/kubernetes-deployment.md explains these values.
+# docs/helm.md explains these values.
 
 image:
   # Required. No image is published: build the Dockerfile, push the image to your registry, and name it here.
@@ -21,7 +21,7 @@ clusterDomain: cluster.local
 # The volume of each member. To change it later, see "Grow the volumes" in the guide.
 storage:
   # Four times the quota, plus 1 GiB: a member receives a store beside its old one, and each may be twice the quota.
-  # Long keys with short values need more; see docs/guides/sizing.md.
+  # Long keys with short values need more; see docs/sizing.md.
   size: 9Gi
   # Default: the default class of the Kubernetes cluster.
   className: ""
@@ -87,7 +87,7 @@ restore:
 # required: each member has a node of its own. preferred: members share nodes if they must, and can then fail together.
 spreading: required
 
-# A member derives its budget from the memory limit. 2Gi suits the default quota; see docs/guides/sizing.md.
+# A member derives its budget from the memory limit. 2Gi suits the default quota; see docs/sizing.md.
 # There is no CPU limit, because a throttled leader misses heartbeats.
 resources:
   requests:

@@ -10,5 +10,5 @@ culprits  adds the client that causes a load to the findings about it
 report    the findings, and the measurements of each member
 remedies  all the advice that a finding can give; `suggestions` has the commands that several rules share
 
-See docs/guides/troubleshooting.md.
+See docs/runbook.md#doctor.
 """

@@ -1,4 +1,4 @@
-"""Tells the members of the cluster from strangers, which belong to another history (docs/decisions/0043)."""
+"""Tells the members of the cluster from strangers, which belong to another history (docs/design.md#histories)."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -66,7 +66,7 @@ def _load_seconds(facts: Facts) -> float:
 
 
 def _waits_for_a_round(follower: MemberFacts, facts: Facts) -> bool:
-    """Return whether its reads include the leader's round of heartbeats (docs/decisions/0046)."""
+    """Return whether its reads include the leader's round of heartbeats (docs/design.md#reads)."""
     voters = sum(not one.member.is_learner for one in facts.members)
     return voters > 3 or follower.member.is_learner or not follower.seen.is_raftkv
 

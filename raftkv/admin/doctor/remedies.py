@@ -64,7 +64,7 @@ class Remedy(Enum):
     KEEP_SUPERSEDED_HISTORY = (
         "To return to the superseded side, save a snapshot of every other side, stop all members of all sides, and "
         "wipe the other sides. Only then remove member/wal/superseded-* on each remaining member, and start those "
-        "(docs/guides/runbook.md#return-to-a-superseded-side)."
+        "(docs/runbook.md#return-to-a-superseded-side)."
     )
     CHOOSE_HISTORY = "Decide first which history to keep. Start or resume only the members of that history."
     ADD_STRANGERS = (
@@ -114,7 +114,7 @@ class Remedy(Enum):
     RAISE_QUOTA = "Otherwise raise --quota-backend-bytes."
     RAISE_MEMORY = "Otherwise raise its memory limit."
     ROLLING_RESTART = (
-        "Restart the members one at a time. If it happens again, set PYTHONMALLOC=malloc (docs/guides/sizing.md)."
+        "Restart the members one at a time. If it happens again, set PYTHONMALLOC=malloc (docs/sizing.md)."
     )
     END_READER = "Stop that backup, or wait until it ends. The member ends one that has read nothing for 30 s."
     FREE_DISK = "Free space on the file system of its data directory."
@@ -197,7 +197,7 @@ class Remedy(Enum):
 
     # Certificates, and what could not be examined
     RENEW_MEMBER = (
-        "Issue a new one and replace the file (docs/guides/tls.md). Members load it without a restart. Verify:"
+        "Issue a new one and replace the file (docs/tls.md). Members load it without a restart. Verify:"
     )
     RENEW_CLIENT = "Issue a new one and replace the file. Verify:"
     RENEW_CA = "Renew it with the same key, so that the certificates that it has signed stay valid. Verify:"

@@ -1,7 +1,7 @@
 """Continuous backup: an archive of base backups and log segments, for point-in-time recovery.
 
 A *timeline* is one history of a cluster: a restore or a rollback begins a new one. A *span* is a part of a timeline
-that can be restored without a gap. docs/guides/backup.md is the operator's guide.
+that can be restored without a gap. docs/backup.md is the operator's guide.
 
 Reading, without a cluster:
     catalog      what can be restored, from the names alone

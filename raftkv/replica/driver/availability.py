@@ -1,6 +1,6 @@
 """Detects outages: times when this member cannot serve, and should drain its clients to the other members.
 
-Time is counted in ticks, so a member that was suspended does not conclude that it was cut off. docs/decisions/0030 has
+Time is counted in ticks, so a member that was suspended does not conclude that it was cut off. docs/design.md#draining has
 the reasons for each rule.
 """
 

@@ -1,4 +1,4 @@
-"""How founders and restored members agree on the ID of their history, and record it (docs/decisions/0043).
+"""How founders and restored members agree on the ID of their history, and record it (docs/design.md#histories).
 
 Each proposes a random candidate, and the first one in the log wins. A member with peers serves clients only after it
 has applied its own name, so the winner is committed before the first write of a client.

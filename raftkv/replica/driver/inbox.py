@@ -2,6 +2,8 @@
 
 Each input only changes memory and wakes the Ready loop. It is ignored once the member has stopped, and an error stops
 the member.
+
+A member that applies too slowly drops new entries, which Raft sends again. Forwarded proposals wait instead.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""Tells the operator about a member that may have lost acknowledged entries (docs/decisions/0027)."""
+"""Tells the operator about a member that may have lost acknowledged entries (docs/design.md#a-shortened-log)."""
 
 import logging
 

@@ -4,7 +4,19 @@ Such a leader still sends heartbeats, so no follower starts an election. But it 
 store, and it applies only a limited amount of entries. After that it cannot confirm the renewal of a lease or answer
 its own clients. The transfer needs no write on its disk. It does need the votes of a quorum of the others, so the
 leader stays unless their disks work: an election on slow disks only adds an outage.
-docs/decisions/0016-a-stalled-leader-transfers-leadership.md has the reasons for each rule.
+
+1. A disk is stalled when a write of the log has taken an election timeout.
+2. A stalled leader transfers only if a quorum of the other voters is not stalled, and is four times as fast.
+3. That quorum must first acknowledge an empty entry, because an idle follower cannot know that its disk has stalled.
+4. A member that has stalled within the last 60 election timeouts takes over only from a stall of three election
+   timeouts. Short stalls on all disks therefore move leadership to each member at most once in that time.
+5. A member with a slow disk lengthens its election timeout, so fast ones campaign first, and an election on slow disks
+   has time to finish. A stalled member refuses a transfer. It may still campaign in the end, because its log may be the
+   only complete one.
+
+Renewals, and writes through healthy members, pause for the transfer. Afterwards, writes and linearizable reads through
+the stalled member time out. If a quorum needs the stalled disk, nothing is committed, but reads and renewals continue.
+Only the renewal of a lease with a checkpoint waits.
 """
 
 import logging

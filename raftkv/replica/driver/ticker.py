@@ -71,7 +71,7 @@ class Ticker:
             self._timer.cancel()
 
     def rest_when_idle(self, has_leases: Callable[[], bool]) -> None:
-        """Skip ticks while this member is the whole cluster and has nothing to do (docs/decisions/0038).
+        """Skip ticks while this member is the whole cluster and has nothing to do (raftkv/supervision/daemon.py).
 
         Nobody expects its heartbeats then. Any run of the Ready loop ends the rest. A member that `has_leases` does not
         rest, because each tick records their time, in case it is killed.

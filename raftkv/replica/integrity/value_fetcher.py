@@ -2,7 +2,7 @@
 
 This prevents a deadlock: a voter that needs a snapshot would wait for the leader's repair, while the repair waits for
 that voter. A fetched value can be verified, because it is the same on all members and the leader still knows its
-checksum. docs/decisions/0026 has the rules.
+checksum. docs/design.md#repair has the rules.
 """
 
 import logging

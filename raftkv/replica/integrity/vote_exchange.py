@@ -1,4 +1,4 @@
-"""The candidate's side of an election with a member that is repairing its store (docs/decisions/0026).
+"""The candidate's side of an election with a member that is repairing its store (docs/design.md#repair).
 
 That member has no streams for Raft messages, so it polls this one. Each call carries its last response, and returns the
 next vote request. `raftkv.server.repair.log_voter` implements the voter's side.

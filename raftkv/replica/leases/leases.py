@@ -5,8 +5,11 @@ round and if the lease still exists then. A leader that was paused, or has been 
 confirm a lease that its successor has already expired.
 
 Renewals that arrive together share one round, and one message if the leader is another member. While many arrive, those
-that clients send periodically wait a moment for others (docs/decisions/0037). Leases expire through the log in batches,
+that clients send periodically wait a moment for others. Leases expire through the log in batches,
 one at a time, so a hundred thousand that expire together do not block other requests.
+
+A stream's first renewal, and one after more than half of the TTL, never wait for others. LeaseTimeToLive asks a quorum
+only to report a missing lease, because CoreDNS calls it for each key.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Sends renewals to the leader in batches, without letting one that needs the log delay the others.
 
 Every renewal first joins a batch that never waits for the log. The leader answers `NEEDS_LOG` for a lease that has a
-checkpoint or is expiring. Those renewals move to a second queue, whose batches do wait (docs/decisions/0005).
+checkpoint or is expiring. Those renewals move to a second queue, whose batches do wait (docs/design.md#leases).
 """
 
 import asyncio

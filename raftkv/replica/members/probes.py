@@ -1,4 +1,4 @@
-"""Finds out for the leader what runs at a peer URL (docs/decisions/0039).
+"""Finds out for the leader what runs at a peer URL (raftkv/replica/members/reconciler.py).
 
 An answer proves little, because a copy of a member's data answers under the same ID. Raft's record of a follower may
 describe a process that has since stopped or been cut off. So the probed process makes a linearizable read. Only the

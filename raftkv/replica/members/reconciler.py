@@ -1,7 +1,25 @@
-"""Takes the members one step towards a list, for `raftctl member reconcile` (docs/decisions/0039).
+"""Takes the members one step towards a list, for `raftctl member reconcile`.
 
 The leader observes the members, lets `reconcile_plan` choose a step, and proposes it only if no other membership change
 has come in between. It keeps nothing between calls, so callers and leaders may stop at any time.
+
+Callers are scripts and Kubernetes Jobs, which are killed, repeated and run twice at once. If they checked the members'
+health themselves, two of them could each remove a member that the other has counted on. So each call has the whole
+list, and the leader confirms its leadership and probes every member. It compares members by peer URL and name, because
+a rejoin changes the ID.
+
+A healthy member completes a linearizable read, has acknowledged every committed entry, and reports no full, stalled or
+damaged disk. A stopped member moves only to a process that has all that it has acknowledged to this leader. Each call
+carries the steps that remained after the previous one. If more is needed now, someone else is working in another
+direction, and the call is refused. One of two opposed runs therefore stops, without a lock.
+
+- A member can still fail just after it has answered, and only the leader's path to a new URL is tested.
+- A shrink waits while a listed member is down. `raftctl member remove` remains for that case.
+- An old copy passes for a stopped member if the leader has changed since that member stopped. It then catches up from a
+  quorum that holds every committed entry.
+
+The list is not stored: a forgotten one would act much later, and undo an operator's `member remove`. Joint consensus is
+not needed, because learners have to catch up first either way.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The leader's rules for replacing a member that has lost its data (docs/decisions/0028).
+"""The leader's rules for replacing a member that has lost its data (docs/design.md#rejoining).
 
 A replacement is an ordinary membership change, so Raft is safe whatever the caller claims. These rules keep a removed
 member out, a live member in, and the cluster available. Time is counted in ticks, so a pause of the leader is not taken

@@ -1,4 +1,4 @@
-"""Lets members that all want to restart do so one at a time (docs/decisions/0038).
+"""Lets members that all want to restart do so one at a time (raftkv/supervision/daemon.py).
 
 A member announces its wish, and then asks the other voters for theirs. Of two that do so together, at least one sees
 the other's wish, withdraws its own, and tries again after a random pause. This needs no clock, and writes nothing.

@@ -1,4 +1,4 @@
-"""Whether this member's history is superseded (docs/decisions/0043).
+"""Whether this member's history is superseded (docs/design.md#histories).
 
 The members of a history tell each other what they have found, so they agree even without a quorum.
 `raftkv.server.member.supersession` applies the rules, exchanges the results and saves them.

@@ -1,6 +1,43 @@
 """The account of a member's disk: what is free, what is reserved, what is lent, and what open readers hold.
 
-Writes, rewrites, snapshots, repairs and rejoins all ask here first. docs/decisions/0006 has the rules.
+Writes, rewrites, snapshots, repairs and rejoins all ask here first. docs/design.md#full-disks has the rules.
+
+The space that work may take, where D is the size of a deletion of everything:
+
+- A copy while puts are accepted: half of the space beyond the reserve, and 8 MiB more if large puts are refused.
+- A copy while puts are refused: three quarters of the free space without D.
+- A copy that frees nothing, as of a file that a reader holds: all but the reserve and 96 MiB.
+- A snapshot that is smaller than the files it frees: all but 16 MiB.
+- Any other snapshot: all but 72 MiB. Without the old store, its own reserve must be free, and its size again up to 32
+  MiB. The memory of its index stands in for D.
+- The store of a repair: all but 96 MiB. A damaged member keeps serving until 192 MiB would remain.
+
+Puts count all of a replaced store as free, and up to 16 MiB of copies. A put is not even logged during an alarm, and
+waits up to 2 s for the deletion of quarantined files. A defragmentation does what fits, and then fails with the amount
+that is missing. A learner with a nearly full disk gets no entries, and is not promoted. The quota does not count the
+keys that the compacted revision has deleted, because only a compaction after another write removes them.
+
+Near the reserve, segments of which a tenth is dead are rewritten, and any dead record counts while puts are refused.
+The leader also rewrites at a tenth while a member refuses its snapshot. On a full disk, the log keeps 4 MiB for
+followers instead of 32, so a slow one may need another snapshot.
+
+A reader's progress shows only when the member can send more. Sockets buffer up to 4 MiB and gRPC libraries 20 MiB, so a
+client that takes over 30 s to read that counts as stalled. A base backup progresses while its archive responds.
+
+The reserve is D + min(3 D, 96 MiB), and at least 64 MiB, plus the changes that are not flushed. Each tombstone holds
+its key, and a file is removed only after a manifest without it is durable. This is enough to delete everything:
+
+- The store grows by at most D. A tombstone takes its key and at most 50 B. A revoked lease takes a mark that is smaller
+  than its record, and a merge copies the delta files once.
+- The log grows by about 2 D if each key has a request of its own, and by at most 64 MiB, because it is compacted after
+  every flush, even during a snapshot transfer. It takes a segment of 64 MiB only if 128 MiB are free, which leaves D +
+  32 MiB of the reserve.
+- A rewrite that is already running has left D, and a quarter of the rest for the log. With a large request for each
+  key, the log can need more than that before the rewrite ends.
+- The compaction needs no copy, because segments without a live record are simply removed. They are larger than the
+  tombstones that stay, because a put stores its key twice.
+
+An inode counts as 2 MiB, which is the size of the files that a large deletion writes.
 """
 
 import asyncio
@@ -48,7 +85,7 @@ _WORDS = {SNAPSHOT: "a snapshot", REPAIR: "a repair", ENTRIES: "more entries", F
 
 
 def reserve_for(deletion_bytes: int, least_bytes: int) -> int:
-    """Return the reserve of a store whose complete deletion writes this much. docs/decisions/0006 derives it."""
+    """Return the reserve of a store whose complete deletion writes this much. docs/design.md#full-disks derives it."""
     return max(least_bytes, deletion_bytes + min(3 * deletion_bytes, 3 * least_bytes // 2))
 
 

@@ -1,9 +1,14 @@
-"""Ranges that many clients request: each is read once, until one of its keys changes (docs/decisions/0037).
+"""Ranges that many clients request: each is read once, until one of its keys changes.
 
 The calls for a range are served in *rounds*. A round begins when the previous one has been answered, and takes all
 calls that are waiting then. In that one step it checks each caller's permissions, encodes the header, and either proves
 that the last body is still current or opens a new read. So every response is exactly what a read of its own would have
 returned at that moment, which lies between the call's arrival and its response.
+
+Service discovery makes thousands of machines list one prefix at the same moment. A scan of the records since a body's
+last use proves that it is current, so writes pay nothing for it. A call that arrives while its range is being read
+waits for that read, and for another if a key has changed. Ranges inside transactions, RangeStream and gets of one key
+are not shared.
 """
 
 import asyncio

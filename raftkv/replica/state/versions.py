@@ -1,4 +1,4 @@
-"""The releases that the members have published, and the cluster version in force (docs/decisions/0032).
+"""The releases that the members have published, and the cluster version in force (CONTRIBUTING.md#cluster-versions).
 
 The cluster version rises in two rounds. First every member publishes a higher one. Then every member confirms it,
 because a member may have been rolled back since it published. Everything here is a function of the log.

@@ -1,4 +1,4 @@
-"""Passes the call of a tool to a member whose client port the tool cannot reach (docs/decisions/0038).
+"""Passes the call of a tool to a member whose client port the tool cannot reach (raftkv/supervision/daemon.py).
 
 The receiver treats it like a call at its client port: it checks the caller's credentials itself, and audits the call.
 """

@@ -1,4 +1,4 @@
-"""Turns a member's memory limit into its budget (docs/explanations/overload.md)."""
+"""Turns a member's memory limit into its budget (docs/architecture.md#overload)."""
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.load.policy import limits_for, process_bytes

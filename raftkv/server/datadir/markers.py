@@ -73,7 +73,7 @@ def write_successor(disk: Disk, data_dir: DataDir, history: str, successor: Succ
     wanted = successor and f"superseded-{history}.{successor.history}.{successor.url:016x}.{successor.listed_at}"
     names = [*filter(_SUPERSEDED.fullmatch, disk.list(data_dir.wal))]
     if wanted and wanted not in names:
-        _write(disk, data_dir.wal, wanted, "read docs/guides/runbook.md#two-histories before you remove this file")
+        _write(disk, data_dir.wal, wanted, "read docs/runbook.md#two-histories before you remove this file")
     for name in names:
         if name != wanted:
             disk.remove(os.path.join(data_dir.wal, name))

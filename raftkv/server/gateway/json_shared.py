@@ -1,4 +1,4 @@
-"""Converts a response that many calls share to JSON once (docs/decisions/0037)."""
+"""Converts a response that many calls share to JSON once (raftkv/replica/reads/shared_ranges.py)."""
 
 import asyncio
 from weakref import WeakKeyDictionary

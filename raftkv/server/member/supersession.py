@@ -1,4 +1,4 @@
-"""Finds out whether this member's history is superseded, by rules 2 and 3 of docs/decisions/0043.
+"""Finds out whether this member's history is superseded, by rules 2 and 3 of docs/design.md#histories.
 
 The member asks the URLs in its member list at its start, and again while it meets strangers or is superseded. A call
 from another member merely makes it ask, so a copy elsewhere cannot stop it. The one exception is a voter that has never
@@ -6,6 +6,9 @@ had another member, and so has nobody to ask.
 
 A member that is alone accepts no Raft message, so Raft cannot tell it that its data is from before others were added.
 It learns that from the call of their leader.
+
+Until it has caught up, a lagging member may be superseded through a URL that has left the member list. If damage cuts
+the record of a forced start off the end of the log, the member has its earlier history again.
 """
 
 import asyncio
@@ -32,7 +35,7 @@ PAUSE_SECONDS = 1.0
 """Longest pause between two rounds of calls while there is a reason to ask, and between two attempts to save."""
 REMEDY = (
     "No data was changed, and each history may have writes that the other lacks. Run `raftctl doctor` with the "
-    "endpoints of both, and follow docs/guides/runbook.md#two-histories"
+    "endpoints of both, and follow docs/runbook.md#two-histories"
 )
 
 

@@ -1,4 +1,4 @@
-"""An embedded member's leases and automatic compaction continue from its last run (docs/decisions/0005)."""
+"""An embedded member's leases and automatic compaction continue from its last run (docs/design.md#leases)."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Voting without a store, during a repair (docs/decisions/0026).
+"""Voting without a store, during a repair (docs/design.md#repair).
 
 A repair needs a leader. If another voter is recovering (its log may have lost its end), the election in turn needs the
 vote of the member in repair. A vote depends only on the log, so this member still votes, by the same code as any other.

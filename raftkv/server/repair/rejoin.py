@@ -1,9 +1,13 @@
-"""--auto-rejoin: a member whose data is lost asks the leader for a new ID (docs/decisions/0028).
+"""--auto-rejoin: a member whose data is lost asks the leader for a new ID (docs/design.md#rejoining).
 
 1. `ask_leader` asks until the leader has committed the replacement. It does not touch the disk.
 2. `quarantine_old_files` makes way for the data of the new member.
 
 After a crash before the new log exists, the data is still lost, and both steps begin again.
+
+A script that removes, adds and promotes in three calls would lose track of the member if it crashed in between. Keeping
+the old ID without voting until the log has caught up is unsafe: the member may have voted in a term that it cannot
+know. Only a learner that has replaced a voter is promoted; one that an operator added stays a learner.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Replacing a damaged or differing store with that of another member (docs/decisions/0026).
+"""Replacing a damaged or differing store with that of another member (docs/design.md#repair).
 
 This member has no replica meanwhile, so the same steps serve a store that cannot be opened at all:
 

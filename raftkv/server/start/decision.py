@@ -1,7 +1,11 @@
 """Decide: what a member does at its start, as a pure function of its settings, its directory and its peers.
 
-`raftkv.server.start.cases` has the action for each case. The rules for a first start are those of docs/decisions/0001:
+`raftkv.server.start.cases` has the action for each case. The rules for a first start are those of docs/design.md#wiped-members:
 a member that has lost its data has forgotten its votes, so it must never take part under its old ID again.
+
+etcd instead checks whether the member has published its client URLs. That happens after its first acknowledgement, and
+the check is skipped if the peers do not respond. The leader's match index would not do either, because it is lost with
+the leader.
 """
 
 from collections.abc import Sequence
@@ -177,7 +181,7 @@ def _by_directory(config: Config, directory: Directory) -> Decision | None:
 
 
 def _restore(config: Config, directory: Directory, survey: Survey) -> Decision | None:
-    """Decide on --restore-from for an empty member (docs/decisions/0036). Return None to ignore the flag."""
+    """Decide on --restore-from for an empty member (docs/design.md#restores). Return None to ignore the flag."""
     offers = offers_in(config, survey)
     if directory.offer and survey.own.restore.stage == RestoreOffer.DECIDING:
         return Decision(Case.RESTORE_DECIDED, token=directory.offer.cluster_token)

@@ -1,4 +1,4 @@
-"""Checks that small disks never stop the puts of the cluster for good (I43, docs/decisions/0006).
+"""Checks that small disks never stop the puts of the cluster for good (I43, docs/design.md#full-disks).
 
 Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults. The disk stays
 small until the puts have been checked.

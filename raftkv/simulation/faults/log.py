@@ -1,7 +1,7 @@
 """Faults at the end of the log: torn writes, and damage to acknowledged entries that looks like a torn write.
 
 No protocol survives the loss of every copy, so a tail is damaged only if another voter holds its entries. See
-docs/decisions/0027.
+docs/design.md#a-shortened-log.
 """
 
 import contextlib

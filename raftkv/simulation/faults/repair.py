@@ -1,4 +1,4 @@
-"""Damage that the simulation never undoes: the members must find and repair it (docs/decisions/0026).
+"""Damage that the simulation never undoes: the members must find and repair it (docs/design.md#repair).
 
 These faults may overlap with crashes and partitions. Damage to a store is skipped while any store is still damaged or
 any volume is lost, and with fewer than three voters.

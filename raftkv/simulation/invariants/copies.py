@@ -1,7 +1,7 @@
 """Which members durably hold an entry, and the one loss of entries that elections need not survive.
 
 A member learns of a new voter only from its log. If all voters that committed a membership change lose it, they elect
-a leader without it, even if the new voter holds every entry (docs/decisions/0027).
+a leader without it, even if the new voter holds every entry (docs/design.md#a-shortened-log).
 """
 
 from collections.abc import Callable

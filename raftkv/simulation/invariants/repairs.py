@@ -1,4 +1,4 @@
-"""The rules of a repair (docs/decisions/0026), judged with what only the simulation knows.
+"""The rules of a repair (docs/design.md#repair), judged with what only the simulation knows.
 
 A fault makes a state differ by adding a *mark* to a table. No client can see it, so all other checks still apply. The
 mark travels with the store, also in the snapshots of a leader, and so shows where every store has come from.

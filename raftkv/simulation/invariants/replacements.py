@@ -1,4 +1,4 @@
-"""Checks that a leader replaces a member only as docs/decisions/0028 allows (I33).
+"""Checks that a leader replaces a member only as docs/design.md#rejoining allows (I33).
 
 The checks have their own record of which responses reached the leader, counted in its ticks.
 """
@@ -37,7 +37,7 @@ class ReplacementCheck:
         if isinstance(message, (HeartbeatResponse, AppendEntriesResponse)) and message.term == self._replica.node.term:
             if message.term != self._losses_term:
                 self._losses_term, self._losses = message.term, {}
-            # A late response from before a restart with a shortened log is no sign of life (docs/decisions/0027).
+            # A late response from before a restart with a shortened log is no sign of life (docs/design.md#a-shortened-log).
             if message.losses >= self._losses.get(message.sender, 0):
                 self._losses[message.sender] = message.losses
                 if type(message) is HeartbeatResponse:

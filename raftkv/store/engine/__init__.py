@@ -1,4 +1,4 @@
-"""The storage engine: the history of all keys in immutable files, and a few tables (docs/decisions/0025).
+"""The storage engine: the history of all keys in immutable files, and a few tables (docs/design.md#the-store).
 
 It does not know etcd's semantics or the event loop. Blocking work is returned to the caller, which runs it in a thread.
 

@@ -26,7 +26,7 @@ _SHOWN_KEY_BYTES = 512
 """Maximum length of a key in a message. Clients limit the size of an error."""
 
 # The remedy needs a second write, because a compaction keeps the version that a write at the compacted revision has
-# replaced (docs/decisions/0013).
+# replaced (docs/etcd.md#watches-and-leases).
 OVERWRITE_REMEDY = (
     "overwrite or delete the key if a get of it fails, then write any key and compact to the revision of that write "
     "(`raftctl compaction`)"

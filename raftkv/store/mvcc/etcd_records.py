@@ -49,7 +49,7 @@ class KeptByEtcd:
     """Tells which versions etcd would still have.
 
     etcd removes the versions that a change at the compacted revision has replaced. This store keeps them for watchers
-    (docs/decisions/0013).
+    (docs/etcd.md#watches-and-leases).
     """
 
     def __init__(self, compacted: int, last_subs: dict[bytes, int]) -> None:

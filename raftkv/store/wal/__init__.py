@@ -1,6 +1,6 @@
 """The write-ahead log: segments, group commit, repair of torn writes and two copies of the vote.
 
-See docs/reference/formats.md.
+See docs/formats.md.
 
 Modules, in reading order:
 - `format`: records, markers and segment headers.

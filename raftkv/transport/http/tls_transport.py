@@ -1,6 +1,6 @@
 """The TLS layer of an accepted connection, between the socket's transport and HTTP.
 
-It only moves bytes to and from an `ssl.SSLObject`, which does all of TLS. docs/decisions/0008 explains why the event
+It only moves bytes to and from an `ssl.SSLObject`, which does all of TLS. docs/design.md#http explains why the event
 loop's own layer is not used.
 """
 

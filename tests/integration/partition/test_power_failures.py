@@ -1,4 +1,4 @@
-"""Measures how often a power failure under load leaves members recovering (docs/explanations/guarantees.md).
+"""Measures how often a power failure under load leaves members recovering (docs/guarantees.md).
 
 Each member has an ext4 of its own, which is shut down in the middle of its work. All acknowledged writes must survive.
 """

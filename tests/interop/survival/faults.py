@@ -156,7 +156,7 @@ class Fault:
     promised: Callable[[Subject], bool] = lambda _: False
     """Selects the results that must be flawless on raftkv, even if they are not on etcd."""
     excused: Callable[[Subject, Results], bool] = lambda *_: False
-    """Selects the results of a run that may be worse than on etcd. docs/reference/compatibility.md says why."""
+    """Selects the results of a run that may be worse than on etcd. docs/etcd.md#differences says why."""
     limited: bool = False
     """Whether it runs on a single member, whose memory is limited to `MEMORY_BYTES`."""
 

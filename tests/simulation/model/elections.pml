@@ -3,7 +3,7 @@
  * Checked: any member that can win an election has every committed entry, and no two can win the same term.
  * Assumed: if a majority of some voters has acknowledged an entry, one of those voters keeps it (`check_copies`).
  *
- * docs/decisions/0027 explains the rules, and test_elections.py runs this file. To see what happens without a rule:
+ * docs/design.md#a-shortened-log explains the rules, and test_elections.py runs this file. To see what happens without a rule:
  *
  *     spin -DASKS_ADDED_VOTERS=0 -run -E elections.pml; spin -DASKS_ADDED_VOTERS=0 -t elections.pml
  *

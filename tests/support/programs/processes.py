@@ -154,7 +154,7 @@ class Process(MemberProcess):
         """Pause the process during the block.
 
         In a cluster of three, both other members then have to sync and acknowledge each write. Otherwise a member may
-        serve a write before it has done either (docs/decisions/0045).
+        serve a write before it has done either (docs/design.md#slow-disks).
         """
         self.pause()
         try:

@@ -1,4 +1,4 @@
-"""The conditions under which a follower's request confirms its own reads (docs/decisions/0046)."""
+"""The conditions under which a follower's request confirms its own reads (docs/design.md#reads)."""
 
 import pytest
 

@@ -1,4 +1,7 @@
-"""A node that has lost the end of its log (docs/decisions/0027). The simulation combines these cases with others."""
+"""A node that has lost the end of its log (docs/design.md#a-shortened-log). The simulation combines these cases with others.
+
+Guarantees: crash-safety.
+"""
 
 from dataclasses import replace
 
@@ -199,7 +202,7 @@ def test_the_only_electable_member_learns_of_a_committed_change_from_vote_reques
     assert group.nodes[ahead].role is Role.LEADER
 
 
-# A voter without a store (docs/decisions/0026)
+# A voter without a store (docs/design.md#repair)
 
 
 def extension(group: Group, prev_index: int, prev_term: int) -> AppendEntries:

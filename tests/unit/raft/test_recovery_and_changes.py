@@ -1,4 +1,4 @@
-"""Lost tails during membership changes (docs/decisions/0027). tests/simulation/model checks these rules in all small
+"""Lost tails during membership changes (docs/design.md#a-shortened-log). tests/simulation/model checks these rules in all small
 cases."""
 
 import pytest

@@ -1,4 +1,4 @@
-"""A follower applies committed entries while its log waits for the disk (docs/decisions/0045)."""
+"""A follower applies committed entries while its log waits for the disk (docs/design.md#slow-disks)."""
 
 import asyncio
 import errno

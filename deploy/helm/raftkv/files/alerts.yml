@@ -11,7 +11,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No member of {{ $labels.job }} has a leader, so requests fail."
-          runbook: docs/guides/runbook.md#no-leader
+          runbook: docs/runbook.md#no-leader
 
       - alert: RaftkvMajorityDown
         expr: 2 * sum by (job) (up{job=~".*raftkv.*"}) <= count by (job) (up{job=~".*raftkv.*"})
@@ -19,7 +19,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "At least half of the members of {{ $labels.job }} are down."
-          runbook: docs/guides/runbook.md#no-leader
+          runbook: docs/runbook.md#no-leader
 
       - alert: RaftkvMemberDown
         expr: up{job=~".*raftkv.*"} == 0
@@ -27,7 +27,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is down."
-          runbook: docs/guides/runbook.md#member-down
+          runbook: docs/runbook.md#member-down
 
       # Service discovery drops the target of a pod that is missing or pending, so `up` never becomes 0.
       - alert: RaftkvMemberMissing
@@ -41,7 +41,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus has no target for {{ $value }} of the members of {{ $labels.job }}."
-          runbook: docs/guides/runbook.md#member-down
+          runbook: docs/runbook.md#member-down
 
       - alert: RaftkvMemberWithoutLeader
         expr: |
@@ -51,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no leader, although other members have one."
-          runbook: docs/guides/runbook.md#member-without-a-leader
+          runbook: docs/runbook.md#member-without-a-leader
 
       - alert: RaftkvNotScraped
         expr: absent(up{job=~".*raftkv.*"})
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus knows no member of raftkv."
-          runbook: docs/guides/runbook.md#set-up-the-alerts
+          runbook: docs/runbook.md#set-up-the-alerts
 
       - alert: RaftkvFrequentElections
         expr: max by (job) (increase(etcd_server_leader_changes_seen_total{job=~".*raftkv.*"}[15m])) >= 4
@@ -67,7 +67,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has had four or more leaders in 15 minutes."
-          runbook: docs/guides/runbook.md#frequent-elections
+          runbook: docs/runbook.md#frequent-elections
 
       # Each method counts separately, so that gets cannot hide failing puts. Watches, keep-alives and locks are left
       # out, because they wait until they are ended. The ignored codes are part of normal work, such as an expired
@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls to {{ $labels.job }} fail."
-          runbook: docs/guides/runbook.md#calls-fail
+          runbook: docs/runbook.md#calls-fail
 
       - alert: RaftkvSlowWrites
         expr: |
@@ -120,7 +120,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The median write to {{ $labels.job }} takes about {{ $value | humanizeDuration }}."
-          runbook: docs/guides/runbook.md#slow-writes
+          runbook: docs/runbook.md#slow-writes
 
       - alert: RaftkvSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*raftkv.*"}[5m])) > 0.5
@@ -128,7 +128,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 1% of the syncs of {{ $labels.instance }} take over 500 ms."
-          runbook: docs/guides/runbook.md#slow-disk
+          runbook: docs/runbook.md#slow-disk
 
       - alert: RaftkvStalledDisk
         expr: raftkv_disk_stalled{job=~".*raftkv.*"} == 1
@@ -136,7 +136,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} has stalled."
-          runbook: docs/guides/runbook.md#slow-disk
+          runbook: docs/runbook.md#slow-disk
 
       # Periodic compaction runs at least hourly, so the peak of 70 minutes does not follow its sawtooth. A forecast of
       # four hours needs an hour of evidence, but one of 45 minutes cannot wait. A sudden jump leaves the short window
@@ -154,7 +154,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "At its current growth, {{ $labels.instance }} reaches its quota within four hours."
-          runbook: docs/guides/runbook.md#quota-and-disk-space
+          runbook: docs/runbook.md#quota-and-disk-space
 
       - alert: RaftkvQuotaNearlyReached
         expr: |
@@ -164,7 +164,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          runbook: docs/guides/runbook.md#quota-and-disk-space
+          runbook: docs/runbook.md#quota-and-disk-space
 
       - alert: RaftkvIndexNearlyFull
         expr: |
@@ -173,7 +173,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The index of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory."
-          runbook: docs/guides/runbook.md#quota-and-disk-space
+          runbook: docs/runbook.md#quota-and-disk-space
 
       - alert: RaftkvNoSpace
         expr: |
@@ -184,7 +184,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} refuses writes, because member {{ $labels.server_id }} has no space."
-          runbook: docs/guides/runbook.md#quota-and-disk-space
+          runbook: docs/runbook.md#quota-and-disk-space
 
       - alert: RaftkvNoRoom
         expr: max by (job, instance) (raftkv_disk_missing_bytes{job=~".*raftkv.*"}) > 0
@@ -192,7 +192,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} accepts no data, because its disk has no room. `raftctl doctor` says what to free."
-          runbook: docs/guides/runbook.md#quota-and-disk-space
+          runbook: docs/runbook.md#quota-and-disk-space
 
       - alert: RaftkvCorrupt
         expr: |
@@ -203,35 +203,35 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The members of {{ $labels.job }} differ, and no majority agrees."
-          runbook: docs/guides/runbook.md#members-differ
+          runbook: docs/runbook.md#members-differ
 
       - alert: RaftkvStoreDiffered
         expr: raftkv_quarantined_directories{job=~".*raftkv.*", kind="differed"} > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has quarantined a store that differed from the majority."
-          runbook: docs/guides/runbook.md#members-differ
+          runbook: docs/runbook.md#members-differ
 
       - alert: RaftkvStranger
         expr: count without (member) (raftkv_strangers{job=~".*raftkv.*"}) or increase(raftkv_refused_strangers_total{job=~".*raftkv.*"}[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has met a member of another history or cluster, which may serve other data."
-          runbook: docs/guides/runbook.md#two-histories
+          runbook: docs/runbook.md#two-histories
 
       - alert: RaftkvSuperseded
         expr: raftkv_member_state{job=~".*raftkv.*", state="superseded"} == 1
         labels: {severity: critical}
         annotations:
           summary: "The history of {{ $labels.instance }} is superseded, so it serves no keys or leases."
-          runbook: docs/guides/runbook.md#two-histories
+          runbook: docs/runbook.md#two-histories
 
       - alert: RaftkvStoreRepaired
         expr: increase(raftkv_store_repairs_total{job=~".*raftkv.*"}[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has replaced its store within the last hour."
-          runbook: docs/guides/runbook.md#damaged-store
+          runbook: docs/runbook.md#damaged-store
 
       - alert: RaftkvRepairStuck
         expr: sum without (state) (raftkv_member_state{job=~".*raftkv.*", state=~"repairing|rejoining"}) == 1 or raftkv_store_damaged{job=~".*raftkv.*"} == 1
@@ -239,7 +239,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has needed a repair for 15 minutes."
-          runbook: docs/guides/runbook.md#damaged-store
+          runbook: docs/runbook.md#damaged-store
 
       - alert: RaftkvLogRecovering
         expr: raftkv_log_recovering{job=~".*raftkv.*"} == 1
@@ -247,7 +247,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The log of {{ $labels.instance }} may lack entries that it has acknowledged."
-          runbook: docs/guides/runbook.md#recovering-log
+          runbook: docs/runbook.md#recovering-log
 
       - alert: RaftkvBackupOld
         expr: |
@@ -259,7 +259,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A change in {{ $labels.job }} has waited {{ $value | humanizeDuration }} to be archived."
-          runbook: docs/guides/runbook.md#backup-behind
+          runbook: docs/runbook.md#backup-behind
 
       - alert: RaftkvBackupPartial
         expr: |
@@ -270,7 +270,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has had a backup, but some or all members lack --backup-url."
-          runbook: docs/guides/runbook.md#backup-behind
+          runbook: docs/runbook.md#backup-behind
 
       - alert: RaftkvBackupProblem
         expr: |
@@ -282,7 +282,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.job }} has the problem {{ $labels.kind }}."
-          runbook: docs/guides/runbook.md#backup-problem
+          runbook: docs/runbook.md#backup-problem
 
       - alert: RaftkvBackupUnchecked
         expr: |
@@ -295,7 +295,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backup of {{ $labels.job }} is overdue for the check '{{ $labels.check }}'."
-          runbook: docs/guides/runbook.md#backup-unchecked
+          runbook: docs/runbook.md#backup-unchecked
 
       - alert: RaftkvClientsRefused
         expr: |
@@ -305,7 +305,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses clients, because it has reached a limit."
-          runbook: docs/guides/runbook.md#clients-refused
+          runbook: docs/runbook.md#clients-refused
 
       - alert: RaftkvMemoryFragmented
         expr: raftkv_memory_fragmented{job=~".*raftkv.*"} > 0
@@ -313,7 +313,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses calls, because it holds much more memory than it counts. Restart the members one at a time."
-          runbook: docs/guides/runbook.md#fragmented-memory
+          runbook: docs/runbook.md#fragmented-memory
 
       # Short-lived certificates are renewed late by design, so they count only in the last fifth of their lifetime.
       - alert: RaftkvCertificateExpiring
@@ -327,4 +327,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} expires soon, or has expired."
-          runbook: docs/guides/runbook.md#certificate-expiring
+          runbook: docs/runbook.md#certificate-expiring

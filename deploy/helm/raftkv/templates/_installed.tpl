@@ -57,12 +57,12 @@ joined: {{ gt (dig "status" "succeeded" 0 $job) 0 }}
 {{- $new := include "raftkv.record" . | fromYaml -}}
 {{- $encrypted := and .Values.tls.client.secretName (eq $new.peerTLS "on") -}}
 {{- if and .Release.IsInstall (not $installed.record) (not $encrypted) (not .Values.allowPlaintext) -}}
-  {{- fail "a port has no TLS, so any pod could read and change all data: set tls.client.secretName and tls.peer.secretName as in \"Install\" in docs/guides/kubernetes-deployment.md, or set allowPlaintext=true" -}}
+  {{- fail "a port has no TLS, so any pod could read and change all data: set tls.client.secretName and tls.peer.secretName as in \"Install\" in docs/helm.md, or set allowPlaintext=true" -}}
 {{- end -}}
 {{- with $old := $installed.record -}}
   {{- $resizes := ne $old.members $new.members -}}
   {{- $movesPeers := ne $old.peerTLS $new.peerTLS -}}
-  {{- $anew := "To discard the data instead, follow \"Uninstall and install again\" or \"Restore\" in docs/guides/kubernetes-deployment.md" -}}
+  {{- $anew := "To discard the data instead, follow \"Uninstall and install again\" or \"Restore\" in docs/helm.md" -}}
   {{- if ne $old.clusterDomain $new.clusterDomain -}}
     {{- fail (printf "the members have clusterDomain=%s, which cannot change: keep it. %s" $old.clusterDomain $anew) -}}
   {{- end -}}
@@ -79,7 +79,7 @@ joined: {{ gt (dig "status" "succeeded" 0 $job) 0 }}
     {{- fail "this upgrade changes both members and tls: change one at a time" -}}
   {{- end -}}
   {{- if and $installed.statefulSet (ne $old.storage $new.storage) -}}
-    {{- fail (printf "the StatefulSet has %s, which Kubernetes cannot change: keep them, or follow \"Grow the volumes\" in docs/guides/kubernetes-deployment.md" $old.storage) -}}
+    {{- fail (printf "the StatefulSet has %s, which Kubernetes cannot change: keep them, or follow \"Grow the volumes\" in docs/helm.md" $old.storage) -}}
   {{- end -}}
   {{- if and $installed.running $installed.rolling (not $.Values.skipHealthCheck) (not $.Values.maintenance) -}}
     {{- fail "the last rollout has not finished, and a second one could stop two members at once: wait for `kubectl rollout status`. If it is stuck, use `helm rollback`, or add --set skipHealthCheck=true" -}}

@@ -1,4 +1,7 @@
-"""Reclaiming space while a member serves requests: by itself after a compaction, and by defragmentation."""
+"""Reclaiming space while a member serves requests: by itself after a compaction, and by defragmentation.
+
+Guarantees: crash-safety, defrag-erases.
+"""
 
 import contextlib
 import random
@@ -54,7 +57,7 @@ def test_defragmentation_erases_a_compacted_value_from_the_store(tmp_path: Path)
         fill(member, client, 10)
         assert any(value in path.read_bytes() for path in segments(member))
         client.put("erased", "")
-        # A compaction at the revision that replaced the value would keep it (docs/decisions/0013).
+        # A compaction at the revision that replaced the value would keep it (docs/etcd.md#watches-and-leases).
         client.admin.compact(client.put("later", ""), physical=True)
         client.admin.defragment()
         wait_tidy(member)

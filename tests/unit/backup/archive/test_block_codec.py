@@ -115,6 +115,7 @@ def test_the_blocks_of_a_manifest_share_a_small_limit(name: str) -> None:
 
 
 def test_a_block_cannot_hide_its_size() -> None:
+    """Guarantees: sealed-archives."""
     frame = zstd.compress(bytes(200))
     undeclared = zstd.compress(bytes(200), options={zstd.CompressionParameter.content_size_flag: 0})
     understated = frame[:5] + bytes([100]) + frame[6:]
@@ -148,6 +149,7 @@ def test_a_foreign_object_and_a_newer_format_are_named() -> None:
 
 
 def test_only_the_key_of_a_recipient_opens_a_block() -> None:
+    """Guarantees: sealed-archives."""
     data = BlockEncoder([PUBLIC]).encode(LARGE[:100])
     assert LARGE[:16] in BlockEncoder().encode(LARGE[:100])
     assert LARGE[:16] not in data
@@ -202,7 +204,7 @@ def test_mistakes_with_keys_are_explained_without_showing_a_private_key(tmp_path
 def test_only_encryption_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
     assert decoded(BlockEncoder().encode(b"x")) == [b"x"]
-    with pytest.raises(ArchiveError, match=r"pip install 'raftkv\[age\]'"):
+    with pytest.raises(ArchiveError, match=r"pip install '\.\[age\]'"):
         BlockEncoder([PUBLIC])
 
 

@@ -2,6 +2,8 @@
 
 Each line of the file is an entry: the start of the state's hash after it, its term, its kind, its data in hexadecimal,
 and a comment. Never change a line. To add one, append it with `?` as its hash, and copy the hash from the failure.
+
+Guarantees: rolling-upgrades.
 """
 
 from collections.abc import Iterator
@@ -51,5 +53,5 @@ def test_each_entry_leads_to_the_recorded_state() -> None:
         assert found == expected, (
             f"{operations(entry)} in line {entry.index} of {LOG} now leads to the hash {found}, so a rolling upgrade "
             "would corrupt a cluster. Do not change that line: raise the cluster version (SUPPORTED_VERSION), and keep "
-            "the old behavior until the new version is in force (docs/decisions/0032)"
+            "the old behavior until the new version is in force (CONTRIBUTING.md#cluster-versions)"
         )
