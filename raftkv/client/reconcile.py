@@ -1,4 +1,4 @@
-"""Changes the members of a raftkv cluster to those of a list, one step at a time (raftkv/replica/members/reconciler.py)."""
+"""Changes the members of a raftkv cluster to those of a list, one step at a time."""
 
 import time
 from collections.abc import Iterator

@@ -281,7 +281,7 @@ class Leader:
         return True
 
     def _fetch(self, peer: NodeId, progress: Progress, hi: int) -> None:
-        """Ask the driver for the compacted entries [next, hi), or send a snapshot (raftkv/replica/persistence/catch_up.py)."""
+        """Ask the driver for the compacted entries [next, hi), or send a snapshot."""
         prev = progress.next - 1
         # An empty follower needs a snapshot, because the state before the first entry need not be empty.
         if not self._config.fetches_entries or not prev or progress.disk_full:

@@ -15,8 +15,8 @@ leads (`_follow`).
 
 Differences from the dissertation: PreVote (9.6) and CheckQuorum (6.2) are on by default; followers forward proposals;
 and a configuration takes effect when it is applied, not when it is appended. A node may also restart without the end of
-its log, and is `recovering` until a leader has sent it again (docs/design.md#a-shortened-log). Followers do not wait for their
-election timeout if they see that the leader's process has died (`succession.py`).
+its log, and is `recovering` until a leader has sent it again (docs/design.md#a-shortened-log). Followers do not wait
+for their election timeout if they see that the leader's process has died (`succession.py`).
 """
 
 from collections import deque

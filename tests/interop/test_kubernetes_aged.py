@@ -1,4 +1,4 @@
-"""Follows docs/kubernetes.md#repair-from-the-store on a store that has been through an upgrade and a key rotation, with two tenants.
+"""Follows docs/kubernetes.md#repair-from-the-store on a store with two tenants, after an upgrade and a key rotation.
 
 After each task, the API server is started anew, because a running one hides unreadable values behind its caches.
 

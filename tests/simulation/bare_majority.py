@@ -20,7 +20,7 @@ from raftkv.testing.checkers.violation import Violation
 
 
 def has_data(cluster: SimulatedCluster, number: int) -> bool:
-    """A member that has never started has none: nobody can tell it from one that was wiped (docs/design.md#wiped-members)."""
+    """A member that has never started has none: nobody can tell it from one that was wiped."""
     machine = cluster.machines[number]
     return machine.starts > 0 and machine.unmounted is None
 

@@ -1,4 +1,4 @@
-"""An absent member gets what it lacks from the log on disk, or else a snapshot (raftkv/replica/persistence/catch_up.py)."""
+"""An absent member gets what it lacks from the log on disk, or else a snapshot."""
 
 import contextlib
 import errno

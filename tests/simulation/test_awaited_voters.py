@@ -1,4 +1,4 @@
-"""The first start of an added voter while recovering members cannot elect a leader without it (docs/design.md#a-shortened-log)."""
+"""The first start of an added voter while recovering members cannot elect a leader without it."""
 
 import random
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`; see docs/raftctl.md#the-console.
+"""A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`.
 
 site       the web server, which exposes Python functions to the page as JSON calls
 header     the calls that name the cluster and the user, and the pulse that tells whether the cluster works

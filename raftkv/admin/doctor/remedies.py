@@ -196,9 +196,7 @@ class Remedy(Enum):
     )
 
     # Certificates, and what could not be examined
-    RENEW_MEMBER = (
-        "Issue a new one and replace the file (docs/tls.md). Members load it without a restart. Verify:"
-    )
+    RENEW_MEMBER = "Issue a new one and replace the file (docs/tls.md). Members load it without a restart. Verify:"
     RENEW_CLIENT = "Issue a new one and replace the file. Verify:"
     RENEW_CA = "Renew it with the same key, so that the certificates that it has signed stay valid. Verify:"
     RENEW_ALL = "Renew all certificates, and copy the folders of all members and users. Members need no restart."

@@ -1,4 +1,4 @@
-"""The archiver, which writes the archive of a continuous backup, maintains it and checks it (docs/design.md#the-archive).
+"""The archiver, which writes, maintains and checks the archive of a continuous backup (docs/design.md#the-archive).
 
 It sees its member only through `raftkv.replica.archive_source`, and none of its errors stops that member.
 

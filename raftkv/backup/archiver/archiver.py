@@ -1,4 +1,4 @@
-"""The archiver: every member keeps a backlog of applied changes, and the leader uploads it (docs/design.md#the-archive).
+"""Every member keeps a backlog of applied changes, and the leader uploads it (docs/design.md#the-archive).
 
 Safety does not depend on there being one uploader. Only committed entries are archived, so objects of one timeline can
 overlap, but never disagree. Timeline markers in the log tell the other members how far to trim their backlogs.

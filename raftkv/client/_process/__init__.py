@@ -1,4 +1,4 @@
-"""Keeps clients working across forks, signals and greenlets, which grpcio does not expect (raftkv/client/_process/forks.py).
+"""Keeps clients working across forks, signals and greenlets, which grpcio does not expect (see `forks`).
 
 - `forks`: the hook that stops grpcio before a fork.
 - `gates`: tracks running calls, and holds new ones back during a fork.

@@ -1,7 +1,7 @@
 """Detects outages: times when this member cannot serve, and should drain its clients to the other members.
 
-Time is counted in ticks, so a member that was suspended does not conclude that it was cut off. docs/design.md#draining has
-the reasons for each rule.
+Time is counted in ticks, so a member that was suspended does not conclude that it was cut off. docs/design.md#draining
+has the reasons for each rule.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""Paces the delivery of events to large groups of watchers (raftkv/store/watch/hub.py), and of eager progress notifications.
+"""Paces the delivery of events to large groups of watchers (`raftkv.store.watch`), and of eager progress notifications.
 
 Most of the cost of an event is the write to its client's socket, whatever the size. Under sustained load, delivery
 therefore pauses between its steps. Several events then share a write, and the other work of the member keeps its time.

@@ -1,4 +1,4 @@
-"""Which membership changes lead to a list of members, and which of them is safe now (raftkv/replica/members/reconciler.py).
+"""Which membership changes lead to a list of members, and which of them is safe now (see `reconciler`).
 
 These are pure functions of what the leader has observed. The steps come in this order:
 

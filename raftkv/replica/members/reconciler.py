@@ -8,10 +8,11 @@ health themselves, two of them could each remove a member that the other has cou
 list, and the leader confirms its leadership and probes every member. It compares members by peer URL and name, because
 a rejoin changes the ID.
 
-A healthy member completes a linearizable read, has acknowledged every committed entry, and reports no full, stalled or
-damaged disk. A stopped member moves only to a process that has all that it has acknowledged to this leader. Each call
-carries the steps that remained after the previous one. If more is needed now, someone else is working in another
-direction, and the call is refused. One of two opposed runs therefore stops, without a lock.
+A response does not prove health, because a copy of a member's data answers under the same ID. A healthy member
+completes a linearizable read, has acknowledged every committed entry, and reports no full, stalled or damaged disk. A
+stopped member moves only to a process that has all that it has acknowledged to this leader. Each call carries the steps
+that remained after the previous one. If more is needed now, someone else is working in another direction, and the call
+is refused. One of two opposed runs therefore stops, without a lock.
 
 - A member can still fail just after it has answered, and only the leader's path to a new URL is tested.
 - A shrink waits while a listed member is down. `raftctl member remove` remains for that case.

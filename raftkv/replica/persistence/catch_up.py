@@ -2,15 +2,16 @@
 
 Raft keeps at most 32 MiB of applied entries in memory, and a snapshot would make a short absence cost as much as the
 whole store. A longer log would cost memory at every start, and damage in its old part would cost the member its data.
-So compaction retires segments, as a cache. Every member keeps those that any other lacks, up to the size of the store,
-so a new leader has them too. Deleted values stay in these files meanwhile.
+So compaction retires segments by renaming them. They are a cache, which no start reads. Every member keeps those that
+any other lacks, up to the size of the store, so a new leader has them too. Deleted values stay in these files
+meanwhile.
 
 A snapshot is sent instead if a segment is missing or damaged, if the follower is empty, or if the entries do not fit
 twice on its disk. It is also sent if the follower has room for it, and it is smaller than the entries, which are sent
 uncompressed. Its size is estimated by compressing up to 16 evenly spaced parts of the store. For a follower that has
 just installed a snapshot, the store's plain size counts. Otherwise the writes during one installation could cause the
-next snapshot, and the follower would never catch up. The choice counts bytes only: on a fast link, very many small
-entries can take longer than a snapshot.
+next snapshot, and the follower would never catch up. Writes that exceed the plain size still cause another snapshot.
+The choice counts bytes only: on a fast link, very many small entries can take longer than a snapshot.
 
 A --snapshot-catchup-entries below its default asks for early snapshots, as in etcd, and turns all this off.
 """

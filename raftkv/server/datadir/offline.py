@@ -144,9 +144,7 @@ def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
     data_dir = DataDir(path)
     try:
         if os.path.isdir(os.path.join(data_dir.path, "snap")):
-            raise OfflineError(
-                f"{path} holds etcd's data: use etcd's own etcdutl, or import it (docs/etcd.md#migrate)"
-            )
+            raise OfflineError(f"{path} holds etcd's data: use etcd's own etcdutl, or import it (docs/etcd.md#migrate)")
         if not path or not data_dir.has_log():
             raise OfflineError(f"{path!r} is not a data directory of raftkv: give the --data-dir of a stopped member")
         data_dir.lock()

@@ -1,4 +1,4 @@
-"""What a member serves to its clients, in each of its states. docs/guarantees.md#the-states-of-a-member has the table."""
+"""What a member serves to its clients, in each of its states (docs/guarantees.md#the-states-of-a-member)."""
 
 import asyncio
 import contextlib

@@ -1,7 +1,8 @@
 """Decide: what a member does at its start, as a pure function of its settings, its directory and its peers.
 
-`raftkv.server.start.cases` has the action for each case. The rules for a first start are those of docs/design.md#wiped-members:
-a member that has lost its data has forgotten its votes, so it must never take part under its old ID again.
+`raftkv.server.start.cases` has the action for each case. The rules for a first start are those of
+docs/design.md#wiped-members: a member that has lost its data has forgotten its votes, so it must never take part under
+its old ID again.
 
 etcd instead checks whether the member has published its client URLs. That happens after its first acknowledgement, and
 the check is skipped if the peers do not respond. The leader's match index would not do either, because it is lost with

@@ -1,7 +1,7 @@
 """Checks that committed entries are on the disks of a majority, and flushed ones on the member's own (I9).
 
-The checks compare with `ObservedWal`, so they find a fault even if no power failure exposes it. docs/design.md#slow-disks
-says what a member may do with entries that its disk lacks.
+The checks compare with `ObservedWal`, so they find a fault even if no power failure exposes it.
+docs/design.md#slow-disks says what a member may do with entries that its disk lacks.
 """
 
 from collections import defaultdict

@@ -37,7 +37,7 @@ class ReplacementCheck:
         if isinstance(message, (HeartbeatResponse, AppendEntriesResponse)) and message.term == self._replica.node.term:
             if message.term != self._losses_term:
                 self._losses_term, self._losses = message.term, {}
-            # A late response from before a restart with a shortened log is no sign of life (docs/design.md#a-shortened-log).
+            # A late response from before a restart with a shortened log is no sign of life.
             if message.losses >= self._losses.get(message.sender, 0):
                 self._losses[message.sender] = message.losses
                 if type(message) is HeartbeatResponse:

@@ -1,4 +1,4 @@
-"""Reads compacted entries from live and retired segments, while the log is being written (raftkv/replica/persistence/catch_up.py).
+"""Reads compacted entries from live and retired segments, while the log is being written.
 
 A segment also holds entries that a later leader has replaced. So a scan runs ahead of the reads and replays the
 records as a start does, but keeps only their positions. An entry is returned once the scan has seen it committed.

@@ -10,8 +10,8 @@ only then are they acknowledged, and only then is the next group written. An unr
   refused.
 
 Later damage can look exactly like a torn write. So an apparently torn tail is removed only after the member is durably
-marked as recovering (docs/design.md#a-shortened-log). The same mark is set if the log ends earlier than `extent.py` says. The
-mark, the term and the vote are kept apart from the segments (`votes.py`).
+marked as recovering (docs/design.md#a-shortened-log). The same mark is set if the log ends earlier than `extent.py`
+says. The mark, the term and the vote are kept apart from the segments (`votes.py`).
 
 The exception is a write that was cut short by the death of the process. The extent then proves that the write was never
 acknowledged, so it is removed without the mark.

@@ -1,4 +1,4 @@
-"""Retired segments: those that the log has released, but that an absent member may still need (raftkv/replica/persistence/catch_up.py).
+"""Retired segments: those that the log has released, but that an absent member may still need.
 
 They are a cache. A start never reads them, and any thread may delete any of them at any time. All functions block, and
 raise OSError.

@@ -12,7 +12,7 @@ from tests.support.paths import ROOT
 from tests.support.programs.raftctl import BOUND_SECONDS, Result, run
 
 LAST_RELEASE = "e946f89602ad09e9feb1380355e28eb914cca896"
-"""Commit of the last release. If an upgrade from it fails, follow CONTRIBUTING.md#cluster-versions instead of moving this."""
+"""Commit of the last release. If an upgrade from it fails, do not move this: see CONTRIBUTING.md."""
 
 
 def git(*arguments: str) -> bytes:

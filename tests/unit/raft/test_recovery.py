@@ -1,4 +1,6 @@
-"""A node that has lost the end of its log (docs/design.md#a-shortened-log). The simulation combines these cases with others.
+"""A node that has lost the end of its log (docs/design.md#a-shortened-log).
+
+The simulation combines these cases with others.
 
 Guarantees: crash-safety.
 """

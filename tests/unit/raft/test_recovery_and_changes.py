@@ -1,5 +1,7 @@
-"""Lost tails during membership changes (docs/design.md#a-shortened-log). tests/simulation/model checks these rules in all small
-cases."""
+"""Lost tails during membership changes (docs/design.md#a-shortened-log).
+
+tests/simulation/model checks these rules in all small cases.
+"""
 
 import pytest
 

@@ -78,7 +78,7 @@ def test_raftctl_and_the_console_show_a_small_change_of_a_large_text() -> None:
     new = old.replace(b"line 5000\n", b"changed\n")
     diff = list(hunks(lines(KeyValue(value=old)), lines(KeyValue(value=new))))
     assert (len(diff), diff[4:6]) == (9, ["-line 5000", "+changed"])
-    assert values.diff(b"k", old, new, None) == diff
+    assert values.ObjectFormat().diff(b"k", old, new) == diff
 
 
 def test_raftctl_shows_a_long_line_by_its_size_and_hash() -> None:
