@@ -11,6 +11,8 @@ version in force never falls, and waits for learners and for members that have n
 final command, but has no rollback after the last member. A restore or a forced start sets it at once, because all
 members then come from one release. A member that meets data that is too new exits, and neither repairs nor replaces
 itself. CONTRIBUTING.md has the rules for a new version.
+
+Development builds with cluster version 1 cannot share a cluster with a release. A snapshot moves their data.
 """
 
 from typing import Final
