@@ -10,6 +10,7 @@ def navigation(readme: str, pages: Iterable[str]) -> str:
     `pages` are the paths of all pages, without their suffix.
     """
     links = [re.findall(r"\]\(([^)#]+)\.md\)", table) for table in re.findall(r"(?m)(?:^\|.*\n)+", readme)]
-    listed = dict.fromkeys(max(links, key=len))
+    longest = max(links, key=len)
+    listed = dict.fromkeys(longest)
     others = sorted(set(pages) - {"README", *listed})
     return "\n".join(("\n```{toctree}", ":hidden:", "", *listed, *others, "```\n"))
