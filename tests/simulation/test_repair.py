@@ -1,4 +1,7 @@
-"""Rules of a repair that random faults do not reach, in a simulated cluster of three."""
+"""Rules of a repair that random faults do not reach, in a simulated cluster of three.
+
+Guarantees: self-repair.
+"""
 
 import asyncio
 import contextlib

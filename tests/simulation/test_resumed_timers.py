@@ -1,4 +1,7 @@
-"""With resumed timers, leases end on time and never early, however short the runs are and however they end."""
+"""With resumed timers, leases end on time and never early, however short the runs are and however they end.
+
+Guarantees: lease-expiry.
+"""
 
 import contextlib
 import os

@@ -1,4 +1,7 @@
-"""`raftctl revert` with real members of raftkv and etcd."""
+"""`raftctl revert` with real members of raftkv and etcd.
+
+Guarantees: safe-edits.
+"""
 
 import contextlib
 import re

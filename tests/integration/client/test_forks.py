@@ -1,4 +1,7 @@
-"""After a fork, clients work in the child or raise an error. What the parent holds remains its own."""
+"""After a fork, clients work in the child or raise an error. What the parent holds remains its own.
+
+Guarantees: safe-client.
+"""
 
 import os
 import re

@@ -1,4 +1,7 @@
-"""The examples of docs/client.md run in order, and print what their comments say."""
+"""The examples of docs/client.md run in order, and print what their comments say.
+
+Guarantees: working-examples.
+"""
 
 import contextlib
 import re

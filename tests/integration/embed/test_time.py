@@ -1,4 +1,7 @@
-"""Time passes between the runs of a script, but not for a holder that waits for its member."""
+"""Time passes between the runs of a script, but not for a holder that waits for its member.
+
+Guarantees: lease-expiry.
+"""
 
 import os
 import re

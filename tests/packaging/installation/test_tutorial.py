@@ -1,4 +1,7 @@
-"""A newcomer who has only a clone types the commands of docs/tutorial.md into bash."""
+"""A newcomer who has only a clone types the commands of docs/tutorial.md into bash.
+
+Guarantees: working-examples.
+"""
 
 import contextlib
 import json

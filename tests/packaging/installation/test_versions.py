@@ -1,4 +1,7 @@
-"""The wheel runs with the lowest versions that it declares, and on the oldest and the newest Python."""
+"""The wheel runs with the lowest versions that it declares, and on the oldest and the newest Python.
+
+Guarantees: installs.
+"""
 
 import json
 import subprocess

@@ -54,6 +54,7 @@ def timer(page: Page, member: str) -> Locator:
 
 
 def test_the_lab_listens_only_on_loopback_and_needs_the_token_and_the_same_origin(url: str) -> None:
+    """Guarantees: local-defaults."""
     origin = url.rsplit("/", 2)[0]
     assert request(url, headers={"Origin": origin}).status == 200
     assert request(url, headers={"Origin": "http://127.0.0.1:1"}).status == 403

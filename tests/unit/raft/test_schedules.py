@@ -284,7 +284,7 @@ def test_a_member_does_not_campaign_before_its_snapshot_is_durable() -> None:
 
 
 def test_a_new_leader_refuses_membership_changes_before_its_first_commit() -> None:
-    """Known bug (dissertation, section 4.1 and its erratum).
+    """Known bug (dissertation section 4.1 and its erratum).
 
     Membership changes of two leaders led to two disjoint majorities.
     """

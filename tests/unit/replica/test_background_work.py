@@ -1,6 +1,8 @@
 """Background work keeps up with generated writes that never pause, and no event loop iteration does too much of it.
 
 Writes wait only for the watch hub, so other work gets no idle iterations. Progress is counted in iterations.
+
+Guarantees: watch-cost.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""Regression tests for bugs of etcd with snapshots, defragmentation, membership and the applied index."""
+"""Regression tests for bugs of etcd with snapshots, defragmentation, membership and the applied index.
+
+Guarantees: crash-safety.
+"""
 
 import asyncio
 import random

@@ -1,4 +1,7 @@
-"""Replaced files give their space back without the garbage collector, which a member rarely runs."""
+"""Replaced files give their space back without the garbage collector, which a member rarely runs.
+
+Guarantees: bounded-store.
+"""
 
 import asyncio
 import gc
