@@ -72,7 +72,6 @@ def check_edit(check: Check, key: bytes, value: bytes, stored: bytes, plain: byt
     """Add the write of an edited value to a check.
 
     Args:
-        check: the check.
         key, value: the write, in plain text.
         stored, plain: the value that it replaces, as it is stored and in plain text.
     """

@@ -51,7 +51,6 @@ class Setting:
 
         Args:
             default: its text if it is not set.
-            metavar, help: the placeholder of its value, and its description.
             short: the letter of its short form, if it has one.
         """
         self.default, self.metavar, self.help, self.short = default, metavar, help, short

@@ -62,7 +62,6 @@ class Supervisor:
         Unless the command exits by itself, its descendants are terminated too, and have ended when this call ends.
 
         Args:
-            command: the program and its arguments.
             variables: additions to the environment.
             stdin: as for `subprocess.Popen`.
             loss: returns the error message once the command has lost its right to run, and an empty text before.

@@ -109,7 +109,6 @@ def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: thre
 
     Args:
         scene: the scene to run, up to `ATTEMPTS` times.
-        cluster: the cluster to run it on.
         traffic: the clients, which are switched on for the scene.
         cancelled: once this is set, the scene ends its faults and the function returns.
 

@@ -52,7 +52,6 @@ class Leader:
         """Start leading: append the term's empty entry and send it to the followers.
 
         Args:
-            config: the node's settings.
             term: the term that the node has won.
             log: the node's log, shared with the node.
             members: the node's configurations, shared with the node.

@@ -110,7 +110,6 @@ class RaftNode:
         """Start as a follower, from durable state.
 
         Args:
-            config: the node's settings.
             conf_state: the configuration to start with, which is recorded as that of `snapshot_index`.
             hard_state: the persisted term, vote and commit index.
             entries: the persisted entries after `snapshot_index`.

@@ -63,7 +63,6 @@ def assemble(
     """Build a replica from an open log and store. The caller starts it.
 
     Args:
-        identity: the IDs of the cluster and of this member.
         wal: the log, open for writing.
         contents: what the log held when it was opened; None for a new log.
         store: the open store. Entries are applied from where it has stopped.

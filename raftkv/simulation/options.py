@@ -245,7 +245,6 @@ def draw(
     """Draw the options of a run from its seed, except those given.
 
     Args:
-        seed: the seed of the run.
         nodes: the number of initial members.
         seconds: the duration of the phase with faults; by default `SECONDS`.
         rate: operations per second of all random clients together.

@@ -98,7 +98,6 @@ class Simulation:
         """Create the cluster, its clients and its faults, without starting them.
 
         Args:
-            options: the seed and the options of the run.
             plan: the faults; by default those drawn from the seed.
             on_message: called for every Raft message that is sent.
             on_fault: called for every fault when it begins.

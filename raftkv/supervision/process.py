@@ -29,9 +29,7 @@ class ServerProcess:
 
         Args:
             name: its name in messages.
-            arguments: the arguments of the program.
             log_file: the file to which its output is appended.
-            program: the server to run.
             environment: additional environment variables.
             prefix: a command that executes the program, such as `ip netns exec NAME`.
         """

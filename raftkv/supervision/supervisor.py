@@ -22,7 +22,6 @@ class Supervisor:
         """Supervise a process that has not started yet.
 
         Args:
-            process: the process.
             backoff: the delays before restarts. They begin again after a run that outlasts the longest delay.
             report: receives a line about each exit and restart.
             on_error: is called when the process has exited with an error, before that is reported. Without it, such a

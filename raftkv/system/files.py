@@ -129,7 +129,6 @@ def replacing(
     An error removes the temporary file.
 
     Args:
-        path: the file to create or replace.
         prefix: the beginning of the temporary file's name; by default, the name of `path`.
         keep_access: whether the file gets the owner and the mode of the one that it replaces.
         may_replace: called at the end of the block, because the answer may depend on what was written.

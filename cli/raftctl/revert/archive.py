@@ -44,7 +44,6 @@ def from_archive(client: Client, url: str, target: Target, *, identity: str | No
     """Export a restore point of an archive to a temporary snapshot, and keep that open until the block ends.
 
     Args:
-        client: client of the cluster.
         url: the location of the archive.
         target: the restore point. Without a timeline, it must be in the cluster's history.
         identity: file with the private keys, if the archive is encrypted.

@@ -68,7 +68,6 @@ def find_key(client: Client, changes: "Changes", selection: Selection, view: Vie
     """Return the deletion of one key, or None if it exists and is not being deleted.
 
     Args:
-        client: reads the current keys.
         changes: the history to search.
         selection: the keys on the command line.
         view: decrypts the values.
@@ -103,7 +102,6 @@ def find_namespace(client: Client, changes: "Changes", selection: Selection, vie
     It may exist again, because an earlier run was interrupted or someone has created it anew.
 
     Args:
-        client: reads the current keys.
         changes: the history to search.
         selection: the keys on the command line.
         view: decrypts the values.

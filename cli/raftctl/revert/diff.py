@@ -68,8 +68,7 @@ def describe(plan: Plan, writes: Iterable[Change], revision: int, view: View) ->
     """Yield the diff of a revert, the keys that it leaves alone, and a summary.
 
     Args:
-        plan: the plan.
-        writes: its writes in their order.
+        writes: the plan's writes in their order.
         revision: the revision that it goes back to.
         view: compares the values.
     """

@@ -93,7 +93,6 @@ def from_cluster(
     Args:
         selection: the keys to read.
         revision: revision to read at; 0: the current one.
-        bars: shows the progress.
         remedy: what to do if the revision is compacted.
 
     Raises:

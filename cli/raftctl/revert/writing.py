@@ -25,7 +25,6 @@ class Writer:
     """Sends transactions, unless one of their keys has changed since the plan was made.
 
     Args:
-        client: client of the cluster.
         transactions: the writes.
         verb: what has happened to a written key, such as "reverted".
         plan: what the user knows the plan as, such as "diff".

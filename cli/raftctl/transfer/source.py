@@ -31,7 +31,6 @@ class Source:
         given: a directory, or a file or pipe with an export, which may be in gzip.
         dest_prefix: the prefix at the destination; None: that of the export.
         spool: keeps the keys, which are valid while it is open.
-        bars: shows the progress.
 
     Raises:
         Failure: the input is unreadable, invalid or incomplete, or does not suit `dest_prefix`.

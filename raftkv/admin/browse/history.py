@@ -48,8 +48,6 @@ class History:
     """The changes of a key, across its deletions. The attributes are final once `changes` or `replay` has ended.
 
     Args:
-        client: client of the cluster.
-        key: the key.
         timeout: seconds to wait for each response of the watch.
     """
 
@@ -107,7 +105,6 @@ class History:
         """Yield the retained events up to revision `last` in batches, oldest first.
 
         Args:
-            last: the last revision.
             prefix: whether to include all keys that begin with the key.
             puts: False for only the deletions.
             previous: whether to include the previous versions.

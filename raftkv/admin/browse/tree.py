@@ -81,7 +81,6 @@ async def list_children(
     """Return a page of the folders and keys directly below a prefix, in key order.
 
     Args:
-        client: client of the cluster.
         prefix: the prefix to list; empty: the top level.
         start: `TreePage.next` of the previous page; empty for the first page.
         known: the response to the first Range request, if the caller already has it.

@@ -46,7 +46,6 @@ class Changes:
         """Yield an empty batch once the keys are watched, and then all their changes. Version 0 marks a deletion.
 
         Args:
-            prefix: the prefix of the keys.
             after: the revision after which changes are wanted; 0: from now on. If the history lacks it, the changes
                 go on from now, and those batches have a `gap`.
             single: whether `prefix` is the only key.

@@ -23,9 +23,7 @@ class Header:
         """Describe one run of the console.
 
         Args:
-            client: the client of the cluster.
             user: the name under which `client` acts; empty: none.
-            read_only: whether the console refuses writes.
         """
         self._client = client
         self._user = user

@@ -50,7 +50,6 @@ def encode_changes(
     """Yield the blocks of a log segment.
 
     Args:
-        timeline: the ID of the timeline.
         entries: consecutive applied entries.
         hashes: the state hashes to include in the last block.
         block_bytes: the uncompressed size after which a new block begins.
@@ -106,7 +105,6 @@ def encode_chunks(base: BaseBackup, offset: int, data: bytes, block_bytes: int) 
     """Yield the blocks for one part of a base backup.
 
     Args:
-        base: the base backup.
         offset: the position of `data` in the packed store (bytes).
         data: the contents of the part.
         block_bytes: the maximum bytes of `data` in one block.

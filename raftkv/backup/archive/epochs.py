@@ -98,8 +98,6 @@ def index_at(bucket: Bucket, decoder: BlockDecoder, epoch: Epoch, time_us: int) 
     """Return the index of the last entry that had been applied at a time. Blocks.
 
     Args:
-        bucket: the storage of the archive.
-        decoder: decompresses and decrypts blocks.
         epoch: the epoch that holds the time.
         time_us: the time (Unix microseconds).
 

@@ -100,10 +100,6 @@ def export(
     """Export a restore point as a snapshot file. Blocks, and needs room for a store beside the file.
 
     Args:
-        bucket: the storage of the archive.
-        decoder: decompresses and decrypts blocks.
-        target: the requested restore point.
-        path: the file to write.
         replace: whether to replace that file if it exists. A suspect state never does.
         progress: called with the current stage, its processed bytes and its total bytes.
 

@@ -47,7 +47,6 @@ class Pruning:
         """Prepare a pruning.
 
         Args:
-            bucket: the storage of the archive.
             named: the IDs of the timelines to delete; none: those that a restorable timeline has superseded.
             force: whether the last restorable timeline may be deleted, or the successor of one that is kept.
             progress: called with the current stage, its processed bytes and its total bytes.

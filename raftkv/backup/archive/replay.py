@@ -66,11 +66,6 @@ class Replay:
         """Unpack a base backup into an empty directory.
 
         Args:
-            bucket: the storage of the archive.
-            decoder: decompresses and decrypts blocks.
-            base: the base backup to start from.
-            disk: the file system of `directory`.
-            directory: the empty directory for the store.
             progress: called with the current stage, its processed bytes and its total bytes.
 
         Raises:
@@ -345,11 +340,6 @@ def restore(
     """Rebuild the state of a target in an empty directory. The caller closes the result, and removes the directory.
 
     Args:
-        bucket: the storage of the archive.
-        decoder: decompresses and decrypts blocks.
-        target: the requested restore point.
-        disk: the file system of `directory`.
-        directory: the empty directory for the store.
         progress: called with the current stage, its processed bytes and its total bytes.
         catalog: a listing of the archive; None: list it now.
         now_us: the current time (Unix microseconds); None: read this machine's clock.
@@ -434,11 +424,8 @@ def other_base_backup(
     A base backup is read before it is suggested, because a wrong key, for example, decrypts none of them.
 
     Args:
-        bucket: the storage of the archive.
-        decoder: decompresses and decrypts blocks.
         timeline: the timeline to search for another base backup.
         span: the span that holds the target.
-        target: the requested restore point.
         named: the ID to suggest as `--timeline`; None: omit that flag.
     """
     earlier = [one for one in timeline.spans() if one.last.index < span.first.index]

@@ -39,8 +39,6 @@ class LongUploads:
 
         Args:
             store: a client that has no read timeout.
-            name: the name of the object.
-            data: its contents.
             ping: sends the empty upload, with a read timeout of `silence_seconds`.
         """
         started = time.monotonic()

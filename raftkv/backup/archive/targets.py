@@ -137,10 +137,7 @@ def locate(bucket: Bucket, decoder: BlockDecoder, catalog: Catalog, target: Targ
     """Return the span that holds a target. Blocks.
 
     Args:
-        bucket: the storage of the archive.
         decoder: reads the log segment that resolves a time.
-        catalog: a listing of the archive.
-        target: the requested restore point.
         now_us: the time on this machine (Unix microseconds).
 
     Raises:

@@ -51,8 +51,6 @@ def verify(
     """Verify a timeline by restoring it in a temporary directory.
 
     Args:
-        bucket: the storage of the archive.
-        decoder: decompresses and decrypts blocks.
         timeline: the ID of the timeline; None: the only one that can be meant.
         newest: whether to skip everything before the newest base backup.
         directory: the parent of the temporary directory; None: the system's default.
@@ -89,10 +87,6 @@ class Verification:
         """Prepare a verification.
 
         Args:
-            bucket: the storage of the archive.
-            decoder: decompresses and decrypts blocks.
-            timeline: the objects to verify.
-            disk: the file system of `directory`.
             directory: an empty directory for the restored stores, one at a time.
             progress: called with the current stage, its processed bytes and its total bytes.
         """

@@ -75,7 +75,6 @@ class ArchiveMaintenance:
         Args:
             context: the replica, the archive, and the means to use them.
             access: says whether this member may write to the archive.
-            clock: the wall clock.
             uploaded: returns the index of the newest change in the archive.
             is_behind: returns whether the changes need the whole link to the archive.
             exposed_at: the value of that attribute that the last leader has left.
@@ -330,8 +329,6 @@ def _problems(
     """Return the message for each problem that the names of a timeline can show, or None if it is absent.
 
     Args:
-        timeline: the objects of the timeline.
-        now: the current time.
         context: the archive and the options.
         refuted: whether a verification has failed, although no verdict says so.
     """

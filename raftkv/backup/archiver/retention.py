@@ -93,9 +93,7 @@ def expired(timeline: Timeline, checked: Collection[BaseBackup], now: Now, optio
     Damaged ones among them expire as usual.
 
     Args:
-        timeline: the objects of the timeline.
         checked: the base backups that have been read back with the right checksums.
-        now: the current time.
         options: the retention.
     """
     oldest = horizon((base for base in checked if not has_failed(base, timeline)), now, options)

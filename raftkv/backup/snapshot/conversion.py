@@ -25,8 +25,6 @@ def convert(
     """Write the contents of a snapshot to an empty backend, durably, and return the store on it.
 
     Args:
-        file: the open snapshot.
-        backend: the empty backend.
         records: the changes to write instead of the file's.
         progress: called with the bytes processed so far, and their total.
 

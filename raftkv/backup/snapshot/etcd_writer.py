@@ -51,9 +51,7 @@ def write_snapshot(view: View, path: str, progress: Progress, *, replace: bool =
 
     Args:
         view: the store.
-        path: the file to write.
         progress: called with the bytes written so far, and their total.
-        replace: whether to replace the file if it exists.
 
     Raises:
         FileExistsError: the file exists, and `replace` is False.

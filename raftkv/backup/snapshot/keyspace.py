@@ -57,7 +57,6 @@ class Keyspace:
         """Read the file once.
 
         Args:
-            file: the open snapshot.
             key, range_end: the range within which all requests must stay.
             progress: called with the bytes read so far, and their total.
         """

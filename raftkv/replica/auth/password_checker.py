@@ -91,8 +91,6 @@ class PasswordChecker:
         """Return whether a password matches the stored hash of a user. A call cancelled before its turn costs nothing.
 
         Args:
-            user: the name of the user.
-            password: the password to check.
             hashed: the stored hash. Without one, the check fails but takes as long, so as not to reveal user names.
             origin: the client, whose turn the check uses.
         """

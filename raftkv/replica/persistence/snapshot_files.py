@@ -62,8 +62,6 @@ class SnapshotReceiver:
         """Prepare to receive a snapshot.
 
         Args:
-            disk: the file system of `directory`.
-            directory: the directory that receives the files.
             generation: the number of the new store, which no other store in the directory may have.
             message: the message that announces the snapshot.
             max_index_bytes: the memory that its index may take; 0: unknown.
@@ -110,8 +108,6 @@ def open_backend(disk: Disk, directory: str, recorded_index: int, max_index_byte
     `Backend.tidy` then completes or undoes an interrupted installation.
 
     Args:
-        disk: the file system of `directory`.
-        directory: the store's directory.
         recorded_index: the last index before the start of the log.
         max_index_bytes: the memory that the store's index may take; 0: unknown.
     """

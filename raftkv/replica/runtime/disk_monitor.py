@@ -83,8 +83,6 @@ class DiskMonitor:
         """Record the other problems of the storage.
 
         Args:
-            full: whether the disk is full.
-            damaged: whether the store is damaged.
             shortage: why the disk has no room to catch up with the leader; empty if it has.
         """
         self.is_full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, not full

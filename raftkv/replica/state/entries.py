@@ -50,9 +50,7 @@ class Proposal:
         """Extract the request from a decoded proposal.
 
         Args:
-            id: the ID of the proposal.
             operation: the name of the field of `message` that holds the request.
-            message: the decoded proposal.
             framed: the result of `encode_proposal`, if this member made the proposal.
         """
         self.id = id

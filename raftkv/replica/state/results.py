@@ -25,7 +25,6 @@ class ResultListener:
         """Note that a proposal has taken effect.
 
         Args:
-            proposal: the operation.
             body: its response, without the header.
             revision: the revision of the store afterwards.
             term: the term of its entry.

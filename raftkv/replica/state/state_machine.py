@@ -92,7 +92,6 @@ def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.
     """Apply a login, and return its token.
 
     Args:
-        store: the users and roles.
         tokens: receives the token; None if this member does not use simple tokens.
         request: the login, whose password has already been checked.
         index: the index of the entry, which becomes part of the token.

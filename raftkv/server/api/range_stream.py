@@ -20,7 +20,6 @@ async def range_stream(
     """Yield the encoded RangeStreamResponses for a range, all at the same revision.
 
     Args:
-        replica: the replica whose store is read.
         wanted: the validated request.
         context: the call, whose caller needs read permission for the range until the last response.
         max_bytes: the limit on the keys and values in one response.

@@ -60,8 +60,6 @@ def client_methods(
     """Return the methods by path, with their checks.
 
     Args:
-        config: the member's settings.
-        replica: the replica that the handlers call.
         samples: the calls that Top reports.
         unready: returns why the member is not ready, or an empty string, for health checks.
         caught_up: set once the replica has caught up since its start; None: it has.

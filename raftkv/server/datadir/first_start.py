@@ -45,7 +45,6 @@ def bootstrap(
     """Durably create the store and the log of a new member. Blocks.
 
     Args:
-        disk: the disk on which they are created.
         data_dir: the locked data directory, which passes `check_unused`.
         identity: the IDs to record in the log.
         known: the initial members, and the current ones if this member joins a running cluster.
@@ -107,7 +106,6 @@ def open_store(
     """Open the store without changing it. Blocks.
 
     Args:
-        disk: the disk that holds the store.
         data_dir: the locked data directory.
         contents: what the log held when it was opened; None if there is no log yet.
         batch_keys: the number of keys that the store handles in one step of a cooperative task.

@@ -65,7 +65,6 @@ def write_successor(disk: Disk, data_dir: DataDir, history: str, successor: Succ
     """Durably record what supersedes this member, in one marker file.
 
     Args:
-        disk: the file system.
         data_dir: the locked data directory.
         history: the ID of this member's own history.
         successor: None removes the marker file.

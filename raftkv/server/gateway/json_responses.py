@@ -62,9 +62,7 @@ class JsonResponses:
         """Prepare a response. The caller releases `allocation`.
 
         Args:
-            exchange: the request to answer.
             cors: the first headers of the response.
-            route: the method that is called.
             watch_lines: converts each watch response once for all streams.
             shared_json: converts each shared body once for all calls.
         """

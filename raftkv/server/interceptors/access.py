@@ -121,7 +121,6 @@ async def call_authorized(
         replica: holds the users and roles.
         rule: what the RPC requires of its caller.
         handler: called with `request` and `context`, once per attempt.
-        request: the encoded request.
         context: the call, with the caller's credentials.
 
     Raises:

@@ -53,7 +53,6 @@ def record_call(log: AuditLog, path: str, context: Context, request: bytes, outc
     """Add the line of a call, and further lines if the writes of a transaction do not fit into it.
 
     Args:
-        log: receives the lines.
         path, context, request: the call's gRPC path, its caller, and its encoded request.
         outcome: the fields that follow the request.
         source: whose ration the line uses; empty: it is always written, in full.
@@ -84,9 +83,7 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
     Calls raise AUDIT_LOG_FAILING while the log accepts no lines.
 
     Args:
-        log: receives the lines.
         path: the gRPC path, `/SERVICE/METHOD`.
-        method: the method to wrap.
         replica: provides the users, and the revision that is recorded for streams.
         drain: sends the clients that repeat their calls to other members instead.
     """

@@ -61,7 +61,6 @@ def with_call_checks(
     Args:
         replica: provides the member's status, users and roles.
         path: the gRPC path, which selects the access rule.
-        method: the method to wrap.
         drain: selects the calls that are sent to other members; None: no call is.
         fail_closed: refuses calls while authentication is off; None: everyone is served then.
 

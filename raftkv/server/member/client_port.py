@@ -64,13 +64,11 @@ class ClientPort:
         """Create the port, which serves nothing yet.
 
         Args:
-            config: the member's settings.
             listeners: the bound sockets of --listen-client-urls.
             scope: ends each `serve`.
             current: the member's state, which decides whether clients are served or drained.
             repairs: read for its metrics.
             backup: read for its metrics.
-            memory: the member's budget.
             intercept: wraps the methods of each replica, outside their checks.
             peers: read for its metric.
         """
@@ -226,7 +224,6 @@ class ClientPort:
         """Pass calls to a replica until the end of the resource scope.
 
         Args:
-            replica: the running replica.
             transport: its connections to other members, for metrics.
             log_times: the durations of the log's writes and syncs, for metrics.
             flush_seconds: the durations of the store's flushes, for metrics.

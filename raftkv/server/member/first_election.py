@@ -22,10 +22,8 @@ async def hold_first_election(
     """Campaign until the node has its first term.
 
     Args:
-        node: the Raft node.
         is_connected: returns whether messages reach a member.
         wake: sends the messages of a campaign.
-        until: waits for a condition.
     """
     conf_state = node.conf_state
     if node.id != min(conf_state.voters, default=None):

@@ -83,8 +83,6 @@ class ClientGate:
         """Create the gate of a member that has no replica yet.
 
         Args:
-            config: the member's settings.
-            current: the member's state.
             load: has the memory budget, and counts refusals.
             make_app: creates the `App` for the methods, with the limits of the port.
         """

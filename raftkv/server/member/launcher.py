@@ -19,7 +19,6 @@ async def launch(data: OpenData, host: Host, scope: ResourceScope, peer_port: Pe
 
     Args:
         data: its log and its store.
-        host: provides threads and the network.
         scope: stops the replica when it ends.
         peer_port: passes the calls of other members to it.
     """

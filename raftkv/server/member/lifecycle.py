@@ -70,8 +70,6 @@ class MemberLifecycle:
         """Describe a member that is starting, and has locked its data directory. `live` runs it.
 
         Args:
-            config: the member's settings.
-            host: provides disks, threads and the network.
             scope: collects the open resources. The caller ends it after `live` has returned or was cancelled.
             peer_port: serves the other members.
             current: updated with each change of state.

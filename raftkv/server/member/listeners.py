@@ -46,13 +46,11 @@ class Listeners:
         """Bind every URL of a flag.
 
         Args:
-            config: the member's settings.
             flag: the name of the flag, such as `listen-client-urls`.
             port: selects the TLS settings for clients or for peers.
             budget: shared by all ports of the member.
             closing: receives the callback that closes the sockets.
             bound: sockets that listen already, by URL. Those of this flag are taken out of it.
-            tls: the member's certificates.
 
         Raises:
             StartError: a URL cannot be served.

@@ -72,7 +72,6 @@ class MemberServer:
         """Describe a member. `start` runs it.
 
         Args:
-            config: its settings.
             clock: returns monotonic seconds, for leases.
             collect_garbage: called when a replica or a repair has ended.
             bound: the sockets of client URLs that listen already, from `bound_in_advance`.

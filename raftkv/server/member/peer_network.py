@@ -38,7 +38,6 @@ class PeerNetwork(PeerTransport):
             identity: the IDs that are sent with calls, and checked on incoming ones.
             membership: tells which members have been removed, and the history of a founder.
             dial: opens connections to peer URLs.
-            rng: the transport's source of random numbers.
             snapshot_bytes_per_second: the maximum rate at which a snapshot is sent.
             memory: counts and limits the messages that wait for each peer.
         """

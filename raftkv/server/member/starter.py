@@ -81,8 +81,6 @@ class Starter:
         """Create the starter of one process, whose data directory is locked.
 
         Args:
-            config: the member's settings.
-            host: provides disks, threads and the network.
             scope: collects the open resources. It is ended before each look at the directory.
             peer_port: answers the other members meanwhile.
             current: updated with each change of state, and with the reason for waiting.

@@ -74,12 +74,10 @@ class SystemHost:
         """Create the host of one member.
 
         Args:
-            config: the member's settings.
             scope: closes the threads and connections that the host opens.
             client_port: serves the clients.
             backup: attached to each new replica.
             dial: connects to the other members.
-            memory: the member's budget.
             clock: returns monotonic seconds, for the replica.
             collect_garbage: called when a replica or a repair has ended.
         """

@@ -53,7 +53,6 @@ class LogVoter:
         Args:
             wal: the log, open for writing. Terms and votes are recorded in it.
             contents: what the log held when it was opened.
-            peers: calls other members.
             remember: records a candidate as a known peer, in `thread`. If it returns False, the request is ignored.
             thread: the only thread that writes to `wal`.
         """

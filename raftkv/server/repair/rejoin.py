@@ -51,7 +51,6 @@ async def ask_leader(
 
     Args:
         config: provides the timeouts.
-        peers: makes the calls.
         url: the leader's peer URL.
         wanted: names the member and its cluster.
         waiting: called with each reason for a delay.
@@ -98,7 +97,6 @@ def quarantine_old_files(disk: Disk, data_dir: DataDir, reason: str, known: Know
     """Move aside the files of a member that has been given a new ID. Blocks.
 
     Args:
-        disk: the disk that holds the data directory.
         data_dir: the locked data directory.
         reason: why the files are given up, which is recorded with them.
         known: the member list with the new ID. Old files are deleted for space only if it reports a healthy majority.

@@ -99,7 +99,6 @@ class StoreRepair:
 
         Args:
             damage: what is wrong with the store. The file that it names is quarantined.
-            disk: the disk that holds the store.
             data_dir: the locked data directory.
             wal: the log, open for writing.
             contents: what the log held when it was opened.

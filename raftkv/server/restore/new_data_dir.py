@@ -166,7 +166,6 @@ def write_member(disk: Disk, plan: Plan, config: Config, source: EtcdFile, writi
     """Fill an empty data directory.
 
     Args:
-        disk: holds the directory.
         plan: the source and the options.
         config: the settings of the member's first start.
         source: the open snapshot file.
@@ -226,9 +225,7 @@ def install(
     """Add a log and the known peers to the store in `scratch`, and move all three to its parent, the log last.
 
     Args:
-        disk: holds the data directory.
         scratch: a subdirectory of `member`.
-        identity: the identity of the new member.
         members: the initial members of the new cluster.
         segment_bytes: the size of a log segment.
 

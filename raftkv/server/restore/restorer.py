@@ -98,7 +98,6 @@ class Restorer:
         """Check the flags. The caller answers surveys with `shown`, and decides when to `restore`.
 
         Args:
-            config: the member's settings.
             prepared: the directory for the rebuilt store.
             offer: what an earlier process has left there.
             host: provides threads, the disk and the archive.

@@ -100,8 +100,6 @@ class RestoreSource:
 
         Args:
             target: the restore point in an archive.
-            disk: holds the directory.
-            directory: receives the store.
             progress: called after each step, and may raise to end the work.
 
         Raises:

@@ -120,9 +120,7 @@ class Surveyor:
         """Prepare to ask.
 
         Args:
-            config: the member's settings.
-            directory: its identity and its stored members, if it has any.
-            peers: makes the calls.
+            directory: the member's identity and its stored members, if it has any.
             callers: returns the recent callers of the peer port.
             look_up: returns the addresses of a host name.
         """

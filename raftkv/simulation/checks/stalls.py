@@ -45,7 +45,6 @@ class Probe:
         """Start to send the request.
 
         Args:
-            cluster: the cluster to probe.
             number: the number of the member's machine.
             path: the gRPC method.
             request: the encoded request.

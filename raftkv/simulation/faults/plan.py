@@ -105,7 +105,6 @@ class Nemesis(ArchiveFaults):
         """Prepare the faults, which `start` schedules.
 
         Args:
-            cluster: the cluster to disturb.
             faults: the plan, as from `plan_faults`.
             clients: the clients through which some faults start operations.
             trace: called for every fault when it begins.

@@ -103,10 +103,8 @@ class RepairChecks:
         """Check that a repair has installed the majority's store, and kept the term and the vote (I34).
 
         Args:
-            member: the ID of the repaired member.
-            disk: the disk of its machine.
-            data_dir: the paths of its files.
-            before: the contents of its log when the repair began.
+            disk: the disk of the repaired member's machine.
+            before: the contents of that member's log when the repair began.
 
         Raises:
             Violation: the new store is too old or not the majority's, the term or vote was lost, or the member was

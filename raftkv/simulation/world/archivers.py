@@ -104,8 +104,6 @@ class Archivers:
         """Draw the options of the archivers, and create an empty archive.
 
         Args:
-            seed: the seed of the run.
-            scheduler: the source of virtual time.
             committed_at: the commit time (ns) of each entry, in a list that grows during the run.
             fail: ends the run with a violation.
         """

@@ -165,7 +165,6 @@ class ClientCall:
             on_message: called with each encoded response.
             on_end: called when the call ends, unless the client has closed it.
             port: `client` or `peer`.
-            metadata: the gRPC metadata of the request.
             connection: an open connection to that port; by default, the call has its own.
             json: whether the call goes through the JSON gateway.
         """
@@ -301,7 +300,6 @@ class SnapshotCall:
         Args:
             caller: the endpoint and the event loop of the sender.
             target: the number of the receiver's machine.
-            metadata: the gRPC metadata of the request.
             on_response: called with each encoded response.
         """
         self._caller = caller
@@ -352,7 +350,6 @@ class SimulatedCaller:
         """Attach a caller to the network.
 
         Args:
-            network: the links that carry the calls.
             find_server: returns the server on the machine with a number, or None if no process runs there.
             endpoint: the caller's machine number, or a negative number for a client.
             loop: the event loop that receives the responses.
@@ -383,7 +380,6 @@ class SimulatedCaller:
             requests: the encoded request messages.
             timeout: seconds to wait for the response.
             port: `client` or `peer`.
-            metadata: the gRPC metadata of the request.
             connection: an open connection to that port; by default, the call has its own.
             json: whether the call goes through the JSON gateway.
             split: whether each request is sent in two writes.
@@ -425,7 +421,6 @@ class SimulatedCaller:
             request: the encoded request.
             timeout: seconds to wait for the response.
             json: whether the call goes through the JSON gateway.
-            metadata: the gRPC metadata of the request.
         """
         try:
             return await self.call(target, path, [request], timeout, json=json, metadata=metadata)

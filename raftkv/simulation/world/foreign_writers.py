@@ -27,7 +27,6 @@ class UnrelatedCluster:
 
         Args:
             bucket: the archive that it shares with the simulated cluster.
-            scheduler: the source of virtual time.
             clocks: the source of the true Unix time.
             rng: draws the ID of its timeline, and its writes.
         """
@@ -80,7 +79,6 @@ def foreign_segment(timeline: str, after: RestorePoint, count: int, epoch_us: in
     """Return a log segment and its contents, with puts that the simulated cluster has never made.
 
     Args:
-        timeline: the ID of the timeline.
         after: the index and the revision before the first entry, and the time of all entries.
         count: the number of entries, each with one put.
         epoch_us: the start of their clock epoch (Unix microseconds); 0: they have none.

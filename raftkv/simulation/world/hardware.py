@@ -25,9 +25,7 @@ class Hardware:
 
         Args:
             number: the machine's index in its cluster.
-            data_dir: the paths of the member's files.
             options: the seed and the limits of the run.
-            scheduler: the source of virtual time.
             on_power_cut: called by a thread if the power fails during its job.
         """
         self.number = number

@@ -57,8 +57,6 @@ class SimulatedHost:
 
         Args:
             hardware: the machine on which the process runs.
-            loop: the event loop of the process.
-            config: the member's settings.
             on_job: called with the name of a thread whenever it begins a job.
         """
         self.loop = loop

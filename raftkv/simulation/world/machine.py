@@ -84,10 +84,8 @@ class RepairObserver(Protocol):
         """Check a completed repair, and raise `Violation` if it has lost something.
 
         Args:
-            member: the ID of the repaired member.
-            disk: the disk of its machine.
-            data_dir: the paths of its files.
-            before: the contents of its log when the repair began.
+            disk: the disk of the repaired member's machine.
+            before: the contents of that member's log when the repair began.
         """
 
     def quarantined(self, disk: FaultyDisk, directory: str, files: dict[str, bytes]) -> None:
@@ -163,8 +161,6 @@ class Machine(Hardware):
             number: the machine's index in its cluster, and its endpoint in the network.
             config: the member's initial settings.
             options: the seed and the limits of the run.
-            scheduler: the source of virtual time.
-            network: the links of the cluster.
             owner: the cluster, to which the machine reports what its processes do.
         """
         super().__init__(

@@ -98,7 +98,6 @@ class SimulatedNetwork:
         """Send a message.
 
         Args:
-            link: the source and the target.
             deliver: called when the message arrives; twice if it is duplicated.
             lost: called if the link is cut, which a sender notices as a broken connection. Random losses are not
                 reported.

@@ -135,7 +135,6 @@ class ProcessLoop:
         """Create an idle loop.
 
         Args:
-            scheduler: the source of virtual time.
             number: identifies the loop in the digest.
             rate: seconds by which the loop's clock advances per second of virtual time.
             offset: seconds that the loop's clock shows at virtual time 0.
@@ -269,8 +268,6 @@ class ProcessLoop:
 
         Args:
             delay: seconds on this loop's clock.
-            callback: the function to call.
-            args: its arguments.
             context: ignored.
         """
         event = ScheduledEvent(self, callback, args)
@@ -283,8 +280,6 @@ class ProcessLoop:
 
         Args:
             when: the time (s) on this loop's clock.
-            callback: the function to call.
-            args: its arguments.
             context: ignored.
         """
         return self.call_later(when - self.time(), callback, *args)

@@ -22,7 +22,6 @@ class SimulatedThread:
 
         Args:
             hardware: the machine, whose disk determines how long a job takes.
-            loop: the event loop of the thread's process.
             name: the purpose of the thread, such as `wal`.
             on_job: called with `name` whenever a job begins.
         """

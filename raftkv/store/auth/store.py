@@ -40,8 +40,6 @@ def import_auth(
     """Write imported users and roles to a new backend before it is opened. Names are UTF-8.
 
     Args:
-        backend: the backend to fill.
-        enabled: whether authentication is enabled.
         revision: the auth revision, which is also recorded as the last change of each user.
         users: the users, with their password hashes and role names.
         roles: the roles, with their permissions.

@@ -141,7 +141,6 @@ class JwtTokens:
         Args:
             method: the signature algorithm, one of `METHODS`.
             private: the signing key; None: only verify tokens.
-            public: the verification key.
             ttl_seconds: lifetime of a new token.
             now: returns the Unix time in seconds.
 

@@ -112,7 +112,6 @@ class Flush:
         """Prepare a flush.
 
         Args:
-            files: the store's files.
             previous: the file of the last manifest that was committed.
             deltas: the deltas of that manifest.
             manifest: the next one, without the new segments and the tables; None if nothing has changed.
@@ -229,7 +228,6 @@ class Backend(Tables):
 
         Args:
             directory: the store's directory. Without one, the store is in memory and never flushed.
-            disk: the file system of `directory`.
             manifest: the name of the manifest's file.
             max_index_bytes: the memory that the index may take; 0: unknown, so a long history is always compressed.
 

@@ -87,7 +87,6 @@ class Deltas:
         """Write and sync a new delta file if one is due. Return the next manifest's file, and its deltas. Blocks.
 
         Args:
-            files: the store's files.
             previous: the file of the manifest that names these deltas; empty for a new store.
             manifest: the next state: all segments, all of `META`, and the changes of the other tables.
             tables_bytes: the size of all tables in that state, if they were encoded.

@@ -89,8 +89,6 @@ class SegmentFile:
         """Wrap an open file. The caller sets the sizes and the index checksum.
 
         Args:
-            path: the file's path.
-            file: the open file.
             serial: the segment's serial number, which is part of the file name.
             on_unused: called with `file` when this object is freed, to have the file closed.
         """

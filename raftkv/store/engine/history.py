@@ -273,7 +273,6 @@ class RecordHistory:
         """Append a version of a key, as record number `end`.
 
         Args:
-            key: the key.
             value: the bytes to store. They must not be empty, because an empty value marks a deletion.
             revision: the main revision of the write.
             sub: the change's place within that revision, from 0.
@@ -320,7 +319,6 @@ class RecordHistory:
         """Append one deletion record per key, numbered from `end` on.
 
         Args:
-            keys: the deleted keys.
             previous: number of each key's previous record, signed as in `append`.
             revision: the main revision of the write.
             first_sub: sub revision of the first deletion. The others follow consecutively.

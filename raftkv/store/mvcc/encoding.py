@@ -28,7 +28,6 @@ def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lea
     """Encode a KeyValue, with its tag and length.
 
     Args:
-        key: the key.
         create: the revision at which the key was created.
         mod: the revision of this version.
         version: number of puts since the key was created.

@@ -22,7 +22,6 @@ def response_bytes(keyspace: Keyspace, request: rpc_pb2.TxnRequest, authorize: A
 
     Args:
         keyspace: the keys, which are only read.
-        request: the transaction.
         authorize: called before each range is measured. Its errors end the task.
     """
     puts: dict[bytes, int] = {}

@@ -141,7 +141,6 @@ class KeyIndex:
         """Return one batch of an interval's keys, their signed record numbers, and the rest of the interval or None.
 
         Args:
-            span: the interval.
             max_keys: maximum number of keys. A batch also ends at the end of a page.
             since: a record number. Keys that were deleted before it may be left out.
             reverse: whether to go backwards from the end of the interval.

@@ -273,7 +273,6 @@ class Keyspace:
         The work is bounded, so the batch may have fewer versions, or none, although more follow.
 
         Args:
-            span: the interval.
             position: the point to read at. Only records with lower numbers are visible.
             max_keys: maximum number of versions.
             reverse: whether to go backwards from the end of the interval.

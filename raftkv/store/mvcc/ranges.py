@@ -51,10 +51,8 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
     """Append the body of the RangeResponse to `response`.
 
     Args:
-        view: the open view to read from.
         request: the validated request.
         position: the point to read at if the request names no revision. Only records before it are visible.
-        response: the message to append to.
 
     Raises:
         FutureRev: the revision is in the future.

@@ -52,9 +52,7 @@ def append_versions(
     """Read stored versions and append them to a response as KeyValues.
 
     Args:
-        view: the open view to read from.
         numbers: the record numbers of the versions, in the order of the response.
-        response: the message to append to.
         keys_only: whether to omit the values, which avoids reading the disk.
         tag: the protobuf tag of the response's field. It is ignored with `keys_only`.
 
@@ -151,7 +149,6 @@ def append_put(view: ReadView, request: rpc_pb2.PutRequest, number: int, respons
         view: the open view to read the previous version from.
         request: the put. Without `prev_kv`, the body is empty.
         number: number of the record that the put wrote.
-        response: the message to append to.
     """
     if request.prev_kv and (previous := view.history.column("previous", [number])[0]) > 0:
         yield from append_versions(view, [previous], response)
@@ -171,10 +168,8 @@ def append_deletion(
 
     Args:
         view: the open view to read the previous versions from.
-        request: the deletion.
         first: number of the first record that it wrote.
         end: `first` plus the number of deleted keys.
-        response: the message to append to.
     """
     response.add([deleted_field(end - first)])
     if request.prev_kv:

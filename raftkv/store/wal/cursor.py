@@ -55,8 +55,6 @@ class Cursor:
         """Find the segment that holds an entry.
 
         Args:
-            disk: the file system.
-            directory: the log's directory.
             identity: the identity of the log. Segments of any other log are refused.
             first: the lowest index that will be read.
         """

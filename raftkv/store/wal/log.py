@@ -170,7 +170,6 @@ class Log(Protocol):
 
         Args:
             hard_state: term, vote and commit index; None: unchanged.
-            entries: the entries to append.
             snapshot: index, term and encoded conf state of a new snapshot point.
             restored: whether the snapshot came from another member, and replaces all entries.
             recovered: whether to clear the `recovering` flag.
@@ -206,8 +205,6 @@ class Wal:
         """Initialize the fields without opening a file. Call `create` or `open` instead.
 
         Args:
-            disk: the file system.
-            directory: the log's directory.
             identity: opaque bytes that identify the member; empty if they will be read from the log.
             segment_bytes: size to allocate for each new segment.
         """
@@ -233,7 +230,6 @@ class Wal:
         """Create a log in a directory that has none.
 
         Args:
-            disk: the file system.
             directory: the log's directory, which is created if necessary.
             identity: opaque bytes that identify the member. `open` returns them in `WalContents`.
             segment_bytes: size to allocate for each new segment.

@@ -26,8 +26,6 @@ def delete_retired(disk: Disk, directory: str, *, keep_from: int = 0, keep_bytes
     """Delete retired segments, by default all. Return the size of those that stay (bytes).
 
     Args:
-        disk: the file system.
-        directory: the log's directory.
         keep_from: the oldest entry to keep.
         keep_bytes: the most to keep, newest first. It is rounded up to whole segments.
     """

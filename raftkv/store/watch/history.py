@@ -79,7 +79,6 @@ class HistoryBatch:
         """Open the history at a revision. The batch ends at the store's revision, unless `scan` shortens it.
 
         Args:
-            store: the store to read.
             first: the first revision, which must not be below the compacted revision.
             header: encodes the response header of a revision.
             fragment_bytes: maximum size of a response fragment.
@@ -165,7 +164,6 @@ class HistoryBatch:
         the first ones. Errors are those of `next_batch`.
 
         Args:
-            span: the watched interval.
             options: the watcher's bits of `PREV_KV`, `NO_PUT` and `NO_DELETE`.
             min_revision: the revision at which the watcher continues.
             merge_until: the last revision that may share a response with others.

@@ -116,7 +116,6 @@ class WatchHub(StreamHub):
         """Create a hub without streams, at the store's current revision.
 
         Args:
-            store: the store to watch.
             header: encodes the response header of a revision.
             rng: balances the index of watchers. Clients must not know its seed.
             fragment_bytes: maximum size of a response fragment, for watchers that ask for fragments.

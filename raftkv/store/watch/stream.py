@@ -135,7 +135,6 @@ class WatchStream:
         """Create a stream without watchers. Call `WatchHub.open` instead.
 
         Args:
-            hub: the hub that serves the stream.
             on_ready: called when the queue is no longer empty.
             send_now: called while the queue fills up, to send what the client accepts; None if that is not possible.
             deep: whether the queue may grow to `DEEP_QUEUE_BYTES`, for a stream that cannot send at once.
@@ -180,7 +179,6 @@ class WatchStream:
         """Create a watcher and return the status. If it is rejected, queue a response with the reason.
 
         Args:
-            request: the client's request.
             bounded: whether it is rejected if there is no free memory, or if its connection crowds out others.
             connection_bytes: the memory of all watchers of the client's connection.
             permit: the permission that the watcher relies on; None: it needs none.

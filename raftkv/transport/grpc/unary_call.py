@@ -69,7 +69,6 @@ class UnaryCall(CancelScope):
 
         Args:
             call: carries the request and the response.
-            method: the method that is called.
             context: passed to the handler. The call releases its allocation.
             allocation: for the memory of the request, which the call releases when its handler has finished.
             settings: the limits and the timers.

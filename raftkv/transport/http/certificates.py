@@ -42,7 +42,6 @@ def unsigned(
     """Begin a certificate. The caller adds its issuer and its uses.
 
     Args:
-        subject, key: the holder's name and key.
         expires: the end of its validity.
         hosts: the host names and IP addresses for which it is valid.
         serial: its serial number; 0: a random one.

@@ -98,7 +98,6 @@ class Connection(StreamOwner):
         """Take over an accepted connection, and send the server's SETTINGS unless `load.prefaces` withholds them.
 
         Args:
-            app: the application that handles the requests.
             transport: the socket, after any TLS handshake.
             info: the connection's account and client.
             load: the limits and counters that all connections of the server share.

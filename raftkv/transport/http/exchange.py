@@ -69,9 +69,6 @@ def respond(exchange: Exchange, status: int, body: bytes, headers: Headers) -> N
     """Send a complete response.
 
     Args:
-        exchange: the request to answer.
-        status: the HTTP status code.
-        body: the whole body.
         headers: all headers except `content-length`.
     """
     exchange.start(status, (*headers, (b"content-length", b"%d" % len(body))))

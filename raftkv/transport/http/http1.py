@@ -50,7 +50,6 @@ class Http1(asyncio.Protocol):
         """Take over an accepted connection.
 
         Args:
-            app: the application that handles the requests.
             transport: the socket, after any TLS handshake.
             info: the connection's account and client.
             on_upgrade: called with the WebSocket that replaces this connection.

@@ -63,8 +63,6 @@ class Request:
         """Describe a request.
 
         Args:
-            connection: the connection on which it has arrived.
-            method: the HTTP method.
             path: the decoded path.
             query: the percent-encoded query.
             headers: pairs of a lower-case name and a value, without pseudo-headers.

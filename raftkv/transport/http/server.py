@@ -64,7 +64,6 @@ class HttpServer:
         """Take ownership of a bound socket.
 
         Args:
-            app: the application that handles the requests.
             listener: a socket from `raftkv.system.listening`.
             load: the limits and counters, which can be shared with other servers.
             budget: the descriptors and the memory that all servers of a member share.

@@ -53,7 +53,6 @@ class Stream(SendQueue):
         """Open a stream whose request headers have arrived.
 
         Args:
-            connection: the connection that carries the stream.
             stream_id: the ID that the client chose.
             receive_window: the initial flow-control window for the request's body (bytes).
             block: the decoded headers.

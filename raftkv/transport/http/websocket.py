@@ -34,7 +34,6 @@ class WebSocket(asyncio.Protocol):
         """Take over a connection after its upgrade request, and start the application.
 
         Args:
-            app: the application that handles the messages.
             transport: the socket of the HTTP/1.1 connection.
             request: the upgrade request.
             on_close: called after the connection is closed.

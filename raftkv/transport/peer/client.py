@@ -117,7 +117,6 @@ class PeerClient:
         """Register this member's first start with another member.
 
         Args:
-            peer: the member's ID.
             request: says whether this member has created its data.
             timeout: the time limit (seconds).
             url: where to call the member; by default, at its known URL.
@@ -157,7 +156,6 @@ class PeerClient:
         """Ask a member to send its store as a snapshot, and return the hash that the store must have.
 
         Args:
-            peer: the member's ID.
             request: says whether only a leader may send it.
             timeout: the time limit (seconds).
             url: where to call the member; by default, at its known URL.
@@ -174,7 +172,6 @@ class PeerClient:
         """Send the answers to a member's last vote request, and return its next one, if it campaigns.
 
         Args:
-            peer: the member's ID.
             answers: the vote, or the entries that the member lacks to get it.
             timeout: the time limit (seconds).
             url: where to call the member; by default, at its known URL.

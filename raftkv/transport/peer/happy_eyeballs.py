@@ -52,7 +52,6 @@ async def open_socket(address: str, *, host: str, port: int, seconds: float) -> 
     Args:
         address: an IP address.
         host: the name that has this address, or the address itself.
-        port: the TCP port.
         seconds: the time limit.
 
     Raises:

@@ -109,7 +109,6 @@ async def open_call(dial: Dialer, url: str, metadata: Metadata, on_response: Cal
     """Open a call over a socket, as `Connect` describes.
 
     Args:
-        dial: opens the connection.
         url: the receiver's peer URL.
         metadata: the headers that identify the cluster, the sender and the receiver.
         on_response: called with each encoded response.
@@ -138,7 +137,6 @@ async def send_snapshot(
 
     Args:
         connect: opens a call to the receiver.
-        message: the Raft message that describes the snapshot.
         size_bytes: the size of the store.
         read: reads the store. Its errors are passed on.
         transfer_id: a number of 64 bits that no other transfer from this member has, also after a restart.
@@ -367,7 +365,6 @@ class SnapshotService:
         Args:
             parts: the encoded `SnapshotPart` messages: the header, data, and finally the hash.
             admit: returns the authenticated caller, or refuses it, before any part is read.
-            member_id: this member's ID.
 
         Raises:
             StatusError: the transfer is unknown or has ended, the data is damaged or does not belong to the message,

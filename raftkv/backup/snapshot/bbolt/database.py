@@ -100,7 +100,6 @@ class BoltBucket:
         """Refer to a bucket without reading it. Only `Database` and `buckets` call this.
 
         Args:
-            database: the open file.
             root: the ID of the bucket's root page; 0 for an inline bucket.
             inline: the only page of an inline bucket, otherwise None.
             where: the description of the bucket in error messages.
