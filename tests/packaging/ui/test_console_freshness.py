@@ -108,6 +108,15 @@ def test_every_page_says_so_within_five_seconds(page: Page, sole: tuple[Cluster,
     assert all(0 < delay < 5 for delay in delays.values()), delays
 
 
+def test_a_verdict_of_a_stream_returns_after_another_read_has_failed(page: Page, sole: tuple[Cluster, str]) -> None:
+    page.goto(sole[1] + "#leases")
+    expect_current(page, "No lock is held")
+    page.route("**/api/leases", lambda route: route.abort())
+    expect(page.get_by_role("main")).not_to_contain_text("No lock is held")
+    page.unroute("**/api/leases")
+    expect_current(page, "No lock is held")
+
+
 def test_a_key_and_a_folder_load_once_the_member_is_back(page: Page, sole: tuple[Cluster, str]) -> None:
     running, url = sole
     page.goto(url + "#keys")

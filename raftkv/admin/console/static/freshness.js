@@ -30,6 +30,7 @@ function age(seconds) {
  *   pulse    whether it tells the state of the cluster, which concerns all other sources
  *   began    for a poll, the start of its last successful read
  *   due      for a poll, the time of its next read
+ *   redraw   for a live source, brings back its verdicts after another source has made the element stale
  */
 export function trackFreshness(element, signal, show) {
   const errors = new Map();
@@ -60,6 +61,7 @@ export function trackFreshness(element, signal, show) {
     const stale = problems.length > 0;
     const reads = sources.map(({ read }) => read).filter(Boolean);
     const hasData = sources.some((source) => source.read && !source.pulse);
+    if (!stale && element.classList.contains("stale")) for (const source of sources) source.redraw?.();
     element.classList.toggle("stale", stale);
     // The text is replaced rather than hidden, so that only a new read can bring a verdict back.
     for (const one of stale ? element.querySelectorAll(".verdict") : []) {

@@ -12,10 +12,14 @@ function lockCard(page) {
   const element = html("div.locks");
   const show = (tools, content) => update(element, card("Locks and elections", tools, content));
   show(null, html("p.empty", "Looking for locks…"));
-  subscribe("locks", {}, page, ({ locks, partial }) => {
+  const source = { signal: page.signal, live: true };
+  const draw = ({ locks, partial }) => {
     const headings = ["Name", "Held by", "#Fencing token", "Waiting"];
     show(partial && partialNote(), table(headings, locks.map(lockRow), verdict("No lock is held.")));
-  });
+    // The server sends the table again only if it changes.
+    source.redraw = () => draw({ locks, partial });
+  };
+  subscribe("locks", {}, page, draw, source);
   return element;
 }
 
