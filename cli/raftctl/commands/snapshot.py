@@ -189,7 +189,7 @@ def restore(
     \b
     Examples:
       raftctl snapshot restore backup.db --data-dir restored
-      raftctl snapshot restore backup.db --name n1 --initial-cluster-token restored-1 \\
+      raftctl snapshot restore backup.db --data-dir /var/lib/raftkv --name n1 --initial-cluster-token restored-1 \\
           --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380 \\
           --initial-advertise-peer-urls http://10.0.0.1:2380
       raftctl snapshot restore etcd.db --data-dir migrated
