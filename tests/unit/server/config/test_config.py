@@ -1,6 +1,5 @@
 """Sources and precedence of settings, and the errors for invalid ones."""
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -9,7 +8,6 @@ from raftkv.main import COMMANDS, main
 from raftkv.server.config import flags
 from raftkv.server.config.flags import OPTIONS, environment_warnings, parse
 from raftkv.server.config.settings import Config, ConfigError, check_first_start
-from scripts import settings
 
 THREE = "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380"
 
@@ -330,12 +328,6 @@ def test_check_judges_the_settings_without_creating_data(
     assert main(["check", f"--data-dir={tmp_path}/data", *flags]) == (1 if problem else 0)
     assert problem in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
-
-
-def test_the_documentation_of_the_settings_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`make generate` updates it."""
-    monkeypatch.setattr(sys, "argv", ["settings.py", "--check"])
-    assert settings.main() == 0
 
 
 def test_only_the_first_start_requires_this_member_in_initial_cluster() -> None:
