@@ -4,6 +4,7 @@ import re
 
 from playwright.sync_api import Locator, Page, expect
 
+from raftkv.client import Client
 from tests.packaging.ui.browser import named
 
 
@@ -28,6 +29,13 @@ def discard(page: Page) -> None:
     page.once("dialog", lambda question: question.accept())
     page.keyboard.press("Escape")
     expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def open_last_change(page: Page, client: Client, key: str | bytes) -> None:
+    """Click a key's newest version. Its number is ambiguous if an earlier test has used the key."""
+    item = client.get(key)
+    assert item is not None
+    page.get_by_role("button", name=re.compile(rf"^Revision {item.revision:,}(?![\d,])")).click()
 
 
 def changed_lines(page: Page) -> Locator:

@@ -15,7 +15,7 @@ from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
 from raftkv.testing import until
 from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
-from tests.packaging.ui.keys_page import changed_lines, discard, edit, refused, save, search
+from tests.packaging.ui.keys_page import changed_lines, discard, edit, open_last_change, refused, save, search
 from tests.support.builders import registry
 from tests.support.programs.processes import cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
@@ -113,7 +113,7 @@ def test_an_encrypted_secret_stays_encrypted(page: Page, tmp_path: Path) -> None
             refused(page, "Merge this change")
             expect(changed_lines(page)).to_have_text(["-  a: b2xk", "+  a: eHl6"])
             save(page, f"Replace revision {theirs:,}")
-            page.get_by_role("button", name="version 3").click()
+            open_last_change(page, client, key)
             expect(changed_lines(page)).to_have_text(["-  a: '*** (before)'", "+  a: '*** (after)'"])
         assert cipher.decrypt(key, client.get(key).value) == plain.replace(b"b2xk", b"bmV3")
 
@@ -139,7 +139,7 @@ def test_a_kubernetes_object_is_edited_as_yaml_and_has_a_history(page: Page, cli
     assert client.get(DEPLOYMENT).value.startswith(b"k8s\0")
     assert decode(client.get(DEPLOYMENT).value) == expected
 
-    page.get_by_role("button", name="version 3").click()
+    open_last_change(page, client, DEPLOYMENT)
     expect(page.locator("del, ins")).to_have_text(
         ["- generation: 2", "+ generation: 3", "- replicas: 7", "+ replicas: 8"]
     )
@@ -231,7 +231,7 @@ def test_a_draft_is_not_discarded_without_asking(page: Page, client: Client, url
     assert asked == ["confirm"] * 4 + ["beforeunload"]
     save(page)
     assert client.get("k").value == b'{"a":1,"b":3}'
-    page.get_by_role("button", name="version 2").click()
+    open_last_change(page, client, "k")
     expect(page.locator("del, ins")).to_have_text(['- "b": 2', '+ "b": 3'])
 
 
@@ -240,7 +240,7 @@ def test_delete_never_removes_a_version_that_is_not_shown(page: Page, client: Cl
     client.put("k", "first")
     client.put("k", "second")
     page.goto(url + "#keys?key=k")
-    page.get_by_role("button", name="version 2").click()
+    open_last_change(page, client, "k")
     expect(changed_lines(page)).to_have_text(["-first", "+second"])
     revision = client.put("k", "unseen")
     expect(page.get_by_text("not the current value")).to_be_visible()
