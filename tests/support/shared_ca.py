@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import http.client
+import socket
 import ssl
 import threading
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftkv.client import rpcs
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.system.sockets import allow_restart
 from raftkv.testing import until
 from raftkv.transport.peer import PeerAuthenticator, paths
 from tests.support.certificates import Authority, trusting
@@ -37,6 +39,7 @@ class Site:
     """
 
     def __init__(self, directory: Path, stack: contextlib.ExitStack, size: int) -> None:
+        self._stack = stack
         self.ca = Authority(directory / "pki")
         self.ann = self.ca.issue("ann", (), usages=CLIENT_ONLY)
         self.cluster = stack.enter_context(
@@ -50,8 +53,12 @@ class Site:
 
     def equip(self, member: Process) -> None:
         host = f"127.0.0.{int(member.name[1:]) + 2}"
+        # The member's port is reserved only on 127.0.0.1.
+        holder = self._stack.enter_context(socket.socket())
+        allow_restart(holder)
+        holder.bind((host, 0))
         for flag in ("--listen-peer-urls", "--initial-advertise-peer-urls"):
-            member.set_flag(flag, member.flag(flag).replace("127.0.0.1", host))
+            member.set_flag(flag, f"https://{host}:{holder.getsockname()[1]}")
         pairs = {"": self.ca.issue(f"{member.name}-server"), "peer-": self.ca.issue(member.name, [host], usages=BOTH)}
         for prefix in pairs:
             member.arguments += [f"--{prefix}trusted-ca-file={self.ca.file}", f"--{prefix}client-cert-auth"]
