@@ -296,7 +296,7 @@ class LabCluster(Cluster):
         state = dict(self._reports.get(member, _NO_DATA))
         if not member.running():
             state["role"] = "down" if member.pid else "starting"
-            # A pause ends with its process, whoever has killed it.
+            # A pause ends with its process, even if another program kills that.
             for fault in self._faults_of(member, "pause"):
                 fault.dismiss()
         elif self._is_paused(member):

@@ -12,7 +12,7 @@ final command, but has no rollback after the last member. A restore or a forced 
 members then come from one release. A member that meets data that is too new exits, and neither repairs nor replaces
 itself. CONTRIBUTING.md has the rules for a new version.
 
-Development builds with cluster version 1 cannot share a cluster with a release. A snapshot moves their data.
+A member with cluster version 1 cannot share a cluster with a release. A snapshot moves its data.
 """
 
 from typing import Final

@@ -4,9 +4,9 @@ Another program may store an equal value as other bytes: a number with a newline
 transaction also reads the compared keys. If one has an equal value, its bytes become the operand of the next attempt.
 Only the last attempt has an effect, and the server still evaluates all its conditions atomically.
 
-The additions must not make a transaction fail. If the server's limits leave no room for them, or if a key never rests,
-the transaction runs without them, after the reads. It then misses an equal value only if that is written as other bytes
-in between.
+The additions must not make a transaction fail. If the server's limits leave no room for them, or if a key changes
+constantly, the transaction runs without them, after the reads. It then misses an equal value only if that is written as
+other bytes in between.
 """
 
 import contextlib

@@ -27,7 +27,7 @@ I11  Each key is linearizable, even if revisions are ignored.
 I12  Each revision is created by exactly one entry.
 I13  A read at an old revision returns the state at that revision, and is refused only if the revision is compacted.
 I14  A watcher receives exactly the requested events over all its streams: in order, once, each revision in one
-     response, with previous values and filters. It is told about compaction. While it keeps up, each new revision has
+     response, with previous values and filters. A compaction is reported. While it keeps up, each new revision has
      its own response, with that revision in the header.
 I16  A lease does not expire early, and cannot be renewed after its end.
 I17  Every lease expires.
