@@ -18,12 +18,12 @@ Slow variants, such as `AsyncClient` on etcd and most backup faults on S3, are s
 - tests/interop/robustness: the long form of etcd's robustness checks.
 - tests/interop/survival: what clients see in the faults that CI leaves out, with all differences from etcd.
 - tests/interop/programs: Dynamo, Mooncake, vineyard and Traefik, on etcd and on raftkv. Mooncake needs root.
-- tests/interop/test_kubernetes_aged.py: repairs of a store that Kubernetes 1.24 and 1.34 wrote, with a rotated local
+- tests/interop/kubernetes/test_aged.py: repairs of a store that Kubernetes 1.24 and 1.34 wrote, with a rotated local
   key and with KMS.
-- tests/interop/test_large_store.py, with `COMPILED=1`: grows a member to 16 GiB, and updates three for 30 minutes. It
-  needs 45 GB of disk.
-- tests/interop/test_fleet*.py, with `COMPILED=1`: 2,500 clients for each core (up to 10,000) through failures, and
-  3,000 through storms.
+- tests/interop/scale/test_large_store.py, with `COMPILED=1`: grows a member to 16 GiB, and updates three for 30
+  minutes. It needs 45 GB of disk.
+- tests/interop/scale/test_fleet*.py, with `COMPILED=1`: 2,500 clients for each core (up to 10,000) through failures,
+  and 3,000 through storms.
 - tests/integration/damage: 500 random storage faults.
 - tests/simulation/model: the model of elections.
 - tests/packaging/deploy/nodes: the chart on three Kubernetes nodes in Linux namespaces. It needs root and cgroup v1.

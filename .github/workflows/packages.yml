@@ -61,8 +61,8 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.15"}
       - run: docker build --tag raftkv .
-      - run: make test SUITE=real PYTHON=python3.15 ARGS=tests/interop/test_compose.py
-      - run: make test SUITE=soak PYTHON=python3.15 ARGS=tests/interop/test_compose.py
+      - run: make test SUITE=real PYTHON=python3.15 ARGS=tests/interop/tools/test_compose.py
+      - run: make test SUITE=soak PYTHON=python3.15 ARGS=tests/interop/tools/test_compose.py
       - run: make partition COMPOSE=1
       - run: docker save --output raftkv-image.tar raftkv
       - uses: actions/upload-artifact@v5

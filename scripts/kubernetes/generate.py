@@ -7,7 +7,7 @@ To support a new release of Kubernetes:
 
 1. Update go.mod, and the toolchain in scripts/go.py if necessary. Run `make generate`.
 2. Change `RELEASE` in cli/raftctl/kubernetes/schema.py and `VERSION` in tests/support/programs/kubernetes.py. Add the
-   previous release to tests/interop/test_kubernetes_samples.py.
+   previous release to tests/interop/kubernetes/test_samples.py.
 3. Run the tests of Kubernetes with `SUITE=real` and with `SUITE=soak`. Only soak tests run the new API server.
 """
 

@@ -1,0 +1,1 @@
+"""The commands `raftctl` and `raftkv`, with real members."""

@@ -29,11 +29,11 @@ for package in (raftctl, raftkv):
 """
 TESTS_OF_LIBRARIES = (
     "integration/backup/test_aws_settings.py",
-    "integration/cli/test_discovery.py",
-    "integration/cli/test_encrypted_key.py",
-    "integration/cli/test_parsing.py",
-    "integration/cli/test_printers.py",
-    "integration/cli/test_progress.py",
+    "integration/cli/program/test_discovery.py",
+    "integration/cli/security/test_encrypted_key.py",
+    "integration/cli/etcdctl/test_parsing.py",
+    "integration/cli/reading/test_printers.py",
+    "integration/cli/program/test_progress.py",
     "unit/backup/archive/test_s3.py",
     "unit/backup/archive/test_block_codec.py",
     "unit/store/auth/test_tokens.py",

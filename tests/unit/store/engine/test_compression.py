@@ -23,7 +23,7 @@ from tests.unit.store.engine.stores import DIRECTORY, new_store, open_store
 RECORDS = 1 << 13
 """A quarter of a full segment, so a number of keys stands for four times as many."""
 ETCD_VERSIONS = 6_660_000
-"""The most that etcd has held at 384 MiB (tests/interop/test_capacity.py)."""
+"""The most that etcd has held at 384 MiB (tests/interop/scale/test_capacity.py)."""
 
 
 @pytest.fixture(autouse=True)

@@ -9,7 +9,7 @@ import pytest
 from wsproto.events import AcceptConnection, CloseConnection, RejectConnection, TextMessage
 
 from raftkv.client import Client
-from tests.interop.masking import masked
+from tests.interop.http.masking import masked
 from tests.support import websocket
 from tests.support.programs.etcd_programs import missing
 from tests.support.programs.servers import serve

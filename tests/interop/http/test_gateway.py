@@ -13,7 +13,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.events import DataReceived
 
-from tests.interop.masking import masked
+from tests.interop.http.masking import masked
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.servers import serve
 

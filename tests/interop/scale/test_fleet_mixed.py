@@ -15,7 +15,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.supervision.program import RAFTKV
-from tests.interop.fleets import passed, save, serving
+from tests.interop.scale.fleets import passed, save, serving
 from tests.support.load.calls import Caller
 from tests.support.load.fleet import PASSWORD, Fleet, Workload
 from tests.support.programs import timed_member

@@ -13,7 +13,7 @@ import pytest
 from raftkv.backup.archive import format_time
 from raftkv.client import Client
 from raftkv.testing import until
-from tests.interop.repair_guide import BLOCKS, SAVE, STORAGE, WIDGETS, Namespace
+from tests.interop.kubernetes.repair_guide import BLOCKS, SAVE, STORAGE, WIDGETS, Namespace
 from tests.support.builders.registry import check_objects
 from tests.support.builders.sample_registry import create_application
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane

@@ -33,7 +33,7 @@ INVALID_PREFACE = "http2/3.5/2"
 
 def failures(report: Path, *flags: str) -> tuple[set[str], str]:
     """Run all cases of h2spec once. Return the names of those that failed, and its output."""
-    pins = Path(__file__).parent / "data" / "h2spec"
+    pins = Path(__file__).with_name("h2spec")
     h2spec = program("github.com/summerwind/h2spec", VERSION, "cmd/h2spec", pinned_by=pins)
     command = [str(h2spec), "--strict", "--timeout", str(CASE_SECONDS), "--junit-report", str(report), *flags]
     output = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False).stdout

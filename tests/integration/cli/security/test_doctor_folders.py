@@ -11,7 +11,7 @@ import pytest
 from raftctl.cluster.authority import CA_DAYS
 from raftkv.admin.doctor.remedies import Remedy
 from raftkv.testing import until
-from tests.integration.cli.secure_site import Site, founded
+from tests.integration.cli.security.secure_site import Site, founded
 from tests.support.remedies import advised, doctor
 
 pytestmark = pytest.mark.timeout(400)

@@ -13,7 +13,7 @@ from scripts.go import BUILD_FLAGS, go
 from tests.support.programs.go_programs import module
 from tests.support.programs.kubernetes import VERSION
 
-SERVER = Path(__file__).parent / "data" / "testserver.go"
+SERVER = Path(__file__).with_name("testserver.go")
 DIFFERENCES = (
     # Expects that a watch from the compacted revision fails; see docs/etcd.md#watches-and-leases.
     "^TestWatch$/^WatchFromZero$",

@@ -17,8 +17,8 @@ import pytest
 from raftctl.kubernetes.encryption import label, read_keyring
 from raftkv.client import Client
 from raftkv.testing import until
-from tests.interop.kms_plugin import Plugin
-from tests.interop.repair_guide import BLOCKS, SAVE, WIDGETS, Namespace
+from tests.interop.kubernetes.kms_plugin import Plugin
+from tests.interop.kubernetes.repair_guide import BLOCKS, SAVE, WIDGETS, Namespace
 from tests.support.builders.registry import check_objects, provider, write_configuration
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS

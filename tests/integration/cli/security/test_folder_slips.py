@@ -17,7 +17,7 @@ from raftctl.cluster.authority import CA_DAYS
 from raftkv import errors
 from raftkv.client import Put
 from raftkv.testing import until
-from tests.integration.cli.secure_site import KEY, VALUE, Site, founded
+from tests.integration.cli.security.secure_site import KEY, VALUE, Site, founded
 from tests.support.programs.processes import START_SECONDS
 
 Slip = Callable[[Site], None]

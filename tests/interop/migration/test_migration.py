@@ -17,8 +17,8 @@ import pytest
 from raftkv.client import Client, Event, Item, LeaseInfo, Refused, WatchCompacted, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
+from tests.interop.migration.sample_data import KEYS, LEASES, REVOKED, fill
 from tests.interop.oracle import started_etcd_endpoint
-from tests.interop.sample_data import KEYS, LEASES, REVOKED, fill
 from tests.support.builders.restoring import all_keys, changes, raftctl, restored
 from tests.support.programs import etcd_programs, zygote
 from tests.support.programs.processes import Cluster

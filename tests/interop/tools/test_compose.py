@@ -135,7 +135,7 @@ def test_the_tls_profile_starts_three_members_with_tls(plain: dict[str, str], tm
 
 @pytest.mark.soak
 def test_the_image_replaces_that_of_etcd(compiled: dict[str, str]) -> None:
-    with project(compiled, "--file", "tests/interop/data/etcd-compose.yml") as compose:
+    with project(compiled, "--file", "tests/interop/tools/etcd-compose.yml") as compose:
         compose.wait_healthy("etcd-0", "etcd-1", "etcd-2")
         for command in ("etcdctl", "raftctl"):
             assert compose.execute("etcd-0", command, "put", "/registry/hello", command) == "OK\n"

@@ -13,7 +13,7 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
-from tests.interop.fleets import PAUSE_MS_MAX, passed, save, serving
+from tests.interop.scale.fleets import PAUSE_MS_MAX, passed, save, serving
 from tests.support.load.fleet import Workload
 
 AGENTS = int(os.environ.get("TEST_SOAK_STORM_AGENTS", "3000"))

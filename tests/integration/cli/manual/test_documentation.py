@@ -85,8 +85,8 @@ def live(tmp_path: Path) -> Iterator[str]:
     ("page", "minimum"),
     [
         ("docs/raftctl.md", 13),
-        ("tests/integration/cli/transcript.txt", 15),
-        ("tests/integration/cli/transcript_of_keys.txt", 9),
+        ("tests/integration/cli/manual/transcript.txt", 15),
+        ("tests/integration/cli/manual/transcript_of_keys.txt", 9),
     ],
 )
 def test_examples_with_output(live: str, tmp_path: Path, page: str, minimum: int) -> None:

@@ -14,7 +14,7 @@ from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.system.resources import usable_cores
 from raftkv.testing import until
-from tests.interop.fleets import PAUSE_MS_MAX, passed, save, serving
+from tests.interop.scale.fleets import PAUSE_MS_MAX, passed, save, serving
 from tests.support.load.fleet import PASSWORD, Fleet, Result, Workload
 from tests.support.users import CHEAP
 

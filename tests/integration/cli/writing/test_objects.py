@@ -1,6 +1,6 @@
 """The check of Kubernetes objects, their encryption and `revert --deleted`, on both servers.
 
-tests/interop/test_kubernetes_harm.py shows with an API server why each rule exists.
+tests/interop/kubernetes/test_harm.py shows with an API server why each rule exists.
 
 Guarantees: runs-kubernetes.
 """

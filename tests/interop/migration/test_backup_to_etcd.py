@@ -17,7 +17,7 @@ import pytest
 from raftkv.backup.snapshot.etcd_file import EtcdFile, EtcdRecord
 from raftkv.client import Client, Delete, Event, Item, LeaseInfo, Put, Refused, rpcs
 from raftkv.pb import rpc_pb2
-from tests.interop.sample_data import LEASES, REVOKED, change, fill
+from tests.interop.migration.sample_data import LEASES, REVOKED, change, fill
 from tests.support.builders.restoring import all_keys, changes, restored
 from tests.support.programs.etcd_programs import required, run, serving
 from tests.support.programs.processes import Cluster, Process

@@ -1,5 +1,5 @@
 // Package testserver gives the storage tests of Kubernetes a member of raftkv where they expect an embedded etcd.
-// tests/interop/test_kubernetes_storage.py puts this file in the place of the original one when it runs them.
+// tests/interop/kubernetes/test_storage.py puts this file in the place of the original one when it runs them.
 package testserver
 
 import (

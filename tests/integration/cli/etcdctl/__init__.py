@@ -1,0 +1,1 @@
+"""The commands that raftctl shares with etcdctl behave like etcdctl's."""

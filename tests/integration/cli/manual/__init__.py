@@ -1,0 +1,1 @@
+"""The commands of the manual, as a reader types them."""

@@ -1,0 +1,1 @@
+"""raftctl as a program: its start, its connections, its streams and the terminal."""

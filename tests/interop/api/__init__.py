@@ -1,0 +1,1 @@
+"""The same requests get the same responses from etcd and raftkv."""

@@ -1,0 +1,1 @@
+"""Kubernetes' own programs and tests on raftkv, and raftctl on what they store."""

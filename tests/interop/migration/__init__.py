@@ -1,0 +1,1 @@
+"""Data that moves between raftkv and etcd, kine or age."""

@@ -1,0 +1,1 @@
+"""etcd's flags and tools, and operators' runbooks and Compose files."""
