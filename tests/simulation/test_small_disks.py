@@ -15,6 +15,7 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import StatusError
 from raftkv.replica.persistence.disk_space import ALARM_DELAY_SECONDS
+from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import NOSPACE
 from raftkv.server.assembly import known_members
@@ -117,6 +118,29 @@ def test_the_trial_allows_for_retired_segments() -> None:
     """With this seed, the follower can free nearly the size of its store by deleting them."""
     done = sim("--seed", "7002511")
     assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param("11530847", id="an alarm that ends before the put that it fails"),
+        pytest.param("11530956", id="a start that removes a replaced store"),
+    ],
+)
+def test_the_trial_allows_for(seed: str) -> None:
+    done = sim("--seed", seed, "--faults", "small-disk", "--seconds", "2")
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.plain_python("replaces a method")
+def test_the_trial_notices_a_put_that_fails_without_an_alarm(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Quota, "_may_raise", lambda _: False)
+    with limited({"FLUSH_BYTES": RESERVE // 8}), pytest.raises(Violation, match="although there is no alarm"):
+        SpaceTrial(cluster).fill_and_free(random.Random(5), "plain")
 
 
 @pytest.mark.slow

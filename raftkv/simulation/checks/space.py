@@ -176,9 +176,10 @@ class SpaceTrial(StallTrial):
         failures = [len(machine.disk.failures) for machine in machines]
         if clean_up == "lagging member":
             cluster.kill(small.number, power=False)
-            self._fill(rng, (FILLED_RESERVES + 1) * reserve + needed, b"filler-")
+            free = needed + FILLED_RESERVES * reserve
+            self._fill(rng, max(free, free + self._expendable_bytes(small) - self._live_bytes()) + reserve, b"filler-")
             self._write_until_compacted()
-            cluster.start(small.number)
+            self._start_with(small, free)
             self._expect(partial(self._refuses_snapshot, small), f"member {small.number} takes a store without room")
             failures = [0]
         count = 0
@@ -191,8 +192,7 @@ class SpaceTrial(StallTrial):
             put = rpc_pb2.PutRequest(
                 key=key.ljust(key_bytes), value=bytes(value_bytes), lease=rng.choice(leases or [0])
             )
-            if self._call(PUT, put) is None:
-                self._expect(self._alarmed, "a put fails although there is no alarm")
+            self._try_put(put)
             # A quarter of a real reserve in each tick would be 80 to 320 MiB/s.
             cluster.run_for(self._tick)
         backup = self._stall_backup(small) if clean_up == "stalled backup" else None
@@ -214,9 +214,8 @@ class SpaceTrial(StallTrial):
         if backup is not None:
             self._leave_only_held_space(small)
         self._expect(lambda: not self._alarmed(), "NOSPACE stays after the keys were deleted and compacted")
-        if self._call(PUT, rpc_pb2.PutRequest(key=b"probe")) is None:
+        if not self._try_put(rpc_pb2.PutRequest(key=b"probe")):
             # Another disk can reach its reserve before the compaction has freed its files.
-            self._expect(self._alarmed, "a put fails although there is no alarm")
             self._expect(lambda: not self._alarmed(), "a later NOSPACE stays after the compaction")
             self._put(rpc_pb2.PutRequest(key=b"probe"))
         if absent:
@@ -270,6 +269,16 @@ class SpaceTrial(StallTrial):
             raise Violation(f"I43 small disks: the disk of member {machine.number} never rests")
         machine.disk.leave_free(min(machine.disk.free_bytes(""), free_bytes))
         process.replica.components.space.measure()
+
+    def _start_with(self, machine: Machine, free_bytes: int) -> None:
+        """Start a member with at most this much free, even if the start removes files that its kill left behind."""
+        machine.disk.leave_free(free_bytes)
+        self._cluster.start(machine.number)
+        machine.disk.leave_free(min(free_bytes, machine.disk.free_bytes("")))
+
+    def _expendable_bytes(self, machine: Machine) -> int:
+        """Return the most that a member could delete for a snapshot, such as retired segments: all but its store."""
+        return machine.disk.used_bytes() - machine.disk.used_bytes(machine.data_dir.store)
 
     def _fill_up(self, machine: Machine) -> None:
         """Let another program take all but the reserve."""
@@ -335,19 +344,14 @@ class SpaceTrial(StallTrial):
             # The missed entries must not fit either.
             self._fill(rng, STORE_RESERVES * self._reserve_bytes)
         free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
-        # The snapshot must not fit even if the member deletes everything but its store, such as retired log segments.
-        room = free + disk.used_bytes() - disk.used_bytes(machine.data_dir.store)
-        if (surplus := room - min(self._store_sizes())) > 0:
+        if (surplus := free + self._expendable_bytes(machine) - min(self._store_sizes())) > 0:
             self._fill(rng, surplus + self._reserve_bytes)
             self._wait_flushed()
         # A smaller store would be welcome. The leader's may lose its dead records yet.
         while (surplus := disk.used_bytes(machine.data_dir.store) - self._live_bytes()) >= 0:
             self._fill(rng, surplus + self._reserve_bytes, b"larger%d-" % surplus)
             self._wait_flushed()
-        disk.leave_free(free)
-        cluster.start(machine.number)
-        # Shrink the disk again: the start removes files that the kill left behind, which may make room for a snapshot.
-        disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
+        self._start_with(machine, free)
         problem = f"member {machine.number} does not report that its snapshot does not fit"
         self._without_alarm(partial(self._refuses_snapshot, machine), problem)
         # ENOSPC is allowed for the member's own flushes, but not for a snapshot, whose files have another generation.
@@ -419,6 +423,20 @@ class SpaceTrial(StallTrial):
     def _put(self, request: rpc_pb2.PutRequest) -> None:
         if self._call(PUT, request) is None:
             raise Violation("I43 small disks: a put fails although a majority has room")
+
+    def _try_put(self, request: rpc_pb2.PutRequest) -> bool:
+        """Return whether a put succeeds. Only an alarm may fail it, and that can end before the response arrives."""
+        call, alarmed = self._begin(PUT, request, self.leader().number), False
+
+        def ended() -> bool:
+            nonlocal alarmed
+            alarmed = alarmed or self._alarmed()
+            return call.done()
+
+        if self._cluster.run_until(ended, TRIAL_TIMEOUT_SECONDS, step=0.01) and call.result() is not None:
+            return True
+        self._expect(lambda: alarmed or self._alarmed(), "a put fails although there is no alarm")
+        return False
 
     def _must(self, path: str, request: Message) -> None:
         if self._call(path, request) is None:

@@ -16,9 +16,7 @@ from tests.unit.admin.doctor.followed import CODES, followed, followed_in
 @pytest.mark.slow
 def test_every_remedy_is_followed_by_a_test() -> None:
     missing = set(Remedy) - {remedy for _, remedy in followed()}
-    assert not missing, (
-        "write a test that calls `advised` for each, in tests/integration/cli/operation"
-    )
+    assert not missing, "write a test that calls `advised` for each, in tests/integration/cli/operation"
 
 
 def test_every_finding_has_a_remedy_that_is_followed() -> None:
