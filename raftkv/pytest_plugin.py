@@ -71,7 +71,7 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
 
 
 def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
-    from raftkv.client._process import defaults
+    from raftkv.client.internal import defaults
     from raftkv.system.platforms import UnsupportedSystem
 
     marker = request.node.get_closest_marker(request.fixturename)

@@ -15,7 +15,7 @@ from typing import Any
 from benchmarks.comparison import CONTENDERS, Report, add_json_flag, run
 from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import tls_flags
-from raftkv.client._core.tls import ClientTls
+from raftkv.client import ClientTls
 from raftkv.testing import Cluster
 from tests.support.faults.syncs import NotPermitted
 from tests.support.load import go_client

@@ -8,8 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.servers.contenders import Contender
-from raftkv.client import Client
-from raftkv.client._core.tls import ClientTls
+from raftkv.client import Client, ClientTls
 from raftkv.system.sockets import reserve_port
 from raftkv.testing import MemberGroup
 from tests.support.load.cpu_time import process_cpu_seconds

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from benchmarks.clients.grpc_channel import Channel
 from benchmarks.servers.contenders import ETCD, Contender
-from raftkv.client._core.tls import ClientTls
+from raftkv.client import ClientTls
 from raftkv.testing import MemberExited, MemberGroup, MemberProcess
 from tests.support.load import usage
 from tests.support.load.cpu_time import is_working, process_cpu_seconds

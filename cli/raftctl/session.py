@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from raftctl.printers import Printer
     from raftctl.printers.view import View
     from raftkv.client import AsyncClient, Client, ClientTls
-    from raftkv.client._sync.connections import Connections
+    from raftkv.client.internal import Connections
 
 C = TypeVar("C")
 
@@ -203,9 +203,7 @@ class Session:
         Raises:
             Failure: the folder cannot be used, or variables of another cluster would take effect beside it.
         """
-        from raftkv.client._core.credentials import read_credentials
-        from raftkv.client._core.settings import FIXTURE_VARIABLE
-        from raftkv.client._core.variables import naming_variables
+        from raftkv.client.internal import FIXTURE_VARIABLE, naming_variables, read_credentials
 
         folder, source = self._find_own("credentials")
         try:
@@ -220,7 +218,7 @@ class Session:
         return {"endpoints": endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
 
     def _check_same_cluster(self, variables: Mapping[str, str]) -> None:
-        from raftkv.client._core.variables import check_same_cluster
+        from raftkv.client.internal import check_same_cluster
 
         try:
             check_same_cluster(*self._find_own("credentials"), variables)
@@ -298,7 +296,7 @@ class Session:
 
     def _written_endpoints(self) -> list[str]:
         """Return --endpoints, which is safe to print once this has checked it."""
-        from raftkv.client._core.endpoints import have_credentials, split_endpoints
+        from raftkv.client.internal import have_credentials, split_endpoints
 
         text, source = self._find("endpoints")
         source = "DESTINATION" if self._prefix else source
@@ -328,8 +326,7 @@ class Session:
         Raises:
             Failure: the settings are invalid.
         """
-        from raftkv.client._core.settings import configure
-        from raftkv.client._sync.connections import Connections
+        from raftkv.client.internal import Connections, configure
 
         settings = self._make(partial(configure, follow_members=False), None)
         with contextlib.closing(Connections(settings)) as connections:
@@ -431,7 +428,7 @@ class Session:
         cert, key, ca = map(self._file, ("cert", "key", "cacert"))
         if (cert is None) != (key is None):
             raise Failure(f"--{self._prefix}cert and --{self._prefix}key must be used together", BAD_ARGUMENTS)
-        from raftkv.client._core.tls import ClientTls
+        from raftkv.client import ClientTls
 
         tls = ClientTls(
             ca=ca,

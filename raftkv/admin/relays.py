@@ -11,9 +11,7 @@ from collections.abc import Coroutine, Iterable, Sequence
 from typing import TypeVar, cast
 
 from raftkv.client import AsyncClient, ClientError, Member, NotConnected
-from raftkv.client._core import endpoints
-from raftkv.client._core.causes import NO_RESPONSE
-from raftkv.client._core.relay import RELAY
+from raftkv.client.internal import HTTPS, NO_RESPONSE, RELAY, RELAY_MARK, is_local, target, with_scheme
 from raftkv.errors import NotSupportedForLearner
 from raftkv.pb.members_pb2 import RelayRequest, RelayResponse
 from raftkv.pb.rpc_pb2 import MemberListResponse
@@ -40,7 +38,7 @@ async def list_members(client: AsyncClient, timeout: float | None = None) -> lis
 def with_shared_loopback_url(members: Sequence[Member]) -> list[Member]:
     """Return the members that advertise the loopback URL of another. Those with a Unix socket are meant to be local."""
     uses = Counter(url for member in members for url in set(member.client_urls))
-    shared = {url for url, count in uses.items() if count > 1 and endpoints.is_local(url.removeprefix("http://"))}
+    shared = {url for url, count in uses.items() if count > 1 and is_local(url.removeprefix("http://"))}
     return [member for member in members if shared.intersection(member.client_urls) and not _has_socket(member)]
 
 
@@ -53,8 +51,8 @@ def protected_urls(client: AsyncClient, member: Member) -> list[str]:
 
     If all given endpoints use TLS, these must too.
     """
-    uses_tls = all(endpoint.startswith(endpoints.HTTPS) for endpoint in client.endpoints)
-    return [url for url in member.client_urls if url.lower().startswith(endpoints.HTTPS) or not uses_tls]
+    uses_tls = all(endpoint.startswith(HTTPS) for endpoint in client.endpoints)
+    return [url for url in member.client_urls if url.lower().startswith(HTTPS) or not uses_tls]
 
 
 def advertised_endpoint(client: AsyncClient, member: Member) -> str:
@@ -62,7 +60,7 @@ def advertised_endpoint(client: AsyncClient, member: Member) -> str:
     given, usable = client.endpoints, []
     for url in protected_urls(client, member):
         with contextlib.suppress(ValueError):
-            usable.append(endpoints.target(url))
+            usable.append(target(url))
     return min(usable, key=lambda endpoint: endpoint not in given, default="")
 
 
@@ -80,7 +78,7 @@ async def routes(client: AsyncClient, members: Sequence[Member]) -> dict[int, li
     found = {}
     for member in members:
         own = "" if member in hidden else advertised_endpoint(client, member)
-        urls = (own and endpoints.with_scheme(own), relayed.get(member.id))
+        urls = (own and with_scheme(own), relayed.get(member.id))
         found[member.id] = list(dict.fromkeys(filter(None, urls)))
     return found
 
@@ -95,7 +93,7 @@ async def _through_relay(client: AsyncClient, members: Sequence[Member]) -> dict
         return {}
     url, answer = found
     own = answer.header.member_id
-    return {one.id: url if one.id == own else f"{url}{endpoints.RELAY_MARK}{one.id:x}" for one in members}
+    return {one.id: url if one.id == own else f"{url}{RELAY_MARK}{one.id:x}" for one in members}
 
 
 async def _first_relay(client: AsyncClient) -> tuple[str, RelayResponse] | None:
@@ -104,7 +102,7 @@ async def _first_relay(client: AsyncClient) -> tuple[str, RelayResponse] | None:
     async def ask(url: str) -> tuple[str, RelayResponse]:
         return url, await client.call(RELAY, RelayRequest(), endpoint=url)
 
-    found = await first_success(ask(endpoints.with_scheme(target)) for target in client.endpoints)
+    found = await first_success(ask(with_scheme(one)) for one in client.endpoints)
     return None if isinstance(found, ClientError) else found
 
 

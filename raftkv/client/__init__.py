@@ -9,7 +9,7 @@ Import all classes from this package. Its public modules are:
 In the examples, `client` is a client of an empty store, and the comment after a `print` is its output.
 """
 
-# The private modules:
+# The rest of raftkv reaches the private modules only through `internal`:
 #   _async     the asyncio client, in which all logic is written
 #   _sync      the blocking client, generated from it
 #   _core      what both share: requests, failover and settings

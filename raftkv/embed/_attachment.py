@@ -14,7 +14,7 @@ import threading
 from concurrent.futures import Future
 from pathlib import Path
 
-from raftkv.client._process import forks, threads, uwsgi
+from raftkv.client.internal import forks, threads, uwsgi
 from raftkv.embed._changes import (
     ListedUrls,
     as_flags,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Literal
 
-from raftkv.client._core.tls import ClientTls
+from raftkv.client import ClientTls
 from raftkv.supervision.program import RAFTKV, Program
 from raftkv.system import failpoints, platforms, signals
 from raftkv.testing.damage import Copy, Damage, damage_file

@@ -4,9 +4,8 @@ import contextlib
 from abc import ABC, abstractmethod
 from typing import Any, Self
 
-from raftkv.client import AsyncClient, Client
-from raftkv.client._core.settings import FIXTURE_VARIABLE
-from raftkv.client._core.tls import ClientTls
+from raftkv.client import AsyncClient, Client, ClientTls
+from raftkv.client.internal import FIXTURE_VARIABLE
 
 
 class Endpoints(ABC):

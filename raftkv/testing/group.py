@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from raftkv import errors
-from raftkv.client import Client, Member
-from raftkv.client._core.tls import ClientTls
+from raftkv.client import Client, ClientTls, Member
 from raftkv.supervision.program import RAFTKV, Program
 from raftkv.system import platforms, signals
 from raftkv.system.clocks import real_monotonic

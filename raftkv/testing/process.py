@@ -8,8 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from raftkv.client import Client, ClientError, Status, rpcs
-from raftkv.client._core.tls import ClientTls
+from raftkv.client import Client, ClientError, ClientTls, Status, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.supervision.process import ServerProcess, responds
 from raftkv.supervision.program import RAFTKV, Program

@@ -9,7 +9,7 @@ from raftctl.failure import Failure, warn
 from raftctl.session import session
 from raftkv import errors
 from raftkv.client import Client, Permission
-from raftkv.client._core.endpoints import HTTPS
+from raftkv.client.internal import HTTPS
 from raftkv.pb import auth_pb2
 from raftkv.protocol.prefix import prefix_end
 from raftkv.system import quoting

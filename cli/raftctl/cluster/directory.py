@@ -21,7 +21,7 @@ from raftctl.cluster.inventory import MEMBER_PREFIX, ROOT, Inventory
 from raftctl.cluster.members import CONFIG, REVOKED, configuration
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftkv.client import ClientTls
-from raftkv.client._core.credentials import CA, CERTIFICATE, ENDPOINTS, KEY
+from raftkv.client.internal import CA, CERTIFICATE, ENDPOINTS, KEY
 from raftkv.server.config import generated
 from raftkv.system import files, quoting
 from raftkv.system.pem import read as read_pem

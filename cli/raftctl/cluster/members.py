@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import yaml
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftkv.client._core.credentials import CA, CERTIFICATE, KEY
+from raftkv.client.internal import CA, CERTIFICATE, KEY
 from raftkv.server.config.generated import sealed
 from raftkv.system import quoting
 

@@ -11,7 +11,7 @@ from raftctl.cluster.inventory import Inventory
 from raftctl.cluster.members import CONFIG, REVOKED, Address
 from raftctl.cluster.survey import survey
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
-from raftkv.client._core.credentials import CA, CERTIFICATE, KEY, read_credentials
+from raftkv.client.internal import CA, CERTIFICATE, KEY, read_credentials
 from raftkv.protocol.tls_report import CertificateInfo
 from raftkv.system import pem, yaml_reader
 

@@ -15,7 +15,7 @@ from raftkv.admin.doctor import pages
 from raftkv.admin.doctor.tls_reports import Answer, ask
 from raftkv.admin.relays import relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member
-from raftkv.client._core.endpoints import HTTPS, target, with_scheme
+from raftkv.client.internal import HTTPS, target, with_scheme
 from raftkv.protocol.tls_report import TlsReport
 
 

@@ -18,7 +18,7 @@ from raftctl.commands.reconcile import change_members, time_limit
 from raftctl.failure import BAD_ARGUMENTS, Failure, warn
 from raftctl.flags import CommandGroup, switch
 from raftctl.session import session
-from raftkv.client._core.credentials import KEY
+from raftkv.client.internal import KEY
 from raftkv.pb.members_pb2 import ReconcileRequest
 from raftkv.system import quoting
 from raftkv.transport.http.certificates import in_days

@@ -18,10 +18,8 @@ from raftctl.session import TABLE_FORMATS, session
 from raftkv import errors
 from raftkv.admin.relays import list_members, protected_urls, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
-from raftkv.client._core.causes import concerns_tls
-from raftkv.client._core.endpoints import split_relayed
-from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client.errors import awaits_leader
+from raftkv.client.internal import PAUSE_SECONDS, concerns_tls, split_relayed
 from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.enum_names import enum_name

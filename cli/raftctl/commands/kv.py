@@ -15,8 +15,8 @@ from raftctl.golang import raw
 from raftctl.printers import Printer, write_line
 from raftctl.reading.ranges import Range, read
 from raftctl.session import MESSAGE_FORMATS, OBJECT_FORMATS, session
-from raftkv.client._sync.connections import Connections
 from raftkv.client.errors import ClientError, OutcomeUnknown
+from raftkv.client.internal import Connections
 from raftkv.client.rpcs import LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.duration import parse_duration

@@ -12,8 +12,8 @@ from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv import errors
 from raftkv.client import Client, ClientError, rpcs
-from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client.errors import is_transient
+from raftkv.client.internal import PAUSE_SECONDS
 from raftkv.pb import rpc_pb2
 
 lease = CommandGroup(

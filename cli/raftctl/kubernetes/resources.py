@@ -6,7 +6,7 @@ from raftctl.kubernetes.encryption import Keyring, label
 from raftctl.kubernetes.objects import outline
 from raftctl.kubernetes.places import locate
 from raftkv.client import Client
-from raftkv.client._core.paging import Pages
+from raftkv.client.internal import Pages
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest

@@ -12,7 +12,7 @@ from raftctl.reading.ranges import Spool
 from raftctl.session import session
 from raftkv.admin.browse.history import History
 from raftkv.client import AsyncClient
-from raftkv.client._core.scope import key_range
+from raftkv.client.internal import key_range
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import RangeRequest, WatchResponse

@@ -16,9 +16,9 @@ from functools import partial
 from typing import IO, NamedTuple
 
 from raftctl.session import session
-from raftkv.client._core.paging import MissingKeys, Pages
-from raftkv.client._sync.connections import Connections
+from raftkv.client import internal
 from raftkv.client.errors import ClientError
+from raftkv.client.internal import Connections
 from raftkv.client.rpcs import RANGE_STREAM, range_rpc
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
@@ -125,7 +125,7 @@ def fetch(
             except Compacted:
                 attempts -= 1
                 continue
-            except MissingKeys:
+            except internal.MissingKeys:
                 break
             except ClientError as error:
                 if not stream or error.code is not Code.RESOURCE_EXHAUSTED:
@@ -154,13 +154,13 @@ def _suits_paging(request: RangeRequest) -> bool:
 
 
 def _pages(call: Call, page: Call, request: RangeRequest) -> Iterator[_Encoded]:
-    pages = Pages(request)
+    pages = internal.Pages(request)
     while True:
         try:
             response = page(pages.request)
         except ClientError as error:
             # A server may also run out of time while it assembles an enlarged page of unexpectedly large values.
-            late = error.code is Code.DEADLINE_EXCEEDED and pages.request.limit > Pages.FIRST_KEYS
+            late = error.code is Code.DEADLINE_EXCEEDED and pages.request.limit > pages.FIRST_KEYS
             if error.code is not Code.RESOURCE_EXHAUSTED and not late:
                 raise
             if pages.shrink():

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from raftkv.client._sync.connections import Connections
+from raftkv.client.internal import Connections
 from raftkv.client.rpcs import LEASE_TIME_TO_LIVE
 from raftkv.pb.rpc_pb2 import LeaseTimeToLiveRequest
 

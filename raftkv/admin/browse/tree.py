@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 
 from raftkv import errors
 from raftkv.client import rpcs
-from raftkv.client._core.scope import key_range
+from raftkv.client.internal import key_range
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.prefix import common_prefix, prefix_end
 

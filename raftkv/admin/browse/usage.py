@@ -6,8 +6,7 @@ from dataclasses import dataclass, field
 
 from raftkv.admin.browse.tree import Caller
 from raftkv.client import rpcs
-from raftkv.client._core.paging import MissingKeys, Pages
-from raftkv.client._core.scope import key_range
+from raftkv.client.internal import MissingKeys, Pages, key_range
 from raftkv.pb.rpc_pb2 import RangeRequest
 
 DEPTH, TOP = 2, 20

@@ -11,7 +11,7 @@ from raftkv.admin.console.rights import Rights
 from raftkv.admin.console.site import Json, SiteError
 from raftkv.admin.console.values import key_bytes, key_text
 from raftkv.client import AsyncClient, ClientError, Event
-from raftkv.client._core.scope import key_range
+from raftkv.client.internal import key_range
 
 BATCH_SECONDS = 0.1
 """Minimum time between two batches of changes."""

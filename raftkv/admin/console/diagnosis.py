@@ -13,7 +13,7 @@ from raftkv.admin.console.values import key_bytes, key_text
 from raftkv.admin.doctor.gather import Observer
 from raftkv.admin.top import gather
 from raftkv.client import AsyncClient, ClientError, ClientTls
-from raftkv.client._core.scope import key_range
+from raftkv.client.internal import key_range
 
 PROGRESS_SECONDS = 0.2
 """Minimum time between two reports of progress."""

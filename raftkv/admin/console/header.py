@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 
 from raftkv.admin.console.site import Json, explain
 from raftkv.client import AsyncClient, ClientError, Closed, rpcs
-from raftkv.client._core.endpoints import HTTPS
 from raftkv.client.errors import is_transient
+from raftkv.client.internal import HTTPS
 from raftkv.pb.rpc_pb2 import MemberListRequest
 
 PULSE_SECONDS = 1.0

@@ -14,9 +14,7 @@ from raftkv.admin.console.site import Json
 from raftkv.admin.console.values import key_text
 from raftkv.admin.wording import lease_id
 from raftkv.client import AsyncClient, rpcs
-from raftkv.client._core.owners import lock_owner
-from raftkv.client._core.paging import Pages
-from raftkv.client._core.scope import RECIPE_MARK, key_bytes, key_range
+from raftkv.client.internal import RECIPE_MARK, Pages, key_bytes, key_range, lock_owner
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from raftkv import errors
 from raftkv.admin.console.site import SiteError
 from raftkv.admin.wording import printable
-from raftkv.client import AsyncClient, rpcs
-from raftkv.client._core.scope import NO_END, key_range
+from raftkv.client import NO_END, AsyncClient, rpcs
+from raftkv.client.internal import key_range
 from raftkv.pb.auth_pb2 import Permission
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest
 from raftkv.store.auth.permissions import ROOT, Permissions

@@ -7,8 +7,7 @@ from raftkv.admin.console.rights import Rights
 from raftkv.admin.console.site import Json, SiteError
 from raftkv.admin.console.values import Matcher, key_text
 from raftkv.client import ClientError, rpcs
-from raftkv.client._core.paging import Pages
-from raftkv.client._core.scope import key_range
+from raftkv.client.internal import Pages, key_range
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest
 

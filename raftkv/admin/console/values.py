@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 from raftkv.admin.browse.diff import aligned, hunks
 from raftkv.admin.browse.json_text import formatted_json
 from raftkv.admin.console.site import SiteError
-from raftkv.client._core import scope
+from raftkv.client import internal
 
 _LINE_END = re.compile(r"\r\n?|\n")
 """The line ends that a text area replaces with a line feed."""
@@ -90,7 +90,7 @@ class ObjectFormat:
 
 def key_text(key: str | bytes) -> str:
     """Return a key of the client with one character per byte, so that JavaScript sorts keys as the store does."""
-    return scope.key_bytes(key).decode("latin-1")
+    return internal.key_bytes(key).decode("latin-1")
 
 
 def key_bytes(text: str) -> bytes:

@@ -8,7 +8,7 @@ from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
 from raftkv.admin.relays import with_shared_loopback_url
 from raftkv.admin.wording import listed, plural
-from raftkv.client._core.causes import NO_RESPONSE
+from raftkv.client.internal import NO_RESPONSE
 
 
 def voters(facts: Facts) -> list[MemberFacts]:

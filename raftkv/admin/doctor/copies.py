@@ -14,8 +14,7 @@ from raftkv.admin.doctor.facts import Facts, MemberFacts
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
 from raftkv.admin.wording import listed, plural
-from raftkv.client._core import endpoints
-from raftkv.client._core.causes import NO_RESPONSE
+from raftkv.client.internal import NO_RESPONSE, is_local
 from raftkv.protocol.tls_report import CertificateInfo, PortReport, series
 from raftkv.system import quoting
 from raftkv.system.quoting import Operand
@@ -181,7 +180,7 @@ class Copies:
             target = report.folder if report else ""
             url = urlsplit(next(iter((*one.member.peer_urls, *one.member.client_urls)), ""))
             host = url.netloc.rpartition(":")[0]
-            if target and not endpoints.is_local(url.netloc):
+            if target and not is_local(url.netloc):
                 copy = quoting.command("scp", "-r", Operand(source))
                 commands.append(f"{copy}/* {quoting.command(f'{host}:{target}')}")
             elif target and target != source:

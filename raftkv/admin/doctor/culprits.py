@@ -7,7 +7,7 @@ from raftkv.admin.doctor.facts import Facts, MemberFacts
 from raftkv.admin.doctor.report import Finding, Report
 from raftkv.admin.top import MAX_SECONDS, Top, amount_text, ask, merge, period
 from raftkv.client import AsyncClient, ClientError, Refused
-from raftkv.client._core.endpoints import with_scheme
+from raftkv.client.internal import with_scheme
 from raftkv.pb.members_pb2 import TopRequest, TopResponse
 from raftkv.protocol.status import Code
 

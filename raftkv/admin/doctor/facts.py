@@ -7,8 +7,7 @@ from typing import NamedTuple
 from raftkv.admin.doctor.folders import OwnFiles
 from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.admin.doctor.tls_reports import Answer
-from raftkv.client import Member, Status
-from raftkv.client._core.cluster import KeyHash
+from raftkv.client import KeyHash, Member, Status
 from raftkv.protocol.tls_report import CertificateInfo
 
 MIN_READS = 5

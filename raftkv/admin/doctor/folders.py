@@ -6,8 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv.client import ClientTls
-from raftkv.client._core.credentials import CA, CERTIFICATE
-from raftkv.client._core.tls import File
+from raftkv.client.internal import CA, CERTIFICATE, File
 from raftkv.protocol.tls_report import CertificateInfo, PortReport, describe_pem
 from raftkv.system import pem
 from raftkv.transport.http.revocations import Revocations

@@ -23,8 +23,7 @@ from raftkv.admin.doctor.report import Report
 from raftkv.admin.doctor.rules import judge
 from raftkv.admin.relays import advertised_endpoint, cause, list_members, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member
-from raftkv.client._core.causes import NO_RESPONSE
-from raftkv.client._core.endpoints import HTTPS, with_scheme
+from raftkv.client.internal import HTTPS, NO_RESPONSE, with_scheme
 from raftkv.errors import NotSupportedForLearner
 from raftkv.protocol.status import Code
 

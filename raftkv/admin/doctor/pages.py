@@ -6,8 +6,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 from raftkv.client import AsyncClient, ClientError, ClientTls
-from raftkv.client._core.endpoints import HTTPS, split_relayed, target
-from raftkv.client._core.relay import RELAY
+from raftkv.client.internal import HTTPS, RELAY, split_relayed, target
 from raftkv.protocol.status import Code
 from raftkv.system import sockets
 from raftkv.transport.http.tls import DialTls

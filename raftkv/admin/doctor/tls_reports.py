@@ -8,7 +8,7 @@ from cryptography import x509
 
 from raftkv.admin.doctor import pages
 from raftkv.client import AsyncClient, ClientTls
-from raftkv.client._core.endpoints import HTTPS, RELAY_MARK
+from raftkv.client.internal import HTTPS, RELAY_MARK
 from raftkv.protocol.tls_report import PATH, CertificateInfo, TlsReport
 
 

@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
 
 from raftkv.client import AsyncClient, AsyncWatch, ClientError, Event, Item, WatchCompacted, rpcs
-from raftkv.client._core.scope import key_bytes
 from raftkv.client.errors import is_transient
+from raftkv.client.internal import key_bytes
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.testing.checkers.history import WatchRecord, WatchSegment
 from raftkv.testing.checkers.linearizability import FOREVER, Access

@@ -1,7 +1,10 @@
 """What importing `raftkv.client` does, and the names that it provides."""
 
+import ast
+import configparser
 import dataclasses
 import json
+import pkgutil
 import subprocess
 import sys
 import typing
@@ -9,6 +12,8 @@ import typing
 import pytest
 
 from raftkv import client
+from raftkv.client import internal
+from tests.support.paths import ROOT
 
 OBSERVE = """
 import atexit, gc, json, os, signal, sys, threading
@@ -64,6 +69,31 @@ def test_each_exported_name_exists_and_no_other() -> None:
     assert all(hasattr(client, name) and name in dir(client) for name in client.__all__)
     with pytest.raises(AttributeError, match="Clint"):
         _ = client.Clint
+
+
+def test_the_internal_interface_has_the_names_that_type_checkers_see() -> None:
+    nodes = ast.walk(ast.parse((ROOT / "raftkv/client/internal.py").read_text()))
+    imports = [node for node in nodes if isinstance(node, ast.ImportFrom) and node.module != "typing"]
+    homes = {alias.name: node.module for node in imports for alias in node.names}
+    assert sorted(homes) == sorted(" ".join(internal._MODULES.values()).split())
+    for name, module in homes.items():
+        assert getattr(internal, name) is getattr(sys.modules[module], name)
+    assert not hasattr(internal, "Scope")
+
+
+@pytest.mark.slow
+def test_the_internal_interface_imports_only_the_module_of_a_name() -> None:
+    loaded = run("import sys; from raftkv.client.internal import lock_owner; print(*sys.modules)").split()
+    assert {name for name in loaded if name.startswith("raftkv.client.")} == {
+        *("raftkv.client.internal", "raftkv.client._core", "raftkv.client._core.owners")
+    }
+
+
+def test_the_import_rules_protect_each_private_module() -> None:
+    rules = configparser.ConfigParser()
+    rules.read(ROOT / ".importlinter")
+    private = [f"raftkv.client.{one.name}" for one in pkgutil.iter_modules(client.__path__) if one.name[0] == "_"]
+    assert rules["importlinter:contract:client-private"]["protected_modules"].split() == private
 
 
 def test_each_generic_dataclass_can_be_created_with_a_type_argument() -> None:

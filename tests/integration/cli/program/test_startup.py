@@ -23,8 +23,8 @@ NEEDED = {
     "raftctl.printers": "formats simple",
     "raftctl.reading": "ranges",
     "raftkv": "client errors pb protocol system",
-    "raftkv.client": "_core _process _sync errors rpcs",
-    "raftkv.client._core": "causes channels endpoints failover paging settings tls",
+    "raftkv.client": "_core _process _sync errors internal rpcs",
+    "raftkv.client._core": "causes channels endpoints failover settings tls",
     "raftkv.client._sync": "connections login runtime transport",
     "raftkv.pb": "auth_pb2 descriptors kv_pb2 rpc_pb2",
 }
