@@ -76,8 +76,8 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/lint-imports --no-cache
 	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|memory_files|process_tree|processes|resources|short_paths|signals|sockets)\.py:' || \
 		{ echo "differences between systems belong in raftkv/system" >&2; exit 1; }
-	@! grep -rnF '/raftkvpb.Peer/' raftkv cli --include='*.py' --exclude-dir=pb | grep -v '^raftkv/transport/peer/paths\.py:' || \
-		{ echo "the paths of the peer port belong in raftkv/transport/peer/paths.py" >&2; exit 1; }
+	@! grep -rnF '/raftkvpb.Peer/' raftkv cli --include='*.py' --exclude-dir=pb | grep -v '^raftkv/transport/peer/rpcs\.py:' || \
+		{ echo "the paths of the peer port belong in raftkv/transport/peer/rpcs.py" >&2; exit 1; }
 	@! grep -rnE 'shlex\.(quote|join)|from shlex import' raftkv cli --include='*.py' | grep -v '^raftkv/system/quoting\.py:' || \
 		{ echo "build suggested commands with raftkv.system.quoting.command" >&2; exit 1; }
 	@! grep -rnE '(memory|budget)\.used_bytes [-+]?= ' raftkv --include='*.py' || { echo "use MemoryBudget.reserve and release" >&2; exit 1; }

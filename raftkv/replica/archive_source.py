@@ -17,6 +17,7 @@ from raftkv.replica.state.state_machine import TIMELINE_MARKER, ReplicatedState
 from raftkv.store.auth import MEMBER
 from raftkv.store.engine import META, Packer
 from raftkv.transport.grpc.cancellation import TaskCancelScope
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 T = TypeVar("T")
@@ -139,6 +140,6 @@ class ArchiveSource:
     async def ask(self, member: NodeId, seconds: float) -> peer_pb2.ArchiverDescription | None:
         """Return the description of another member's archiver; None if it has none, or does not respond in time."""
         try:
-            return await self.peers.describe_archiver(member, timeout=seconds)
+            return await self.peers.call(member, rpcs.DESCRIBE_ARCHIVER, peer_pb2.ArchiverRequest(), timeout=seconds)
         except NoAnswer:
             return None

@@ -5,18 +5,19 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from raftkv import errors
-from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
+from raftkv.pb import peer_pb2
+from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context, Method
-from raftkv.transport.peer import PeerAuthenticator, paths
+from raftkv.transport.peer import PeerAuthenticator, rpcs
 
-M = TypeVar("M", bound=Message)
+Q = TypeVar("Q", bound=Message)
+A = TypeVar("A", bound=Message)
 
 
 def absent_methods() -> dict[str, Method]:
-    """Return the refusals of a member without a replica, by path. After NotLeader, a caller may safely ask another."""
+    """Return the refusals of a member without a replica, by path."""
 
     def refusing(error: type[Exception]) -> Method:
         async def refuse(request: bytes, context: Context) -> bytes:
@@ -24,77 +25,44 @@ def absent_methods() -> dict[str, Method]:
 
         return Method.unary(refuse)
 
-    for_leader = (
-        paths.LEASE_RENEW,
-        paths.CHECK_RENEWAL,
-        paths.LEASE_TIME_TO_LIVE,
-        paths.CHANGE_MEMBERS,
-        paths.RECONCILE,
-        paths.REJOIN,
-    )
-    for_member = (
-        paths.PROBE,
-        paths.RELAY,
-        paths.DESCRIBE_RESTART,
-        paths.HASH_STATE,
-        paths.SEND_STORE,
-        paths.READ_VALUE,
-        paths.DESCRIBE_ARCHIVER,
-    )
-    return dict.fromkeys(for_leader, refusing(errors.NotLeader)) | dict.fromkeys(for_member, refusing(errors.Stopped))
+    return {rpc.path: refusing(rpc.refusal) for rpc in rpcs.ALL if rpc.refusal}
 
 
 def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str, Method]:
-    """Return the methods of a replica by path."""
+    """Return the methods of a replica by path. Each authenticates the sender before it decodes the request."""
+    api, components = replica.api, replica.components
+    methods: dict[str, Method] = {}
 
-    def answering(kind: type[M], answer: Callable[[M], Awaitable[Message]]) -> Method:
+    def serve(rpc: rpcs.Rpc[Q, A], answer: Callable[[NodeId, Q], Awaitable[A]], *, or_itself: bool = False) -> None:
         async def handle(request: bytes, context: Context) -> bytes:
-            authenticator.sender(context)
-            return (await answer(decode(kind, request))).SerializeToString()
+            sender = authenticator.sender(context, or_itself=or_itself)
+            return (await answer(sender, decode(rpc.request, request))).SerializeToString()
 
-        return Method.unary(handle)
+        methods[rpc.path] = Method.unary(handle)
 
-    async def lease_renew(wanted: peer_pb2.LeaseRenewRequest) -> Message:
-        ttls = await replica.api.leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
+    async def lease_renew(sender: NodeId, wanted: peer_pb2.LeaseRenewRequest) -> peer_pb2.LeaseRenewResponse:
+        ttls = await api.leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
         return peer_pb2.LeaseRenewResponse(ttls=ttls)
+
+    async def send_store(sender: NodeId, wanted: peer_pb2.StoreRequest) -> peer_pb2.ConfirmedStore:
+        return await components.repairs.send_store(sender, only_as_leader=wanted.only_as_leader)
+
+    async def describe_archiver(sender: NodeId, wanted: peer_pb2.ArchiverRequest) -> peer_pb2.ArchiverDescription:
+        return components.archive_source.answer()
 
     async def lease_time_to_live(request: bytes, context: Context) -> bytes:
         authenticator.sender(context)
-        wanted = decode(rpc_pb2.LeaseTimeToLiveRequest, request)
-        return await replica.api.leases.time_to_live_here(wanted, context.account)
+        return await api.leases.time_to_live_here(decode(rpcs.LEASE_TIME_TO_LIVE.request, request), context.account)
 
-    async def probe(request: bytes, context: Context) -> bytes:
-        sender, prober = authenticator.sender(context, or_itself=True), replica.components.prober
-        return (await prober.answer(sender, decode(peer_pb2.ProbeRequest, request))).SerializeToString()
-
-    async def describe_restart(request: bytes, context: Context) -> bytes:
-        authenticator.sender(context)
-        return (await replica.components.rolling_restart.answer()).SerializeToString()
-
-    async def send_store(request: bytes, context: Context) -> bytes:
-        sender = authenticator.sender(context)
-        only_as_leader = decode(peer_pb2.StoreRequest, request).only_as_leader
-        return (await replica.components.repairs.send_store(sender, only_as_leader=only_as_leader)).SerializeToString()
-
-    async def read_value(request: bytes, context: Context) -> bytes:
-        sender = authenticator.sender(context)
-        wanted = decode(peer_pb2.ValueRequest, request)
-        return (await replica.components.repairs.read_value(sender, wanted)).SerializeToString()
-
-    async def describe_archiver(request: bytes, context: Context) -> bytes:
-        authenticator.sender(context)
-        return replica.components.archive_source.answer().SerializeToString()
-
-    return {
-        paths.LEASE_RENEW: answering(peer_pb2.LeaseRenewRequest, lease_renew),
-        paths.CHECK_RENEWAL: answering(peer_pb2.RenewalCheck, replica.api.renewal_access.answer),
-        paths.LEASE_TIME_TO_LIVE: Method.unary(lease_time_to_live),
-        paths.CHANGE_MEMBERS: answering(peer_pb2.MemberChange, replica.api.member_changes.answer),
-        paths.RECONCILE: answering(members_pb2.ReconcileRequest, replica.api.reconciler.answer),
-        paths.PROBE: Method.unary(probe),
-        paths.DESCRIBE_RESTART: Method.unary(describe_restart),
-        paths.HASH_STATE: answering(peer_pb2.StateHashRequest, lambda at: replica.components.repairs.hash_at(at.index)),
-        paths.SEND_STORE: Method.unary(send_store),
-        paths.READ_VALUE: Method.unary(read_value),
-        paths.DESCRIBE_ARCHIVER: Method.unary(describe_archiver),
-    }
+    serve(rpcs.LEASE_RENEW, lease_renew)
+    serve(rpcs.CHECK_RENEWAL, lambda _, wanted: api.renewal_access.answer(wanted))
+    serve(rpcs.CHANGE_MEMBERS, lambda _, wanted: api.member_changes.answer(wanted))
+    serve(rpcs.RECONCILE, lambda _, wanted: api.reconciler.answer(wanted))
+    serve(rpcs.PROBE, components.prober.answer, or_itself=True)
+    serve(rpcs.DESCRIBE_RESTART, lambda *_: components.rolling_restart.answer())
+    serve(rpcs.HASH_STATE, lambda _, wanted: components.repairs.hash_at(wanted.index))
+    serve(rpcs.SEND_STORE, send_store)
+    serve(rpcs.READ_VALUE, components.repairs.read_value)
+    serve(rpcs.DESCRIBE_ARCHIVER, describe_archiver)
+    methods[rpcs.LEASE_TIME_TO_LIVE.path] = Method.unary(lease_time_to_live)
+    return methods

@@ -16,7 +16,7 @@ from raftkv.testing.pipe import Pipe
 from raftkv.transport.http import frames
 from raftkv.transport.http.hpack import Decoder
 from raftkv.transport.http.requests import MAX_HEADER_BYTES
-from raftkv.transport.peer.paths import MESSAGES, SNAPSHOT
+from raftkv.transport.peer import rpcs
 
 _STREAM = 1
 """ID of the stream of messages or of a snapshot. Each has a connection of its own."""
@@ -70,14 +70,14 @@ class MessageTap:
             payload = frame[_HEADER_BYTES:]
             if kind == frames.HEADERS and self._path is None:
                 self._path = dict(Decoder(MAX_HEADER_BYTES).decode(payload))[b":path"].decode()
-                if self._path == MESSAGES:
+                if self._path == rpcs.MESSAGES.path:
                     # Exempt the way back from cuts. It carries the responses to pings, without which the sender would
                     # close the connection, so a one-way cut would soon cut both directions.
                     self._back.ignore_cuts()
-            elif kind == frames.DATA and self._path == MESSAGES:
+            elif kind == frames.DATA and self._path == rpcs.MESSAGES.path:
                 self._read_messages(payload)
                 continue
-            elif kind == frames.DATA and self._path == SNAPSHOT:
+            elif kind == frames.DATA and self._path == rpcs.SNAPSHOT.path:
                 self._read_snapshot(payload)
             passing += frame
         if passing:
@@ -96,7 +96,7 @@ class MessageTap:
                 self._initial_window = settings.get(frames.INITIAL_WINDOW_SIZE, self._initial_window)
             elif kind == frames.WINDOW_UPDATE and stream in self._credit:
                 self._credit[stream] += int.from_bytes(frame[_HEADER_BYTES:])
-                if self._path == MESSAGES:
+                if self._path == rpcs.MESSAGES.path:
                     continue
             passing += frame
         if passing:

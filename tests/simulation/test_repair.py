@@ -38,6 +38,7 @@ from raftkv.simulation.world.threads import THREADS
 from raftkv.store.engine import MANIFEST, META, unused_generation
 from raftkv.store.wal import Wal
 from raftkv.testing.checkers.violation import Violation
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import PeerClient
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS
@@ -316,7 +317,9 @@ def describe(cluster: SimulatedCluster) -> peer_pb2.Description:
     """Return what member 0 answers to a survey."""
     machine = cluster.machines[0]
     peers = PeerClient(machine.call_url(cluster.caller(-1)))
-    asking = cluster.client_loop.create_task(peers.describe(machine.url, timeout=1.0))
+    asking = cluster.client_loop.create_task(
+        peers.call_at(machine.url, rpcs.DESCRIBE, peer_pb2.DescribeRequest(), timeout=1.0)
+    )
     cluster.run_for(2.0)
     return asking.result()
 

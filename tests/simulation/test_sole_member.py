@@ -7,7 +7,7 @@ import pytest
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.simulation.options import MEMBER_CHANGES, Options
 from raftkv.simulation.run import Simulation
-from raftkv.transport.peer import PeerAuthenticator, PeerClient
+from raftkv.transport.peer import PeerAuthenticator, PeerClient, rpcs
 from raftkv.transport.peer.authentication import ALONE, REMOVED
 from raftkv.transport.peer.client import NoAnswer
 from tests.simulation.calls import call, put
@@ -26,7 +26,7 @@ def test_a_value_is_given_only_while_there_is_another_member() -> None:
             claims = PeerAuthenticator(own.cluster_id, sender, str)
             peers = PeerClient(machine.call_url(caller), claims.metadata, lambda _: machine.url)
             task = caller.loop.create_task(
-                peers.read_value(own.member_id, peer_pb2.ValueRequest(revision=2), timeout=1)
+                peers.call(own.member_id, rpcs.READ_VALUE, peer_pb2.ValueRequest(revision=2), timeout=1)
             )
             cluster.run_for(2.0)
             return task.result().value

@@ -23,6 +23,7 @@ from raftkv.simulation.deployment.service import Service, serves
 from raftkv.simulation.options import Options
 from raftkv.simulation.world.machine import Machine
 from raftkv.simulation.world.scheduler import Scheduler
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import PeerClient
 
 pytestmark = pytest.mark.slow
@@ -62,7 +63,9 @@ def describe(site: Deployment, machine: Machine, **request: object) -> None:
     """Call a member's peer port as an outsider with its cluster ID."""
     client, message = site.datacenter.client, peer_pb2.DescribeRequest(**request)
     message.caller.cluster_id, message.caller.member_id = machine.process.identity.cluster_id, 0xABC
-    task = client.loop.create_task(PeerClient(machine.call_url(client)).describe(machine.url, message, timeout=1))
+    task = client.loop.create_task(
+        PeerClient(machine.call_url(client)).call_at(machine.url, rpcs.DESCRIBE, message, timeout=1)
+    )
     site.datacenter.run_for(2)
     task.result()
 

@@ -18,7 +18,8 @@ from raftkv.client import rpcs
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.system.sockets import allow_restart
 from raftkv.testing import until
-from raftkv.transport.peer import PeerAuthenticator, paths
+from raftkv.transport.peer import PeerAuthenticator
+from raftkv.transport.peer.rpcs import READ_VALUE
 from tests.support.certificates import Authority, trusting
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, free_ports, wait_log
 from tests.support.users import CHEAP, PASSWORD
@@ -115,10 +116,10 @@ class Site:
         return PeerAuthenticator(status.header.cluster_id, other.id if other else 0xB, str).metadata(member.id)
 
     def call(
-        self, member: Process, pair: Pair, path: str = paths.READ_VALUE, more: tuple[tuple[str, str], ...] = ()
+        self, member: Process, pair: Pair, path: str = READ_VALUE.path, more: tuple[tuple[str, str], ...] = ()
     ) -> bytes | str:
         """Return the response, or the text of the refusal."""
-        request, metadata = FIRST_VALUE if path == paths.READ_VALUE else b"", (*self.claims(member), *more)
+        request, metadata = FIRST_VALUE if path == READ_VALUE.path else b"", (*self.claims(member), *more)
         with self.channel(member, pair) as channel:
             try:
                 return bytes(channel.unary_unary(path, None, None)(request, timeout=CALL_SECONDS, metadata=metadata))

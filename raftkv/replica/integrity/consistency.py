@@ -24,6 +24,7 @@ from raftkv.replica.state.alarms import CORRUPT, Alarms, raise_alarm
 from raftkv.replica.state.changes import StateHash
 from raftkv.system.backoff import Backoff
 from raftkv.system.timeouts import HASH_CALL_SECONDS
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
@@ -122,7 +123,7 @@ class ConsistencyChecker:
 
     async def _ask(self, member: NodeId, request: peer_pb2.StateHashRequest) -> peer_pb2.StateHash | None:
         try:
-            return await self.peers.hash_state(member, request, timeout=HASH_CALL_SECONDS)
+            return await self.peers.call(member, rpcs.HASH_STATE, request, timeout=HASH_CALL_SECONDS)
         except NoAnswer as error:
             logger.debug("no hash from member %x: %s", member, error)
             return None

@@ -13,6 +13,7 @@ from raftkv.raft import NodeId
 from raftkv.replica.runtime.protocols import RaftView
 from raftkv.store.engine import DamagedValue
 from raftkv.system.timeouts import VALUE_CALL_SECONDS
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
@@ -39,7 +40,7 @@ class ValueFetcher:
         others = [member for member in self.node.conf_state.members() if member != self.node.id]
         for member in sorted(others, key=lambda member: member != self._last_source):
             try:
-                value = (await self.peers.read_value(member, request, timeout=VALUE_CALL_SECONDS)).value
+                value = (await self.peers.call(member, rpcs.READ_VALUE, request, timeout=VALUE_CALL_SECONDS)).value
             except NoAnswer as error:
                 logger.debug("no value of revision %d from member %x: %s", wanted.revision, member, error)
                 continue

@@ -33,6 +33,7 @@ from raftkv.replica.runtime.protocols import Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.lease import ClockKeeper, LeaseStore, Lessor
 from raftkv.store.mvcc.keyspace import StoreCounters
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import PeerClient
 
 logger = logging.getLogger(__name__)
@@ -192,7 +193,7 @@ class LeaseManager:
         """
         return await self.forwarder.at_leader(
             lambda: self.time_to_live_here(request, account),
-            lambda leader, _: self.peers.lease_time_to_live(leader, request, timeout=self._call_seconds),
+            lambda leader, _: self.peers.call(leader, rpcs.LEASE_TIME_TO_LIVE, request, timeout=self._call_seconds),
             repeatable=True,
         )
 
@@ -294,7 +295,7 @@ class LeaseManager:
     async def _ask_leader(self, lease_ids: Sequence[int], *, wait_for_log: bool) -> list[int]:
         async def there(leader: NodeId, _: float) -> list[int]:
             request = peer_pb2.LeaseRenewRequest(ids=lease_ids, wait_for_log=wait_for_log)
-            return list((await self.peers.lease_renew(leader, request, timeout=self._call_seconds)).ttls)
+            return list((await self.peers.call(leader, rpcs.LEASE_RENEW, request, timeout=self._call_seconds)).ttls)
 
         here = partial(self.renew_here, lease_ids, wait_for_log=wait_for_log)
         return await self.forwarder.at_leader(here, there, repeatable=True)

@@ -17,6 +17,7 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.store.auth import AuthStore
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.auth.permissions import NOBODY
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import PeerClient
 
 
@@ -46,7 +47,7 @@ class RenewalAccess:
         request = peer_pb2.RenewalCheck(id=lease_id, metadata=tokens, certificate_user=certificate_user)
         return await self.forwarder.at_leader(
             partial(self.answer, request),
-            lambda leader, _: self.peers.check_renewal(leader, request, timeout=self.call_seconds),
+            lambda leader, _: self.peers.call(leader, rpcs.CHECK_RENEWAL, request, timeout=self.call_seconds),
             repeatable=True,
         )
 

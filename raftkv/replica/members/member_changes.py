@@ -26,6 +26,7 @@ from raftkv.replica.members import replacement
 from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
 from raftkv.system.failpoints import failpoint
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
@@ -104,7 +105,7 @@ class MemberChanges:
 
     async def _ask(self, wanted: peer_pb2.MemberChange, leader: NodeId, timeout: float) -> peer_pb2.MemberChanged:
         cut_off = self._cuts_off(wanted)
-        changed = await self.peers.change_members(leader, wanted, timeout=timeout)
+        changed = await self.peers.call(leader, rpcs.CHANGE_MEMBERS, wanted, timeout=timeout)
         if changed.code:
             raise StatusError(Code(changed.code), changed.error)
         if not cut_off:
@@ -187,7 +188,9 @@ class MemberChanges:
         if self.node.leader in (NOBODY, self.node.id):
             return replacement.has_healthy_majority(self.node)
         try:
-            return await self.peers.has_healthy_majority(self.node.leader, timeout=self.timeout_seconds)
+            request = peer_pb2.DescribeRequest()
+            answer = await self.peers.call(self.node.leader, rpcs.DESCRIBE, request, timeout=self.timeout_seconds)
+            return answer.known.healthy_majority
         except NoAnswer:
             return False
 

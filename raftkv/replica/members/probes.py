@@ -13,11 +13,12 @@ from enum import IntEnum, auto
 from typing import NamedTuple
 
 from raftkv import errors
-from raftkv.pb.peer_pb2 import ProbeRequest, ProbeResponse
+from raftkv.pb.peer_pb2 import DescribeRequest, ProbeRequest, ProbeResponse
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId, RaftNode
 from raftkv.replica.runtime.protocols import Linearizable
 from raftkv.replica.state.membership import Membership
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import STRANGER
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
@@ -77,7 +78,7 @@ class Prober:
         term, nonce = self.node.log.term(match) or 0, self.rng.getrandbits(64)
         self._nonces.add(nonce)
         try:
-            found = await self.peers.probe(member, ProbeRequest(nonce=nonce), timeout=CALL_SECONDS, url=url)
+            found = await self.peers.call(member, rpcs.PROBE, ProbeRequest(nonce=nonce), timeout=CALL_SECONDS, url=url)
         except NoAnswer as error:
             is_stopped = error.status is not None and error.status.message == errors.Stopped.TEXT
             if is_stopped and await self._lacks_data(member, url):
@@ -101,7 +102,7 @@ class Prober:
     async def _lacks_data(self, member: NodeId, url: str) -> bool:
         """Return whether a process without a replica lacks a member's log. It may only be starting, or in repair."""
         try:
-            found = await self.peers.describe(url, timeout=CALL_SECONDS)
+            found = await self.peers.call_at(url, rpcs.DESCRIBE, DescribeRequest(), timeout=CALL_SECONDS)
         except (NoAnswer, errors.NotLeader):
             return False
         return found.empty or found.identity.member_id != member

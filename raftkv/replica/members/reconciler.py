@@ -39,6 +39,7 @@ from raftkv.replica.members.member_changes import MemberChanges
 from raftkv.replica.members.probes import Finding, Presence, Prober
 from raftkv.replica.runtime.protocols import Linearizable, Until
 from raftkv.replica.state.membership import Membership
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import PeerClient
 
 OBSERVE_SECONDS = 1.0
@@ -78,7 +79,7 @@ class Reconciler:
         )
 
     async def _ask(self, request: ReconcileRequest, leader: NodeId, timeout: float) -> ReconcileResponse:
-        reconciled = await self.peers.reconcile(leader, request, timeout=timeout)
+        reconciled = await self.peers.call(leader, rpcs.RECONCILE, request, timeout=timeout)
         if reconciled.code:
             raise StatusError(Code(reconciled.code), reconciled.error)
         return reconciled.response

@@ -9,10 +9,11 @@ import logging
 import random
 from dataclasses import dataclass
 
-from raftkv.pb.peer_pb2 import RestartState
+from raftkv.pb.peer_pb2 import DescribeRequest, RestartState
 from raftkv.raft import NodeId, RaftNode
 from raftkv.replica.members.probes import CALL_SECONDS, READ_SECONDS, Prober
 from raftkv.replica.runtime.protocols import Until
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
@@ -63,7 +64,7 @@ class RollingRestart:
 
     async def _ask(self, voter: NodeId) -> RestartState:
         try:
-            return await self.peers.describe_restart(voter, timeout=CALL_SECONDS)
+            return await self.peers.call(voter, rpcs.DESCRIBE_RESTART, DescribeRequest(), timeout=CALL_SECONDS)
         except NoAnswer:
             return RestartState()
 

@@ -15,6 +15,7 @@ from raftkv.server.api.messages import decode
 from raftkv.server.interceptors.local_calls import RANGE, TOP
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.http.requests import Request
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 MAX_SECONDS = 3600.0
@@ -50,7 +51,7 @@ async def send(peers: PeerClient, call: members_pb2.RelayRequest, context: Conte
     left = MAX_SECONDS if context.deadline is None else context.deadline - asyncio.get_running_loop().time()
     try:
         # The caller's own deadline ends the call first, so that it can tell a timeout from a refusal.
-        answer = await peers.relay(call.member_id, relayed, timeout=min(left + 1, MAX_SECONDS))
+        answer = await peers.call(call.member_id, rpcs.RELAY, relayed, timeout=min(left + 1, MAX_SECONDS))
     except NoAnswer as error:
         raise StatusError(Code.UNAVAILABLE, f"raftkv: member {call.member_id:x} does not answer: {error}") from error
     if answer.code:

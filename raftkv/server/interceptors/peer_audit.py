@@ -16,23 +16,23 @@ from raftkv.server.interceptors.audit import AUDIT_LOG_FAILING, record_call, rec
 from raftkv.server.interceptors.audit_fields import Fields, message_fields
 from raftkv.server.interceptors.audit_log import AuditLog
 from raftkv.transport.grpc import Context, Method, Requests, Response
-from raftkv.transport.peer import paths
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import claimed_sender
 
 
 def _rejoin_code(response: bytes) -> int:
-    replaced = peer_pb2.RejoinResponse.FromString(response).outcome == peer_pb2.RejoinResponse.REPLACED
+    replaced = rpcs.REJOIN.decode_response(response).outcome == peer_pb2.RejoinResponse.REPLACED
     return Code.OK if replaced else Code.FAILED_PRECONDITION
 
 
 _CODES: dict[str, Callable[[bytes], int]] = {
-    paths.CHANGE_MEMBERS: lambda response: peer_pb2.MemberChanged.FromString(response).code,
-    paths.RECONCILE: lambda response: peer_pb2.Reconciled.FromString(response).code,
-    paths.REJOIN: _rejoin_code,
+    rpcs.CHANGE_MEMBERS.path: lambda response: rpcs.CHANGE_MEMBERS.decode_response(response).code,
+    rpcs.RECONCILE.path: lambda response: rpcs.RECONCILE.decode_response(response).code,
+    rpcs.REJOIN.path: _rejoin_code,
 }
 """For each audited method, a function that returns the status that its response reports."""
 _MAY_HAVE_CHANGED = (Code.OK, Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED)
-_STREAMS = (paths.MESSAGES, paths.SNAPSHOT, paths.VOTE)
+_STREAMS = (rpcs.MESSAGES.path, rpcs.SNAPSHOT.path, rpcs.VOTE.path)
 """The streams that can carry entries or a store."""
 
 

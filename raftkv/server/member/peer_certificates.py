@@ -36,6 +36,7 @@ from raftkv.server.start.survey import Callers
 from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import Context, Kind, Method
 from raftkv.transport.http.requests import ConnectionInfo
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import REFUSAL_LOG_SECONDS, REMOVED, PeerAuthenticator, claimed_sender
 from raftkv.transport.peer.client import CallUrl, NoAnswer, PeerClient
 
@@ -286,7 +287,7 @@ class CertificateCheck:
     async def _ask_at(self, peers: PeerClient, url: str, found: set[bytes]) -> peer_pb2.Voucher:
         """Add the certificates of the member at a URL to `found`. Return its answer; an empty one if there is none."""
         try:
-            answer = await peers.vouch(url, timeout=ASK_SECONDS)
+            answer = await peers.call_at(url, rpcs.VOUCH, peer_pb2.VouchRequest(), timeout=ASK_SECONDS)
         except (NoAnswer, errors.NotLeader) as error:
             status = error.status if isinstance(error, NoAnswer) else None
             if status is not None and status.code is Code.UNIMPLEMENTED and await self._is_member_at(peers, url):
@@ -303,7 +304,7 @@ class CertificateCheck:
     async def _is_member_at(self, peers: PeerClient, url: str) -> bool:
         """Return whether a URL is a peer port of this cluster. A client port does not know `Peer.Vouch` either."""
         try:
-            answer = await peers.describe(url, timeout=ASK_SECONDS)
+            answer = await peers.call_at(url, rpcs.DESCRIBE, peer_pb2.DescribeRequest(), timeout=ASK_SECONDS)
         except (NoAnswer, errors.NotLeader):
             return False
         # A member that starts for the first time has no IDs yet.

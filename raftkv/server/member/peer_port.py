@@ -33,6 +33,7 @@ from raftkv.transport.grpc import Admission, App, Context, Method, Multiplexer, 
 from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.exchange import Exchange
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
     REFUSAL_LOG_SECONDS,
@@ -44,7 +45,6 @@ from raftkv.transport.peer.authentication import (
     claims_membership,
 )
 from raftkv.transport.peer.client import CallUrl
-from raftkv.transport.peer.paths import DESCRIBE, INTRODUCE, MESSAGES, REJOIN, RELAY, SNAPSHOT, VOTE, VOUCH
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -82,7 +82,7 @@ class ReplicaCalls(NamedTuple):
         """
         if claimed_sender(context):
             self.network.authenticator.identify(context)
-        asked = decode(peer_pb2.DescribeRequest, request)
+        asked = decode(rpcs.DESCRIBE.request, request)
         asked.leading &= is_trusted
         rejects_caller = await self.supersession.called(asked, context.peer)
         return peer_pb2.Description(
@@ -108,7 +108,7 @@ class ReplicaCalls(NamedTuple):
             NotLeader: this member does not lead.
             Timeout: the outcome is unknown.
         """
-        wanted = decode(peer_pb2.RejoinRequest, request)
+        wanted = decode(rpcs.REJOIN.request, request)
         if not self.identity.authenticator(self.replica.state.membership).is_own(wanted.cluster_id, wanted.history):
             raise errors.ClusterIDMismatch
         try:
@@ -190,17 +190,17 @@ class PeerPort:
             return response
 
         for_members = {
-            INTRODUCE: Method.unary(calls.introduce),
-            REJOIN: Method.unary(calls.rejoin),
-            RELAY: Method.unary(calls.relay),
-            VOTE: Method.client_stream(calls.vote, PEER_MESSAGE_BYTES, limited=False),
-            SNAPSHOT: Method.bidi(calls.snapshot, limited=False),
+            rpcs.INTRODUCE.path: Method.unary(calls.introduce),
+            rpcs.REJOIN.path: Method.unary(calls.rejoin),
+            rpcs.RELAY.path: Method.unary(calls.relay),
+            rpcs.VOTE.path: Method.client_stream(calls.vote, PEER_MESSAGE_BYTES, limited=False),
+            rpcs.SNAPSHOT.path: Method.bidi(calls.snapshot, limited=False),
             **peer_methods(authenticator, replica),
         }
         methods = {
-            DESCRIBE: Method.unary(describe),
-            VOUCH: Method.unary(check.answer),
-            MESSAGES: Method.client_stream(receive, PEER_MESSAGE_BYTES, limited=False),
+            rpcs.DESCRIBE.path: Method.unary(describe),
+            rpcs.VOUCH.path: Method.unary(check.answer),
+            rpcs.MESSAGES.path: Method.client_stream(receive, PEER_MESSAGE_BYTES, limited=False),
             **{path: check.guard(method) for path, method in for_members.items()},
         }
         membership = replica.state.membership
@@ -223,9 +223,9 @@ class PeerPort:
             raise StatusError(Code.UNAVAILABLE, "raftkv: the member is starting, or has no usable data")
 
         own = {
-            DESCRIBE: Method.unary(answer),
-            VOUCH: Method.unary(self._certificates.answer),
-            MESSAGES: Method.client_stream(refuse, limited=False),
+            rpcs.DESCRIBE.path: Method.unary(answer),
+            rpcs.VOUCH.path: Method.unary(self._certificates.answer),
+            rpcs.MESSAGES.path: Method.client_stream(refuse, limited=False),
         }
         await self._serve({**absent_methods(), **own, **(methods or {})}, describe().identity.cluster_id, tuple)
 

@@ -25,6 +25,7 @@ from raftkv.replica.replica import Replica
 from raftkv.server.datadir import markers
 from raftkv.server.member.host import Host, OpenData
 from raftkv.server.start.registration import ASK_SECONDS
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 from raftkv.transport.peer.histories import AGREED_ID, FORCED, is_agreed
@@ -160,7 +161,7 @@ class Supersession:
             superseded=standing.successor is not None,
         )
         try:
-            answer = await self._peers.describe(url, request, timeout=ASK_SECONDS)
+            answer = await self._peers.call_at(url, rpcs.DESCRIBE, request, timeout=ASK_SECONDS)
         except (NoAnswer, errors.NotLeader):
             return
         other = answer.identity

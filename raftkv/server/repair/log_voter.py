@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
+from raftkv.pb.peer_pb2 import MessageBatch
 from raftkv.raft import (
     AppendEntries,
     ConfState,
@@ -28,6 +29,7 @@ from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.datadir.identity import Identity
 from raftkv.store.wal import Log, LoggedState, WalContents
 from raftkv.system.timeouts import VOTE_CALL_SECONDS
+from raftkv.transport.peer import codec, rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
@@ -85,8 +87,9 @@ class LogVoter:
         """
         answers: list[Message] = []
         while True:
+            batch = MessageBatch(messages=map(codec.encode, answers))
             try:
-                requests = await self._peers.vote(member, answers, timeout=VOTE_CALL_SECONDS, url=url)
+                requests = await self._peers.call(member, rpcs.VOTE, batch, timeout=VOTE_CALL_SECONDS, url=url)
             except NoAnswer as error:
                 logger.debug("no vote request from member %x: %s", member, error)
                 requests = []

@@ -27,6 +27,7 @@ from raftkv.server.repair.store_repair import quarantine_differing_store
 from raftkv.store.wal.retired import delete_retired
 from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 
 logger = logging.getLogger(__name__)
@@ -63,7 +64,7 @@ async def ask_leader(
     began = silent_at = clock()
     while True:
         try:
-            response = await peers.rejoin(url, wanted, timeout=options.request_seconds)
+            response = await peers.call_at(url, rpcs.REJOIN, wanted, timeout=options.request_seconds)
         except (NoAnswer, errors.NotLeader) as error:
             waiting(f"the leader at {url}: {error}")
             return RejoinResponse()

@@ -44,9 +44,9 @@ from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 from raftkv.system.timeouts import SEND_STORE_CALL_SECONDS, SILENCE_SECONDS
 from raftkv.transport.grpc import Context, Method, Requests
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import REMOVED
 from raftkv.transport.peer.client import CallUrl, PeerClient
-from raftkv.transport.peer.paths import INTRODUCE, SNAPSHOT
 
 logger = logging.getLogger(__name__)
 Ask = Callable[[], Awaitable[Mapping[str, peer_pb2.Description]]]
@@ -148,8 +148,8 @@ class StoreRepair:
         log may have recorded the new store.
         """
         self.methods = {
-            INTRODUCE: Method.unary(self._answer_introduction),
-            SNAPSHOT: Method.bidi(self._receive, limited=False),
+            rpcs.INTRODUCE.path: Method.unary(self._answer_introduction),
+            rpcs.SNAPSHOT.path: Method.bidi(self._receive, limited=False),
         }
 
     async def run(self) -> bool:
@@ -232,7 +232,9 @@ class StoreRepair:
         wanted = peer_pb2.StoreRequest(only_as_leader=as_leader)
         request = self._request = _Request(source)
         try:
-            request.confirmed = await self._peers.send_store(source, wanted, timeout=SEND_STORE_CALL_SECONDS, url=url)
+            request.confirmed = await self._peers.call(
+                source, rpcs.SEND_STORE, wanted, timeout=SEND_STORE_CALL_SECONDS, url=url
+            )
             request.answered.set()
             logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
             async with asyncio.timeout(SILENCE_SECONDS):

@@ -14,6 +14,7 @@ from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.raft import NodeId
 from raftkv.replica.state.membership import Membership
 from raftkv.system.backoff import Backoff
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import CallUrl, NoAnswer, PeerClient
 
@@ -129,5 +130,5 @@ class Registration:
         # Try announced URLs first, because a copy of a member that has moved may still answer at its old address.
         for url in dict.fromkeys([*self._announced().get(peer, ()), *self._urls.get(peer, ())]):
             with contextlib.suppress(NoAnswer):
-                return await self._peers.introduce(peer, Introduction(), timeout=ASK_SECONDS, url=url)
+                return await self._peers.call(peer, rpcs.INTRODUCE, Introduction(), timeout=ASK_SECONDS, url=url)
         return None

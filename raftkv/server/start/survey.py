@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from raftkv.pb.peer_pb2 import Description, KnownMembers
+from raftkv.pb.peer_pb2 import DescribeRequest, Description, KnownMembers
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.raft import NodeId
 from raftkv.replica.members.replacement import listed_at
@@ -22,6 +22,7 @@ from raftkv.server.config import Config
 from raftkv.server.datadir.host_names import LookUp, counterparts
 from raftkv.server.datadir.identity import Identity, founded_with, own_urls
 from raftkv.server.start.directory import Directory
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 from raftkv.transport.peer.histories import is_agreed, same_history
@@ -169,7 +170,9 @@ class Surveyor:
 
         async def ask(url: str) -> None:
             try:
-                answer = outcomes[url] = await self._peers.describe(url, timeout=timeout)
+                answer = outcomes[url] = await self._peers.call_at(
+                    url, rpcs.DESCRIBE, DescribeRequest(), timeout=timeout
+                )
             except NoAnswer as error:
                 outcomes[url] = str(error)
             else:

@@ -16,7 +16,7 @@ from raftkv.simulation.world.sockets import Server, ServerSocket
 from raftkv.transport.http import frames
 from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.hpack import Decoder
-from raftkv.transport.peer.paths import SNAPSHOT
+from raftkv.transport.peer import rpcs
 
 WINDOW_BYTES = 64 << 10
 """Size of the flow-control window for the responses of one call."""
@@ -171,7 +171,7 @@ class ClientCall:
         self._on_message = on_message
         self._on_end = on_end
         self._owns_connection = connection is None
-        self.connection = connection or ClientConnection(caller, target, port, bulk=path == SNAPSHOT)
+        self.connection = connection or ClientConnection(caller, target, port, bulk=path == rpcs.SNAPSHOT.path)
         self.path = path
         self._codec: Codec = JsonCodec(path) if json else GrpcCodec(path)
         self._answers = Answers(path)
@@ -308,7 +308,7 @@ class SnapshotCall:
         self._sent_bytes = 0
         self._broken = False
         self.ended: asyncio.Future[tuple[int | None, str]] = caller.loop.create_future()
-        self._exchange = ClientCall(caller, target, SNAPSHOT, self._responded, self._end, "peer", metadata)
+        self._exchange = ClientCall(caller, target, rpcs.SNAPSHOT.path, self._responded, self._end, "peer", metadata)
         self._timer = self._start_timer()
 
     def write(self, message: bytes) -> None:

@@ -56,9 +56,9 @@ from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.wal import Wal, WalContents, WalError
 from raftkv.store.wal.log import segment_name
 from raftkv.testing.checkers.violation import Violation
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Metadata
-from raftkv.transport.peer.paths import VOTE
 
 T = TypeVar("T")
 
@@ -264,7 +264,7 @@ class Machine(Hardware):
             target = self.owner.at(url)
             if target is None:
                 raise ConnectionError(f"no machine is at {url}")
-            if path == VOTE and (self.rolled_back or self.owner.is_rolled_back(target)):
+            if path == rpcs.VOTE.path and (self.rolled_back or self.owner.is_rolled_back(target)):
                 raise ConnectionError("this call carries Raft messages, which are lost during an unnoticed rollback")
             return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
 

@@ -17,12 +17,11 @@ from raftkv.server.member.host import Remember
 from raftkv.simulation.world.calls import SimulatedCaller, SnapshotCall
 from raftkv.simulation.world.network import Link
 from raftkv.transport.grpc import Context, Requests
-from raftkv.transport.peer import codec, snapshot
+from raftkv.transport.peer import codec, rpcs, snapshot
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import ALONE, REMOVED, STRANGER, PeerAuthenticator, announcement_metadata
 from raftkv.transport.peer.histories import is_agreed
 from raftkv.transport.peer.lanes import is_bulk
-from raftkv.transport.peer.paths import MESSAGES
 
 SNAPSHOT_BYTES_PER_SECOND = 64 << 20
 CONNECT_SECONDS = 1.0
@@ -291,7 +290,7 @@ class SimulatedTransport:
             *announcement_metadata(self._addresses.own),
         )
         try:
-            await self._caller.call(target, MESSAGES, [b""], CONNECT_SECONDS, port="peer", metadata=metadata)
+            await self._caller.call(target, rpcs.MESSAGES.path, [b""], CONNECT_SECONDS, port="peer", metadata=metadata)
         except StatusError as error:
             if error.message.startswith(STRANGER):
                 self.authenticator.note_stranger(peer)

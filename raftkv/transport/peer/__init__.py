@@ -9,7 +9,7 @@ In reading order:
     addresses             where responses go when a member has moved
     snapshot              the transfer of a whole store
     client, unary         calls that are not part of consensus, and their connections
-    paths                 the gRPC paths of all methods
+    rpcs                  one typed constant for each method
     connection, resolver  the gRPC client that all of these use, and its name lookups
     happy_eyeballs        the choice among several addresses
 """

@@ -36,9 +36,8 @@ from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.system.backoff import Backoff
 from raftkv.system.byte_rate import ByteRate
 from raftkv.system.timeouts import SILENCE_SECONDS
-from raftkv.transport.peer import codec
+from raftkv.transport.peer import codec, rpcs
 from raftkv.transport.peer.connection import BidiStream, Dialer, Metadata
-from raftkv.transport.peer.paths import SNAPSHOT
 
 logger = logging.getLogger(__name__)
 
@@ -78,7 +77,7 @@ def chunks_of(offset: int, data: bytes) -> list[Chunk]:
 
 
 class Call(Protocol):
-    """One call of `SNAPSHOT`, as its sender sees it."""
+    """One call of `rpcs.SNAPSHOT`, as its sender sees it."""
 
     @property
     def ended(self) -> "asyncio.Future[tuple[int | None, str]]":
@@ -113,7 +112,7 @@ async def open_call(dial: Dialer, url: str, metadata: Metadata, on_response: Cal
         metadata: the headers that identify the cluster, the sender and the receiver.
         on_response: called with each encoded response.
     """
-    call = BidiStream(SNAPSHOT, urlsplit(url).netloc, metadata, on_response)
+    call = BidiStream(rpcs.SNAPSHOT.path, urlsplit(url).netloc, metadata, on_response)
     try:
         await dial.connect(url, call)
     except BaseException:
@@ -336,7 +335,7 @@ class Sink(Protocol):
 
 
 class SnapshotService:
-    """The receiving side of `SNAPSHOT`. It keeps the latest transfer between its calls."""
+    """The receiving side of `rpcs.SNAPSHOT`. It keeps the latest transfer between its calls."""
 
     def __init__(
         self,

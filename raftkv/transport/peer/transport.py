@@ -47,7 +47,7 @@ from raftkv.system.histogram import Histogram, doubling
 from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.grpc.timeouts import within
-from raftkv.transport.peer import codec
+from raftkv.transport.peer import codec, rpcs
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.transport.peer.authentication import (
     ALONE,
@@ -65,7 +65,6 @@ from raftkv.transport.peer.connection import ClientStream, Dialer, Metadata
 from raftkv.transport.peer.happy_eyeballs import first_connected
 from raftkv.transport.peer.histories import is_agreed, same_history
 from raftkv.transport.peer.lanes import BULK_HEADER, Lane, is_bulk
-from raftkv.transport.peer.paths import MESSAGES
 
 logger = logging.getLogger(__name__)
 
@@ -325,7 +324,7 @@ class PeerTransport:
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
 
     async def receive(self, batches: Requests, context: Context) -> bytes:
-        """Receive the stream of another member: the handler of `MESSAGES`."""
+        """Receive the stream of another member: the handler of `rpcs.MESSAGES`."""
         waiting = self.authenticator.sender(context), announcement(context)
         self._waiting.append(waiting)
         try:
@@ -575,7 +574,7 @@ class _Stream:
             return str(error)
         self.url, target = url, urlsplit(url).netloc
         observe = transport.round_trips[self.peer].observe
-        call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
+        call = ClientStream(rpcs.MESSAGES.path, target, transport.metadata(self.peer), self.flush, observe)
         self._urgent.sent_history, opened_with = transport.authenticator.claim, transport.authenticator.history
         bulk: asyncio.Task[None] | None = None
         try:
@@ -630,7 +629,7 @@ class _Stream:
         """Send the bulk lane over one connection until it ends, and return the reason."""
         transport = self._transport
         metadata = (*transport.metadata(self.peer), (BULK_HEADER, "1"))
-        call = ClientStream(MESSAGES, urlsplit(url).netloc, metadata, self.flush)
+        call = ClientStream(rpcs.MESSAGES.path, urlsplit(url).netloc, metadata, self.flush)
         self._bulk.sent_history = transport.authenticator.claim
         try:
             await transport.dial.connect(url, call)

@@ -20,8 +20,8 @@ import yaml
 
 from raftkv.supervision.program import spawn
 from raftkv.testing import until
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, HISTORY
-from raftkv.transport.peer.paths import DESCRIBE
 from tests.packaging.deploy.alert_rules import PROMETHEUS, PROMTOOL, RULES, needs_prometheus
 from tests.support.certificates import Authority
 from tests.support.pages import page_if_served
@@ -133,7 +133,7 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
 
                 def is_reported() -> object:
                     with pytest.raises(grpc.RpcError):
-                        channel.unary_unary(DESCRIBE)(b"", metadata=[*other.items()], timeout=CALL_SECONDS)
+                        channel.unary_unary(rpcs.DESCRIBE.path)(b"", metadata=[*other.items()], timeout=CALL_SECONDS)
                     return query("raftkv_strangers")
 
                 until(is_reported, "the stranger is scraped", pause=0.2)

@@ -24,8 +24,8 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.testing import until
 from raftkv.transport.http import frames
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.connection import Dialer
-from raftkv.transport.peer.paths import DESCRIBE
 from raftkv.transport.peer.unary import ConnectionPool
 from tests.integration.cluster.audit_log import await_line, lines, of
 from tests.integration.cluster.overload.raw_requests import GRPC, HANDSHAKE, connect, unfinished
@@ -342,12 +342,12 @@ async def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Pa
 
     Guarantees: bounded-clients.
     """
-    output = unfinished(DESCRIBE, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
+    output = unfinished(rpcs.DESCRIBE.path, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
 
     async def ask(url: str) -> bytes:
         pool = ConnectionPool(Dialer())
         try:
-            return await pool.call(url, DESCRIBE, b"", timeout=60)
+            return await pool.call(url, rpcs.DESCRIBE.path, b"", timeout=60)
         finally:
             pool.close()
 

@@ -14,7 +14,7 @@ import pytest
 from raftkv.supervision.program import RAFTKV, Program
 from raftkv.testing import until
 from raftkv.transport.http import frames
-from raftkv.transport.peer.paths import DESCRIBE
+from raftkv.transport.peer.rpcs import DESCRIBE
 from tests.integration.cluster.overload.limited_members import MIB, limited, metric
 from tests.integration.cluster.overload.raw_requests import GRPC, HANDSHAKE, connect, unfinished
 from tests.support.programs.processes import Cluster, Process, free_ports
@@ -102,7 +102,7 @@ LOADS: dict[str, tuple[str, int, Callable[[], bytes]]] = {
     "JSON values": ("client", 3, lambda: post(b"/v3/kv/range", b'{"x":[' + b"0," * 2 * MIB + b"0]}")),
     "JSON messages": ("client", 3, lambda: post(b"/v3/watch", b"{}" * MIB)),
     "streams": ("client", 8, lambda: unfinished("/etcdserverpb.Watch/Watch", GRPC, 1000)),
-    "peer requests": ("peer", 60, lambda: unfinished(DESCRIBE, GRPC, body=(4 * MIB).to_bytes(5) + bytes(3 * MIB))),
+    "peer requests": ("peer", 60, lambda: unfinished(DESCRIBE.path, GRPC, body=(4 * MIB).to_bytes(5) + bytes(3 * MIB))),
 }
 """The port, the number of connections, and what each of them sends."""
 Target = tuple[Process, str, str]

@@ -19,8 +19,8 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.interceptors import audit_log
 from raftkv.system import log_limit
 from raftkv.testing import until
-from raftkv.transport.peer import paths
 from raftkv.transport.peer.authentication import FROM, PeerAuthenticator
+from raftkv.transport.peer.rpcs import CHANGE_MEMBERS, REJOIN
 from tests.integration.cluster.audit_log import await_line, lines, of
 from tests.integration.cluster.http_pages import get
 from tests.support.programs.processes import CALL_SECONDS, Cluster, cluster, free_ports
@@ -198,9 +198,9 @@ def test_changes_from_peers_are_audited(member, root, tmp_path):
     claims = PeerAuthenticator(header.cluster_id, 0xB, str).metadata(header.member_id)
     update = {"ID": learner, "peerURLs": ["http://127.0.0.1:2"]}
     address = member.peer_url.removeprefix("http://")
-    codes(address, paths.CHANGE_MEMBERS, peer_pb2.MemberChange(update=update), 2, claims)
+    codes(address, CHANGE_MEMBERS.path, peer_pb2.MemberChange(update=update), 2, claims)
     await_line(tmp_path / "audit", of("ChangeMembers", member="b", request={"update": update}, code="OK"))
-    codes(address, paths.REJOIN, peer_pb2.RejoinRequest(name="x", cluster_id=header.cluster_id), 1)
+    codes(address, REJOIN.path, peer_pb2.RejoinRequest(name="x", cluster_id=header.cluster_id), 1)
     await_line(tmp_path / "audit", of("Rejoin", request={"name": "x"}, code="FailedPrecondition"))
 
 
@@ -255,7 +255,7 @@ def test_unauthenticated_callers_flood_no_log_and_hide_no_user(member, root, tmp
         watch = channel.unary_stream("/etcdserverpb.Watch/Watch", None, pb.WatchResponse.FromString)
         assert all(next(call).canceled for call in [watch(create, timeout=CALL_SECONDS) for _ in range(times)])
     for number in range(times):
-        codes(peers, paths.CHANGE_MEMBERS, peer_pb2.MemberChange(add=wordy), 1, ((FROM, str(number)),))
+        codes(peers, CHANGE_MEMBERS.path, peer_pb2.MemberChange(add=wordy), 1, ((FROM, str(number)),))
         get(member, "/livez?exclude=" + "x" * 2000)
     codes(member.endpoint, "/etcdserverpb.KV/Put", pb.PutRequest(key=b"denied"), times, as_user(member, "ann"))
     assert codes(member.endpoint, GRANT, pb.LeaseGrantRequest(TTL=100), 1, as_user(member, "roleless")) == {OK: 1}

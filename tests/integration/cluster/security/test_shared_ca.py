@@ -12,7 +12,7 @@ import pytest
 from raftkv.server.member.peer_certificates import NOT_A_MEMBER
 from raftkv.store.engine import MANIFEST
 from raftkv.testing import until
-from raftkv.transport.peer import paths
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import announcement_metadata
 from tests.integration.cluster.store_files import flip_bit, flush, store_of
@@ -39,7 +39,7 @@ def test_users_are_refused_and_members_are_not(make_site):
         site.ca.issue("", (), file="nameless"),
     ]
     assert [site.call(first, pair) for pair in users] == [NOT_A_MEMBER] * len(users)
-    closed = {path for name, path in vars(paths).items() if name.isupper()} - {paths.VOUCH}
+    closed = {rpc.path for rpc in rpcs.ALL} - {rpcs.VOUCH.path}
     assert {path: site.call(first, site.ann, path) for path in closed} == dict.fromkeys(closed, NOT_A_MEMBER)
     assert page(site.ca, first.peer_url, "/members", site.ann) == (403, f"{NOT_A_MEMBER}\n")
     wait_log(first, "refused the certificate of 'ann' at the peer port")
@@ -61,7 +61,7 @@ def test_enabling_authentication_ends_the_open_stream_of_a_user(make_site):
     first, batches = site.members[0], queue.SimpleQueue()
     opened = first.log().count("established TCP streaming connection")
     with site.channel(first, site.ann) as channel, first.client() as root:
-        open_stream = channel.stream_unary(paths.MESSAGES).future
+        open_stream = channel.stream_unary(rpcs.MESSAGES.path).future
         stream = open_stream(iter(batches.get, None), timeout=CALL_SECONDS, metadata=site.claims(first))
         try:
             wait_log(first, "established TCP streaming connection", opened + 1)
@@ -100,7 +100,7 @@ def test_a_client_port_cannot_vouch_for_a_user_while_there_is_no_majority(make_s
     first, second = site.members
     second.stop()
     announced = announcement_metadata(Announcement((first.client_url,), 1 << 20))
-    assert site.call(first, site.ann, paths.MESSAGES, announced) == NOT_A_MEMBER
+    assert site.call(first, site.ann, rpcs.MESSAGES.path, announced) == NOT_A_MEMBER
 
 
 def test_a_member_in_repair_does_not_call_a_plain_url_that_a_user_announces(make_site):
@@ -120,7 +120,7 @@ def test_a_member_in_repair_does_not_call_a_plain_url_that_a_user_announces(make
     ):
         urls = f"http://127.0.0.1:{plain.getsockname()[1]}", f"https://127.0.0.1:{verified.getsockname()[1]}"
         metadata = *claims, *announcement_metadata(Announcement(urls, 1 << 20))
-        call = channel.unary_unary(paths.MESSAGES).future(b"", CALL_SECONDS, metadata, wait_for_ready=True)
+        call = channel.unary_unary(rpcs.MESSAGES.path).future(b"", CALL_SECONDS, metadata, wait_for_ready=True)
         assert "has no usable data" in call.exception().details()
         # One survey calls all its URLs at once.
         assert select.select([verified], [], [], CALL_SECONDS)[0]

@@ -11,14 +11,14 @@ import pytest
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Propose
 from raftkv.testing import until
-from raftkv.transport.peer import PeerAuthenticator, codec, paths
+from raftkv.transport.peer import PeerAuthenticator, codec, rpcs
 from raftkv.transport.peer.authentication import ALONE, REMOVED
 from tests.integration.cluster.store_files import flip_bit, store_of
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.remedies import refusal
 
-OPEN = {paths.DESCRIBE, paths.REJOIN, paths.VOUCH}
-CLOSED = sorted({path for name, path in vars(paths).items() if name.isupper()} - OPEN)
+OPEN = {rpcs.DESCRIBE.path, rpcs.REJOIN.path, rpcs.VOUCH.path}
+CLOSED = sorted({rpc.path for rpc in rpcs.ALL} - OPEN)
 FIRST_VALUE = peer_pb2.ValueRequest(revision=2).SerializeToString()
 
 
@@ -27,7 +27,7 @@ class Caller:
 
     def __init__(self, channel: grpc.Channel) -> None:
         self.channel = channel
-        self.identity = peer_pb2.Description.FromString(channel.unary_unary(paths.DESCRIBE)(b"")).identity
+        self.identity = peer_pb2.Description.FromString(channel.unary_unary(rpcs.DESCRIBE.path)(b"")).identity
 
     def claims(self, sender: int) -> tuple[tuple[str, str], ...]:
         own = self.identity
@@ -52,16 +52,16 @@ def test_a_sole_member_serves_only_the_members_that_are_added(tmp_path):
     with cluster(tmp_path, 1) as sole, sole.client() as client, calling(sole.members[0]) as caller:
         client.put("key", "value")
         assert {path: caller.call(0xB, path) for path in CLOSED} == dict.fromkeys(CLOSED, ALONE)
-        assert caller.call(0xB, paths.READ_VALUE, FIRST_VALUE) == ALONE
-        assert peer_pb2.Description.FromString(caller.call(0xB, paths.DESCRIBE)).identity == caller.identity
+        assert caller.call(0xB, rpcs.READ_VALUE.path, FIRST_VALUE) == ALONE
+        assert peer_pb2.Description.FromString(caller.call(0xB, rpcs.DESCRIBE.path)).identity == caller.identity
         own = caller.identity.member_id
-        assert "has called itself" in caller.call(own, paths.READ_VALUE, FIRST_VALUE)
+        assert "has called itself" in caller.call(own, rpcs.READ_VALUE.path, FIRST_VALUE)
 
         learner = client.admin.add_member([f"http://127.0.0.1:{free_ports(1)[0]}"], learner=True).id
-        assert b"value" in caller.call(learner, paths.READ_VALUE, FIRST_VALUE)
+        assert b"value" in caller.call(learner, rpcs.READ_VALUE.path, FIRST_VALUE)
         client.admin.remove_member(learner)
         assert {path: caller.call(learner, path) for path in CLOSED} == dict.fromkeys(CLOSED, REMOVED)
-        assert caller.call(0xB, paths.READ_VALUE, FIRST_VALUE) == ALONE
+        assert caller.call(0xB, rpcs.READ_VALUE.path, FIRST_VALUE) == ALONE
 
 
 @pytest.mark.parametrize("is_removed", [True, False])
@@ -76,7 +76,7 @@ def test_an_open_stream_writes_nothing_after_the_last_removal(tmp_path, is_remov
             data = log_pb2.Batch(proposals=[proposal]).SerializeToString()
             batches.put(codec.encode_framed(Propose(sender, caller.identity.member_id, 0, (data,))))
 
-        open_stream = caller.channel.stream_unary(paths.MESSAGES).future
+        open_stream = caller.channel.stream_unary(rpcs.MESSAGES.path).future
         stream = open_stream(iter(batches.get, None), timeout=CALL_SECONDS, metadata=caller.claims(sender))
         try:
             forward(b"before")

@@ -17,7 +17,7 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.client._core.tls import ClientTls
 from raftkv.supervision.program import RAFTKV, Program
-from raftkv.transport.peer.paths import LEASE_RENEW
+from raftkv.transport.peer import rpcs
 from tests.support import secrets
 from tests.support.certificates import Authority, trusting
 from tests.support.programs import zygote
@@ -211,7 +211,7 @@ LISTENERS: dict[str, tuple[str, Attempt]] = {
     "health page": ("client", http(METRICS.replace(b"/metrics", b"/health"))),
     "version page": ("client", http(METRICS.replace(b"/metrics", b"/version"))),
     "metrics page": ("metrics", http(METRICS)),
-    "gRPC of peers": ("peer", rpc(LEASE_RENEW)),
+    "gRPC of peers": ("peer", rpc(rpcs.LEASE_RENEW.path)),
     "page of peers": ("peer", http(METRICS)),
     "list of members": ("peer", http(METRICS.replace(b"/metrics", b"/members"))),
 }

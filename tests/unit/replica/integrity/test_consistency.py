@@ -76,7 +76,7 @@ def test_damaged_members_leave_a_majority_and_a_source(digests: str, voters: int
 async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(
     own: bytes, differs: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def hash_state(member: int, request: peer_pb2.StateHashRequest, *, timeout: float) -> peer_pb2.StateHash:
+    async def hash_state(member, rpc, request, *, timeout):
         await asyncio.sleep(timeout if member == 2 else 0.1)
         return peer_pb2.StateHash(version=1, digest=b"a")
 
@@ -87,7 +87,7 @@ async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(
         Mock(at=lambda index: asyncio.sleep(0, StateHash(index, 1, own)), check=lambda: asyncio.sleep(0, 7)),
         is_damaged=bool,
         wait_for_leader=lambda: asyncio.sleep(0),
-        peers=Mock(hash_state=hash_state),
+        peers=Mock(call=hash_state),
         propose=Mock(),
         fail=failures.append,
     )

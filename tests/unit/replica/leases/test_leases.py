@@ -28,8 +28,8 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.lease.lessor import LOOK_LEASES
 from raftkv.store.mvcc import Store
+from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import PeerClient
-from raftkv.transport.peer.paths import LEASE_RENEW
 from tests.support import virtual
 from tests.support.budgets import read_scheduler, unlimited_account, unlimited_budget
 from tests.support.replica.conditions import poll_until
@@ -182,7 +182,7 @@ class Group:
         if self.garbled:
             return self.garbled
         leases = self.members[peer].leases
-        if path == LEASE_RENEW:
+        if path == rpcs.LEASE_RENEW.path:
             wanted = peer_pb2.LeaseRenewRequest.FromString(request)
             ttls = await leases.renew_here(wanted.ids, wait_for_log=wanted.wait_for_log)
             return peer_pb2.LeaseRenewResponse(ttls=ttls).SerializeToString()

@@ -26,7 +26,7 @@ async def test_a_log_is_outdated_if_it_lacks_acknowledged_entries_without_a_new_
     index: int, term: int, losses: int, presence: Presence
 ) -> None:
     leader = Mock(followers=lambda: {2: Mock(match=7, losses=1)}, log=Mock(term={7: 3}.get))
-    peers = Mock(probe=AsyncMock(return_value=ProbeResponse(last_index=index, last_term=term, losses=losses)))
+    peers = Mock(call=AsyncMock(return_value=ProbeResponse(last_index=index, last_term=term, losses=losses)))
     assert (await Prober(leader, Mock(), Mock(), peers, random.Random(1)).probe(2, ["url"])).presence is presence
 
 
@@ -56,6 +56,6 @@ async def test_a_read_that_began_before_a_membership_change_does_not_count() -> 
 async def test_a_process_without_a_replica_may_still_have_the_data(answer: object, has_no_data: bool) -> None:
     leader = Mock(followers=dict, log=Mock(term={}.get))
     refusal = NoAnswer(errors.Stopped.TEXT, errors.Stopped())
-    peers = Mock(probe=AsyncMock(side_effect=refusal), describe=AsyncMock(side_effect=[answer]))
+    peers = Mock(call=AsyncMock(side_effect=refusal), call_at=AsyncMock(side_effect=[answer]))
     found = await Prober(leader, Mock(), Mock(), peers, random.Random(1)).probe(2, ["url"])
     assert (found.presence, found.has_no_data) == (Presence.ABSENT, has_no_data)

@@ -9,9 +9,8 @@ from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Message
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import Method
 from raftkv.transport.http import HttpServer
-from raftkv.transport.peer import PeerAuthenticator, PeerTransport
+from raftkv.transport.peer import PeerAuthenticator, PeerTransport, rpcs
 from raftkv.transport.peer.addresses import AddressBook
-from raftkv.transport.peer.paths import MESSAGES
 from tests.support.budgets import unlimited_budget
 from tests.support.serving import grpc_app, http_server
 
@@ -47,7 +46,7 @@ class Host:
             memory=unlimited_budget(),
         )
         self.transport.update(AddressBook(peers))
-        methods = {MESSAGES: Method.client_stream(self.transport.receive)}
+        methods = {rpcs.MESSAGES.path: Method.client_stream(self.transport.receive)}
         app = grpc_app(methods, max_receive_bytes=(1 << 31) - 1)
         self._server = http_server(app, self._listener, max_concurrent_streams=100)
         await self._server.start()

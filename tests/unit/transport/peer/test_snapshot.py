@@ -20,9 +20,8 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
 from raftkv.system.listening import listen
 from raftkv.transport.grpc import Context, Method, Requests
-from raftkv.transport.peer import codec, snapshot
+from raftkv.transport.peer import codec, rpcs, snapshot
 from raftkv.transport.peer.connection import Dialer
-from raftkv.transport.peer.paths import SNAPSHOT
 from raftkv.transport.peer.snapshot import CHUNK_BYTES, Chunk, SnapshotService, TransferInterrupted, chunks_of
 from tests.support.serving import grpc_app, http_server
 
@@ -88,7 +87,7 @@ async def receiver(*, member_id: int = 2) -> AsyncIterator[tuple[str, list[Sink]
         return service.receive(parts, admitting(1), member_id)
 
     listener = listen("127.0.0.1", 0)
-    app = grpc_app({SNAPSHOT: Method.bidi(receive)}, max_receive_bytes=1 << 30)
+    app = grpc_app({rpcs.SNAPSHOT.path: Method.bidi(receive)}, max_receive_bytes=1 << 30)
     server = http_server(app, listener, max_concurrent_streams=100)
     await server.start()
     try:

@@ -14,10 +14,9 @@ import pytest
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose
-from raftkv.transport.peer import PeerTransport, lanes, transport
+from raftkv.transport.peer import PeerTransport, lanes, rpcs, transport
 from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.authentication import CLUSTER_ID, CLUSTER_VERSION, FROM, TO
-from raftkv.transport.peer.paths import MESSAGES
 from tests.support.builders.raft_messages import vote_request
 from tests.unit.transport.peer.hosts import CLUSTER, Host, append, connect, heartbeat, hosts
 
@@ -269,7 +268,7 @@ async def test_a_connection_to_the_wrong_member_is_refused_with_one_warning_on_e
 async def test_an_invalid_batch_ends_only_its_call(batch: bytes) -> None:
     async with hosts(1, 2) as (a, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
         metadata = a.transport.authenticator.metadata(2)
-        call = channel.stream_unary(MESSAGES)(metadata=metadata)
+        call = channel.stream_unary(rpcs.MESSAGES.path)(metadata=metadata)
         await call.write(batch)
         assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
         assert b.transport.malformed == {1: 1}
@@ -282,7 +281,7 @@ async def test_an_invalid_batch_ends_only_its_call(batch: bytes) -> None:
 )
 async def test_a_caller_without_valid_metadata_is_refused(metadata: tuple[tuple[str, str], ...]) -> None:
     async with hosts(1, 2) as (_, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
-        call = channel.stream_unary(MESSAGES)(metadata=metadata)
+        call = channel.stream_unary(rpcs.MESSAGES.path)(metadata=metadata)
         assert await call.code() is grpc.StatusCode.FAILED_PRECONDITION
         assert await call.details() == "etcdserver: cluster ID mismatch"
 
@@ -291,7 +290,7 @@ async def test_a_caller_without_valid_metadata_is_refused(metadata: tuple[tuple[
 async def test_a_member_with_an_old_cluster_version_is_refused(version: tuple[tuple[str, str], ...]) -> None:
     async with hosts(1, 2) as (_, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
         metadata = ((CLUSTER_ID, f"{CLUSTER:x}"), (FROM, "1"), (TO, "2"), *version)
-        call = channel.stream_unary(MESSAGES)(timeout=60, metadata=metadata)
+        call = channel.stream_unary(rpcs.MESSAGES.path)(timeout=60, metadata=metadata)
         assert await call.code() is grpc.StatusCode.FAILED_PRECONDITION
         assert "member 1 has cluster version 1" in await call.details()
 
