@@ -6,12 +6,12 @@ import re
 import sysconfig
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftkv import __version__
 from raftkv.protocol.literals import without_controls
+from raftkv.protocol.urls import is_loopback
 from raftkv.server.config import Config, ConfigError, flag_types
 from raftkv.server.config.flags import FLAGS, SETTINGS, HelpRequested, VersionRequested, named_flags, parse
 from raftkv.server.config.generated import local_file
@@ -293,15 +293,8 @@ def _absolute_files(config: Config) -> dict[str, str]:
 
 def _check_peers_are_protected(config: Config, *, mutual_tls: bool) -> None:
     for url in (*(url for _, urls in config.initial_cluster for url in urls), *config.listen_peer_urls):
-        if not (mutual_tls and url.startswith("https://")) and not _is_loopback(urlsplit(url).hostname or ""):
+        if not (mutual_tls and url.startswith("https://")) and not is_loopback(urlsplit(url).hostname or ""):
             raise ValueError(
                 f"the peer address {url} is outside loopback, where anyone who reaches it could read and change all "
                 "data: use from_folder, pass tls=PeerTls(...), or insecure_peers=True if the network is trusted"
             )
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

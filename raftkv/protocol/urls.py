@@ -34,6 +34,18 @@ def url_problem(url: str, *, listen: bool) -> str | None:
     return None
 
 
+def is_loopback(host: str) -> bool:
+    """Return whether a host is localhost or a loopback address. Other names are not resolved.
+
+    >>> [is_loopback(host) for host in ("localhost", "127.0.0.2", "::1", "[::1]", "0.0.0.0", "localhost.example", "")]
+    [True, True, True, True, False, False, False]
+    """
+    try:
+        return ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
 def listen_address(url: str) -> tuple[str, int]:
     """Return the host and port of a valid listen URL. As in etcd, 0.0.0.0 and :: both mean all addresses: no host.
 

@@ -47,11 +47,6 @@ class Address:
         return cls(checked_host(parts.hostname), (parts.port or 0) - 1)
 
     @property
-    def is_loopback(self) -> bool:
-        """Whether the host is this machine."""
-        return ip_address(self.host).is_loopback if _is_address(self.host) else self.host == "localhost"
-
-    @property
     def client_url(self) -> str:
         """The URL for clients."""
         return self._url(self.port)

@@ -20,6 +20,7 @@ from raftctl.flags import CommandGroup, switch
 from raftctl.session import session
 from raftkv.client.internal import KEY
 from raftkv.pb.members_pb2 import ReconcileRequest
+from raftkv.protocol.urls import is_loopback
 from raftkv.system import quoting
 from raftkv.transport.http.certificates import in_days
 
@@ -84,7 +85,7 @@ def init(listed: str, *, path: Path, data_dir: str, san: tuple[str, ...]) -> Non
       raftctl cluster init a=localhost,b=localhost,c=localhost --dir demo
     """
     members = parse_members(listed, {})
-    if not data_dir and all(address.is_loopback for address in members.values()):
+    if not data_dir and all(is_loopback(address.host) for address in members.values()):
         data_dir = f"{os.path.abspath(path)}-data"
     # A path of the members' system need not be absolute on this one.
     if data_dir and not (os.path.isabs(data_dir) or data_dir.startswith("/")):

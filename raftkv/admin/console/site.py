@@ -20,7 +20,6 @@ import threading
 import webbrowser
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -30,6 +29,7 @@ from raftkv.client import ClientError, OutcomeUnknown
 from raftkv.load.connections import ConnectionBudget
 from raftkv.load.memory import unlimited_budget
 from raftkv.load.scheduler import Scheduler
+from raftkv.protocol.urls import is_loopback
 from raftkv.system import signals, terminal
 from raftkv.system.listening import listen
 from raftkv.transport.http import HttpServer, ServerLoad
@@ -199,20 +199,13 @@ def _matches(given: str, secret: str) -> bool:
     return given.isascii() and secrets.compare_digest(given, secret)
 
 
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
 def _check_origin(request: Request) -> None:
     """Refuse requests that another site makes, even if it knows the token. It may only link to the page."""
     headers = {name: value.decode("latin-1") for name, value in request.headers}
     host = headers.get(b"host", "")
     own_host, _ = request.connection.server or ("localhost", 0)
     # DNS rebinding: another site can point its own name at 127.0.0.1, and then has the same origin.
-    if _is_loopback(own_host) and not (_is_loopback(host) or _is_loopback(host.rpartition(":")[0])):
+    if is_loopback(own_host) and not (is_loopback(host) or is_loopback(host.rpartition(":")[0])):
         raise SiteError(f"The host {host} is not allowed. Use localhost or 127.0.0.1.", 403)
     foreign = headers.get(b"sec-fetch-site") in ("cross-site", "same-site")
     embedded = foreign and headers.get(b"sec-fetch-dest") != "document"
@@ -268,7 +261,7 @@ async def serve(site: Site, listener: socket.socket, *, browser: bool) -> None:
     await server.start()
     try:
         address = server.address.replace("0.0.0.0:", "127.0.0.1:").replace("[::]", "[::1]")
-        if not _is_loopback(listener.getsockname()[0]):
+        if not is_loopback(listener.getsockname()[0]):
             print(f"Warning: other machines can reach {server.address}, without encryption", file=sys.stderr)
         print(f"Open http://{address}/{site.token}/ in a browser. Press Ctrl-C to stop.", flush=True)
         # Without a desktop, Python would start a text browser in this terminal.
