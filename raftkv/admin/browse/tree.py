@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 
 from raftkv import errors
 from raftkv.client import rpcs
-from raftkv.client.internal import key_range
+from raftkv.client.internal import Pages, key_range
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.prefix import common_prefix, prefix_end
 
@@ -31,6 +31,21 @@ class Caller(Protocol):
 
     async def call(self, rpc: rpcs.Rpc[RangeRequest, RangeResponse], request: RangeRequest, /) -> RangeResponse:
         """Return the response to a Range request."""
+
+
+async def read_pages(client: Caller, prefix: bytes, *, keys_only: bool = False) -> AsyncGenerator[RangeResponse, None]:
+    """Yield the keys with a prefix in pages, all at the revision of the first.
+
+    Raises:
+        ClientError: a request failed, or that revision was compacted meanwhile.
+    """
+    first, end = key_range(None, prefix=prefix)
+    pages = Pages(RangeRequest(key=first, range_end=end, keys_only=keys_only))
+    while True:
+        page = await client.call(rpcs.RANGE, pages.request)
+        yield page
+        if not pages.take(page):
+            return
 
 
 class TreePage(NamedTuple):

@@ -4,9 +4,9 @@ import heapq
 from collections.abc import AsyncGenerator, Iterable
 from dataclasses import dataclass, field
 
-from raftkv.admin.browse.tree import Caller
+from raftkv.admin.browse.tree import Caller, read_pages
 from raftkv.client import rpcs
-from raftkv.client.internal import MissingKeys, Pages, key_range
+from raftkv.client.internal import MissingKeys
 from raftkv.pb.rpc_pb2 import RangeRequest
 
 DEPTH, TOP = 2, 20
@@ -109,11 +109,8 @@ async def scan(client: Caller, tally: Tally) -> AsyncGenerator[tuple[int, int], 
     """
     # etcd counts every key of a range even if the request has a limit, so many small pages would be slow. List only the
     # keys in large pages, and use them to read the values in short ranges that need no limit.
-    first, end = key_range(None, prefix=tally.prefix)
-    pages = Pages(RangeRequest(key=first, range_end=end, keys_only=True))
     done, total, batch = 0, 0, 1
-    while True:
-        page = await client.call(rpcs.RANGE, pages.request)
+    async for page in read_pages(client, tally.prefix, keys_only=True):
         tally.revision, total = tally.revision or page.header.revision, total or page.count
         keys, start = [kv.key for kv in page.kvs], 0
         while part := keys[start : start + batch]:
@@ -129,8 +126,6 @@ async def scan(client: Caller, tally: Tally) -> AsyncGenerator[tuple[int, int], 
             start, done = start + len(part), done + len(part)
             batch = max(1, min(2 * batch, BATCH_KEYS, len(part) * BATCH_BYTES // max(received, 1)))
             yield done, total
-        if not pages.take(page):
-            return
 
 
 def add_history(tally: Tally, changes: Iterable[tuple[int, bytes, int | None]]) -> None:

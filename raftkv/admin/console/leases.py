@@ -8,13 +8,14 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Collection, Sequence
 
 from raftkv import errors
+from raftkv.admin.browse.tree import read_pages
 from raftkv.admin.console.changes import Changes
 from raftkv.admin.console.rights import Rights
 from raftkv.admin.console.site import Json
 from raftkv.admin.console.values import key_text
 from raftkv.admin.wording import lease_id
 from raftkv.client import AsyncClient, rpcs
-from raftkv.client.internal import RECIPE_MARK, Pages, key_bytes, key_range, lock_owner
+from raftkv.client.internal import RECIPE_MARK, key_bytes, key_range, lock_owner
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 
@@ -93,15 +94,13 @@ class Leases:
         leases: Collection[int] | None = None
         with contextlib.suppress(errors.PermissionDenied):
             leases = set(await self._client.lease_ids())
-        first, end = key_range(None, prefix=b"")
-        pages, more = Pages(RangeRequest(key=first, range_end=end, keys_only=True)), leases != set()
+        if leases == set():
+            return []
         found: list[KeyValue] = []
-        while more:
-            page = await self._rights.call(rpcs.RANGE, pages.request)
+        async for page in read_pages(self._rights, b"", keys_only=True):
             forms = filter(None, (_PLACE.fullmatch(kv.key) for kv in page.kvs))
             reads = [RangeRequest(key=form[0]) for form in forms if leases is None or int(form[2], 16) in leases]
             found += (kv for _, kv in await self._read(reads) if kv and kv.lease)
-            more = pages.take(page)
         return found
 
     async def _read(self, reads: Sequence[RangeRequest]) -> list[tuple[bytes, KeyValue | None]]:

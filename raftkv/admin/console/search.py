@@ -3,13 +3,13 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 
+from raftkv.admin.browse.tree import read_pages
 from raftkv.admin.console.rights import Rights
 from raftkv.admin.console.site import Json, SiteError
 from raftkv.admin.console.values import Matcher, key_text
-from raftkv.client import ClientError, rpcs
-from raftkv.client.internal import Pages, key_range
+from raftkv.client import ClientError
+from raftkv.client.internal import key_range
 from raftkv.pb.kv_pb2 import KeyValue
-from raftkv.pb.rpc_pb2 import RangeRequest
 
 MAX_HITS = 1000
 """Number of hits at which a search ends."""
@@ -20,15 +20,12 @@ async def find(rights: Rights, prefix: bytes, matcher: Matcher) -> AsyncIterator
 
     The last result has an `ending`, which says why hits may be missing, or else is empty.
     """
-    first, end = key_range(None, prefix=prefix)
-    pages = Pages(RangeRequest(key=first, range_end=end))
     state, room, ending = {"done": 0, "total": 0, "revision": 0}, MAX_HITS, ""
     try:
         spans, _ = await rights.readable(prefix)
-        if spans != [(first, end)]:
+        if spans != [key_range(None, prefix=prefix)]:
             ending = f"User {rights.user} may not read the other keys. "
-        while True:
-            page = await rights.call(rpcs.RANGE, pages.request)
+        async for page in read_pages(rights, prefix):
             state["revision"], state["total"] = state["revision"] or page.header.revision, state["total"] or page.count
             hits, searched = await asyncio.to_thread(_hits, page.kvs, matcher, room)
             state["done"] += searched
@@ -36,8 +33,6 @@ async def find(rights: Rights, prefix: bytes, matcher: Matcher) -> AsyncIterator
             yield state | {"hits": hits}
             if not room and state["done"] < state["total"]:
                 ending += "The search stopped here. Enter a longer text or a prefix. "
-                break
-            if not pages.take(page):
                 break
     except (ClientError, SiteError) as error:
         ending = f"The search failed: {error}\n"
