@@ -69,6 +69,24 @@ def test_changes_while_a_folder_loads_are_counted_once(page: Page, client: Clien
 
 
 @one_server
+def test_a_typed_url_opens_the_key_that_it_spells_and_survives_a_reload(page: Page, client: Client, url: str) -> None:
+    keys = {"süd/é": "süd/é".encode(), "日本/😀": "日本/😀".encode(), r"s\xfcd/\xe9": b"s\xfcd/\xe9", "a/b?c": b"a/b?c"}
+    for text, key in keys.items():
+        client.put(key, f"value of {text}")
+    for text in keys:
+        folder, _, name = text.partition("/")
+        page.goto(f"{url}#keys?prefix={folder}/&key={text}")
+        expect(named(page, "group", "Value")).to_have_text(f"value of {text}")
+        page.reload()
+        expect(named(page, "group", "Value")).to_have_text(f"value of {text}")
+        expect(named(page, "textbox", "Prefix")).to_have_value(f"{folder}/")
+        expect(page.get_by_role("treeitem").last).to_contain_text(name)
+    page.goto(f"{url}#space?prefix=süd/")
+    named(page, "link", "süd/é").click()
+    expect(named(page, "group", "Value")).to_have_text("value of süd/é")
+
+
+@one_server
 def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client, url: str) -> None:
     stored = compress(cbor.dump(decode(OBJECTS["/registry/example.com/gadgets/shop/g"])))
     client.put("/registry/example.com/gadgets/shop/g", stored)

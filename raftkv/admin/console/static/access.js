@@ -2,7 +2,7 @@
 
 import { call, poll } from "./api.js";
 import { badge, card, html, table, update } from "./dom.js";
-import { showKey } from "./format.js";
+import { keyParameter, showKey } from "./format.js";
 import { verdict } from "./freshness.js";
 import { keyField } from "./prefix.js";
 
@@ -27,7 +27,7 @@ export function accessPage({ query, signal, report }) {
     });
   }
 
-  ask(query.get("key") ?? "");
+  ask(keyParameter(query, "key"));
   return html("div.stack.access", lists, card("Access to a key", keyField(query, "key", "Key", "Key", ask), answer));
 }
 

@@ -1,7 +1,7 @@
 // The newest changes below a prefix, as they happen.
 
 import { badge, button, card, html, stat, table, update } from "./dom.js";
-import { keyLink, number, size } from "./format.js";
+import { keyLink, keyParameter, number, size } from "./format.js";
 import { prefixField, remember } from "./prefix.js";
 
 const SHOWN = 500;
@@ -63,7 +63,7 @@ export function changesPage(page) {
   }
 
   if (!page.query.has("prefix") && position.prefix) remember(page.query, "prefix", position.prefix);
-  if ((page.query.get("prefix") ?? "") !== position.prefix) newest = null;
+  if (keyParameter(page.query, "prefix") !== position.prefix) newest = null;
   const timer = setInterval(render, RENDER_MS);
   page.signal.addEventListener("abort", () => clearInterval(timer));
   const tools = [prefixField(page, restart, receive, position), pause];

@@ -42,8 +42,12 @@ export function showKey(key) {
 /** The inverse of showKey. */
 export const parseKey = (text) => encode(text).replace(ESCAPE, (_, hex) => String.fromCharCode(`0x${hex}`));
 
+/** Return the key or prefix in a parameter of the URL. It has the form of showKey, which users can type. */
+export const keyParameter = (query, name) => parseKey(query.get(name) ?? "");
+
 /** A link that opens a key, among the other keys of its folder. */
 export function keyLink(key, { text = showKey(key), ...query } = {}) {
   const prefix = key.slice(0, key.lastIndexOf("/") + 1);
-  return html("a.mono", { href: `#keys?${new URLSearchParams({ prefix, key, ...query })}` }, text);
+  const parameters = new URLSearchParams({ prefix: showKey(prefix), key: showKey(key), ...query });
+  return html("a.mono", { href: `#keys?${parameters}` }, text);
 }

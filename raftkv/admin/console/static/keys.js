@@ -3,7 +3,7 @@
 import { KeyDetail } from "./detail.js";
 import { button, html } from "./dom.js";
 import { openEditor } from "./editor.js";
-import { keyLink } from "./format.js";
+import { keyLink, keyParameter } from "./format.js";
 import { prefixField, remember } from "./prefix.js";
 import { KeySearch } from "./search.js";
 import { KeyTree } from "./tree.js";
@@ -26,13 +26,13 @@ export function keysPage(page) {
 
   /** Select a key, and change the filter if that excludes it. */
   function open(key) {
-    if (key.startsWith(query.get("prefix") ?? "")) select(key);
+    if (key.startsWith(keyParameter(query, "prefix"))) select(key);
     else location.hash = keyLink(key).hash;
   }
 
   const revision = Number(query.get("revision"));
   query.delete("revision");
-  if (query.get("key")) select(query.get("key"), revision);
+  if (query.get("key")) select(keyParameter(query, "key"), revision);
   const filter = prefixField(
     page,
     (prefix) => tree.reset(prefix),

@@ -2,11 +2,11 @@
 
 import { subscribe } from "./api.js";
 import { html, update } from "./dom.js";
-import { parseKey, showKey } from "./format.js";
+import { keyParameter, parseKey, showKey } from "./format.js";
 
-/** Store a parameter in the URL without reloading the page. */
-export function remember(query, name, value) {
-  query.set(name, value);
+/** Store a key or a prefix in the URL without reloading the page. */
+export function remember(query, name, key) {
+  query.set(name, showKey(key));
   history.replaceState(null, "", `${location.hash.split("?")[0]}?${query}`);
 }
 
@@ -15,13 +15,13 @@ export const partialNote = () => html("small", "Only what your user may read");
 
 /** A form with one field for a key or a prefix, which the URL remembers. `onSubmit` receives the bytes. */
 export function keyField(query, name, label, placeholder, onSubmit) {
-  const value = showKey(query.get(name) ?? "");
+  const value = showKey(keyParameter(query, name));
   const input = html("input.mono", { value, "aria-label": label, placeholder, spellcheck: "false" });
 
   function submit(event) {
     event.preventDefault();
     remember(query, name, parseKey(input.value));
-    onSubmit(query.get(name));
+    onSubmit(keyParameter(query, name));
   }
 
   return html("form.prefix", { onsubmit: submit }, input);
@@ -52,7 +52,7 @@ export function prefixField({ query, signal, report }, onStart, onChanges, posit
     });
   }
 
-  watch(query.get("prefix") ?? "");
+  watch(keyParameter(query, "prefix"));
   form.role = "search";
   form.append(note);
   return form;

@@ -2,7 +2,7 @@
 
 import { subscribe } from "./api.js";
 import { button, html, update } from "./dom.js";
-import { number, plural, showKey } from "./format.js";
+import { keyParameter, number, plural, showKey } from "./format.js";
 
 export class KeySearch {
   /** `onOpen` receives the key of a hit that was clicked. */
@@ -28,7 +28,7 @@ export class KeySearch {
     if (!this.input.value) return;
     this.running = new AbortController();
     const { query, signal, report } = this.page;
-    const parameters = { prefix: query.get("prefix") ?? "", text: this.input.value };
+    const parameters = { prefix: keyParameter(query, "prefix"), text: this.input.value };
     this.show({ ...parameters, done: 0 });
     const source = { signal: AbortSignal.any([signal, this.running.signal]), report };
     subscribe("search", parameters, source, ({ hits, ...state }, first) => {

@@ -17,7 +17,8 @@ export function startShell(product, pages, line = "") {
   let visit;
 
   function navigate() {
-    const [wanted, query] = location.hash.slice(1).split("?");
+    // A key in the query may contain further question marks.
+    const [wanted, query] = location.hash.slice(1).split(/\?(.*)/s);
     const name = Object.hasOwn(pages, wanted) ? wanted : Object.keys(pages)[0];
     const { title, create } = pages[name];
     visit?.abort();

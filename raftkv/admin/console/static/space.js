@@ -2,7 +2,7 @@
 
 import { subscribe } from "./api.js";
 import { card, html, stat, table, update } from "./dom.js";
-import { clock, keyLink, number, showKey, size } from "./format.js";
+import { clock, keyLink, keyParameter, number, showKey, size } from "./format.js";
 import { keyField, partialNote } from "./prefix.js";
 
 export function spacePage({ query, signal, report }) {
@@ -38,7 +38,7 @@ export function spacePage({ query, signal, report }) {
     });
   }
 
-  if (query.has("prefix")) measure(query.get("prefix"));
+  if (query.has("prefix")) measure(keyParameter(query, "prefix"));
   return html("div.stack", totals, card("Space by prefix", form, content));
 }
 
@@ -72,5 +72,5 @@ function rows(parent, total, level = "outer") {
 /** A folder leads to its own measurement, and a key to its value. */
 function link(prefix) {
   if (!prefix.endsWith("/")) return keyLink(prefix);
-  return html("a.mono", { href: `#space?${new URLSearchParams({ prefix })}` }, showKey(prefix));
+  return html("a.mono", { href: `#space?${new URLSearchParams({ prefix: showKey(prefix) })}` }, showKey(prefix));
 }
