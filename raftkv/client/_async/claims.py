@@ -5,6 +5,7 @@ which no waiter can become a holder. New connections then revoke the leases, and
 """
 
 import contextlib
+import logging
 import sys
 import weakref
 from collections import deque
@@ -15,6 +16,8 @@ from raftkv.client._async.lease_stream import revoke
 from raftkv.client._async.runtime import Background, Signal, current_owner, running_owners
 from raftkv.client._core.deadline import Deadline
 from raftkv.client.errors import ClientError
+
+log = logging.getLogger("raftkv.client")
 
 CLOSE_SECONDS = 1.8
 """Maximum time for which closing waits. It leaves a margin to the documented two seconds."""
@@ -146,27 +149,33 @@ class AsyncClaims:
     async def _revoke(self, claims: list[Claim], deadline: Deadline) -> None:
         """Revoke leases in the background, so that nothing can hold up the caller beyond the deadline."""
         connections, queue = _reopened(claims[0].connections), deque(claims)
+        cause = "no response in time"
 
         async def work() -> None:
+            nonlocal cause
             with contextlib.suppress(IndexError):
                 while seconds := deadline.remaining:
                     claim, revoked = queue.popleft(), False
-                    with contextlib.suppress(ClientError):
+                    try:
                         await revoke(connections, claim.lease_id, seconds)
                         revoked = True
+                    except ClientError as error:
+                        cause = str(error)
                     claim.settle(revoked=revoked)
 
         workers = [Background("raftkv-withdrawal") for _ in claims[:MAX_REVOCATIONS]]
         try:
-            # RuntimeError: no thread can be started.
-            with contextlib.suppress(RuntimeError):
-                for worker in workers:
-                    worker.start(work)
-                await self._changed.wait_for(lambda: all(claim.settled for claim in claims), deadline.at)
+            for worker in workers:
+                worker.start(work)
+            await self._changed.wait_for(lambda: all(claim.settled for claim in claims), deadline.at)
+        except RuntimeError as error:  # No thread can be started.
+            cause = str(error)
         finally:
             for claim in claims:
                 claim.settle(revoked=False)
             await connections.close(deadline.at)
+        if failed := sum(not claim.revoked for claim in claims):
+            log.warning("closing left %d lock or election key(s) to expire with their leases: %s", failed, cause)
 
 
 def _reopened(ended: AsyncConnections) -> AsyncConnections:

@@ -124,7 +124,7 @@ class AsyncClient(AsyncNamespace[bytes]):
         Waiters for locks and candidates are withdrawn, and the term of a loop that has ended is released. Leases, held
         locks and other terms count as lost, but remain in the store, because the program may still rely on them. A lock
         or a term is released when its block ends, and blocks in other tasks get a second for that. This waits at most
-        two seconds, and raises no error: a key that it cannot withdraw expires.
+        two seconds, and raises no error: if it cannot withdraw a key, it logs a warning, and the key expires.
 
         etcd RPC: `Lease.LeaseRevoke`.
 

@@ -6,6 +6,7 @@ which no waiter can become a holder. New connections then revoke the leases, and
 """
 
 import contextlib
+import logging
 import sys
 import weakref
 from collections import deque
@@ -16,6 +17,8 @@ from raftkv.client._sync.connections import Connections
 from raftkv.client._sync.lease_stream import revoke
 from raftkv.client._sync.runtime import Background, Signal, current_owner, running_owners
 from raftkv.client.errors import ClientError
+
+log = logging.getLogger("raftkv.client")
 
 CLOSE_SECONDS = 1.8
 """Maximum time for which closing waits. It leaves a margin to the documented two seconds."""
@@ -147,27 +150,33 @@ class Claims:
     def _revoke(self, claims: list[Claim], deadline: Deadline) -> None:
         """Revoke leases in the background, so that nothing can hold up the caller beyond the deadline."""
         connections, queue = _reopened(claims[0].connections), deque(claims)
+        cause = "no response in time"
 
         def work() -> None:
+            nonlocal cause
             with contextlib.suppress(IndexError):
                 while seconds := deadline.remaining:
                     claim, revoked = queue.popleft(), False
-                    with contextlib.suppress(ClientError):
+                    try:
                         revoke(connections, claim.lease_id, seconds)
                         revoked = True
+                    except ClientError as error:
+                        cause = str(error)
                     claim.settle(revoked=revoked)
 
         workers = [Background("raftkv-withdrawal") for _ in claims[:MAX_REVOCATIONS]]
         try:
-            # RuntimeError: no thread can be started.
-            with contextlib.suppress(RuntimeError):
-                for worker in workers:
-                    worker.start(work)
-                self._changed.wait_for(lambda: all(claim.settled for claim in claims), deadline.at)
+            for worker in workers:
+                worker.start(work)
+            self._changed.wait_for(lambda: all(claim.settled for claim in claims), deadline.at)
+        except RuntimeError as error:  # No thread can be started.
+            cause = str(error)
         finally:
             for claim in claims:
                 claim.settle(revoked=False)
             connections.close(deadline.at)
+        if failed := sum(not claim.revoked for claim in claims):
+            log.warning("closing left %d lock or election key(s) to expire with their leases: %s", failed, cause)
 
 
 def _reopened(ended: Connections) -> Connections:

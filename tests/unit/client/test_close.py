@@ -1,4 +1,4 @@
-"""How long `close` takes, in virtual time."""
+"""How long `close` takes in virtual time, and what it reports."""
 
 import asyncio
 from typing import Any
@@ -61,6 +61,24 @@ async def test_closing_takes_at_most_two_seconds_and_raises_nothing(fault: str) 
             await terms.aclose()
         assert now() - begun <= (0 if fault == "none" else 2)
         assert len(cluster.leases) == (LOOPS if fault in ("all frozen", "no leader", "denied") else 0)
+
+
+@pytest.mark.parametrize(("fault", "cause"), [("none", ""), ("frozen", "no response"), ("denied", "permission denied")])
+async def test_failed_revocations_are_logged_in_one_line(fault: str, cause: str, caplog: Any) -> None:
+    cluster = Elections()
+    async with client_of(cluster, timeout=60) as client:
+        loops = [client.election(str(number), ttl=600).terms("") for number in range(LOOPS)]
+        for terms in loops:
+            async for _ in terms:
+                break
+        cluster.frozen = set(ENDPOINTS if fault == "frozen" else ())
+        if fault == "denied":
+            cluster.revoke_error = StatusError(Code.PERMISSION_DENIED, "etcdserver: permission denied")
+        await client.close()
+        for terms in loops:
+            await terms.aclose()
+    assert [(one.name, one.levelname) for one in caplog.records] == [("raftkv.client", "WARNING")] * bool(cause)
+    assert all(f"left {LOOPS} lock or election key" in line and cause in line for line in caplog.messages)
 
 
 async def test_a_release_after_closing_raises_unless_it_is_confirmed() -> None:
