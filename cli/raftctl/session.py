@@ -281,7 +281,7 @@ class Session:
         """
         domain = self._find("discovery-srv")
         if not domain.text:
-            return self._written_endpoints()
+            return self._written_endpoints
         from raftctl.discovery import discover
 
         found = discover(
@@ -294,8 +294,9 @@ class Session:
             self._check_same_cluster({domain.source: ",".join(found)})
         return found
 
+    @cached_property
     def _written_endpoints(self) -> list[str]:
-        """Return --endpoints, which is safe to print once this has checked it."""
+        """The value of --endpoints, which is safe to print once this has checked it."""
         from raftkv.client.internal import have_credentials, split_endpoints
 
         text, source = self._find("endpoints")
@@ -343,9 +344,8 @@ class Session:
         return self._make(AsyncClient, endpoints)
 
     def _make(self, kind: Callable[..., C], endpoints: list[str] | None) -> C:
-        # Refuse an unknown format, even if the command prints the same in all of them.
-        self.printer(*FORMATS)
-        self._written_endpoints()
+        # Refuse invalid settings, even if the command prints the same in all formats, or has its own endpoints.
+        _ = self.form, self["hex"], self._written_endpoints
         if self["debug"]:
             for name in sorted(SETTINGS):
                 value, _ = self._find(name)
@@ -355,14 +355,14 @@ class Session:
         endpoints = self.endpoints if endpoints is None else endpoints
         if not endpoints:
             raise Failure("--endpoints is empty: give at least one host:port", BAD_CONNECTION)
-        if self["command-timeout"] <= 0:
+        if (timeout := self["command-timeout"]) <= 0:
             text, source = self._find("command-timeout")
             raise Failure(f"{source}: {text} leaves no time for a request: give a positive duration, such as 30s")
         user, password = self._login
         try:
             return kind(
                 endpoints,
-                timeout=self["command-timeout"],
+                timeout=timeout,
                 dial_timeout=self.login_seconds,
                 user=user,
                 password=password,
@@ -439,7 +439,7 @@ class Session:
         )
         return None if tls == ClientTls() and self["insecure-transport"] else tls
 
-    @property
+    @cached_property
     def form(self) -> str:
         """The output format.
 
@@ -465,10 +465,11 @@ class Session:
             raise Failure(f"--write-out {self.form} is not supported by this command: use {usual}", BAD_FEATURE)
         from raftctl.printers.formats import make_printer
 
-        readable = not self.is_set("write-out") and not self["hex"] and sys.stdout.isatty()
+        hexadecimal = self["hex"]
+        readable = sys.stdout.isatty() and not hexadecimal and not self.is_set("write-out")
         form = "terminal" if readable else self.form
         viewing = {"view": self.view} if form in (*OBJECT_FORMATS, "manifest", "terminal") else {}
-        return make_printer(form, hexadecimal=self["hex"], value_only=value_only, **viewing)
+        return make_printer(form, hexadecimal=hexadecimal, value_only=value_only, **viewing)
 
     @cached_property
     def view(self) -> "View":

@@ -73,18 +73,22 @@ def read(
         Failure: the global flags are invalid.
         ClientError: a request failed.
     """
+    rpc = range_rpc(request)
     with contextlib.ExitStack() as stack:
-        with session().connections() as connections, for_pages(connections) as limited:
-            rpc, chunks = range_rpc(request), partial(_chunks, limited) if stream else None
-            call, page = partial(connections.call, rpc), partial(limited.call, rpc)
-            found = stack.enter_context(
-                fetch(call, request, chunks, page=page, progress=progress, format_page=format_page)
-            )
+        with session().connections() as connections:
+            call = partial(connections.call, rpc)
+            if stream or _suits_paging(request):
+                with for_pages(connections) as limited:
+                    page, chunks = partial(limited.call, rpc), partial(_chunks, limited) if stream else None
+                    fetching = fetch(call, request, chunks, page=page, progress=progress, format_page=format_page)
+                    found = stack.enter_context(fetching)
+            else:
+                found = whole(call(request))
         yield found
 
 
 def for_pages(connections: Connections) -> contextlib.closing[Connections]:
-    """Return other connections to the same cluster, which refuse responses above `MAX_PAGE_BYTES`."""
+    """Return other connections, which refuse responses above `MAX_PAGE_BYTES`. gRPC has no such limit for one call."""
     return contextlib.closing(Connections(replace(connections.settings, max_response_bytes=MAX_PAGE_BYTES)))
 
 

@@ -17,6 +17,16 @@ try:
 finally:
     print(*sys.modules, file=sys.stderr)
 """
+LIST_CALLS = """
+import sys
+from raftctl.main import main
+def record(frame, event, _):
+    if event == "call":
+        print(frame.f_code.co_qualname, file=sys.stderr)
+import raftctl.commands.kv
+sys.setprofile(record)
+main()
+"""
 NEEDED = {
     "raftctl": "commands failure flags golang main printers reading session signals",
     "raftctl.commands": "kv",
@@ -44,6 +54,14 @@ def test_get_imports_only_what_the_call_needs(tmp_path: Path) -> None:
     # Packages that the installation loads at start-up, or that Cython creates, have no submodules here.
     packages = {owner.partition(".")[0] for owner, _, _ in loaded if owner} - sys.stdlib_module_names
     assert packages <= {"raftctl", "raftkv", "coverage", *LIBRARIES}
+
+
+def test_get_builds_its_printer_and_its_connections_once(tmp_path: Path) -> None:
+    with serve("raftkv", tmp_path) as endpoint:
+        command = [sys.executable, "-c", LIST_CALLS, *LONG_TIMEOUTS, "--endpoints", endpoint, "get", "a"]
+        done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=BOUND_SECONDS)
+    calls = done.stderr.split()
+    assert (done.returncode, calls.count("make_printer"), calls.count("Connections.__init__")) == (0, 1, 1)
 
 
 @pytest.mark.parametrize(
