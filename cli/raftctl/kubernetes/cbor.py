@@ -22,7 +22,7 @@ def load(value: bytes) -> Any:
 
     Raises:
         ValueError: the value is damaged, or contains something that JSON cannot express.
-        ImportError: cbor2 is missing or too old, because it is not installed by default on Intel Macs.
+        ImportError: cbor2 is missing, because it is not installed by default on Intel Macs.
     """
     import cbor2
 
@@ -34,9 +34,6 @@ def load(value: bytes) -> Any:
         found = cbor2.load(file, semantic_decoders=tags, allow_duplicate_keys=False, strict_hashable_types=True)
     except cbor2.CBORDecodeError as error:
         raise ValueError(str(error)) from error
-    except TypeError as error:
-        # Older versions lack these options. Errors of the tags' decoders arrive as CBORDecodeError.
-        raise ImportError("cbor2 is too old") from error
     if file.read(1):
         raise ValueError("data follows the object")
     return _to_json(found)
