@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import json
+import re
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
@@ -20,6 +21,9 @@ _BASE64_FIELDS = {"Secret": "data", "ConfigMap": "binaryData"}
 """The field whose values are base64, by the kind of object."""
 _HIDING_MARKS = (b"\\", *(f'"{kind}"'.encode() for kind in _BASE64_FIELDS))
 """JSON without any of these contains each of its strings literally."""
+_JSON_START = re.compile(rb'[\s\[]*[{\[]\s*"')
+"""What tells damaged JSON from text such as `[section]` or `{name}`."""
+_DAMAGED = "damaged or of an unknown kind"
 _ENCODERS = [json.JSONEncoder(separators=(",", ":"), ensure_ascii=escapes) for escapes in (False, True)]
 """JSON as `jq -c` prints it, and as `-w decoded` does."""
 
@@ -29,6 +33,7 @@ class Search:
 
     In JSON and Kubernetes objects, it searches each name and value, and the data of a Secret after decoding its base64.
     A text that was copied from the output, such as `replicas: 3` or `"replicas":3`, is found too.
+    Damaged JSON is searched as stored, and counts as undecoded if escapes, base64 or its layout may hide the text.
     """
 
     def __init__(self, text: bytes, keyring: Keyring) -> None:
@@ -57,6 +62,9 @@ class Search:
         if self._is_yaml or self._is_json or any(mark in value for mark in _HIDING_MARKS):
             with contextlib.suppress(NotAnObject, RecursionError):
                 return self._in_object(decode(value))
+            if _JSON_START.match(value):
+                self.undecoded[_DAMAGED] += 1
+                return False
         if not value.isascii() and shown(value) != value.decode(errors="ignore"):
             self.undecoded["binary"] += 1
         return False
@@ -78,7 +86,7 @@ class Search:
         except (NotAnObject, RecursionError):
             if self._bytes in value:
                 return True
-            self.undecoded["damaged or of an unknown kind"] += 1
+            self.undecoded[_DAMAGED] += 1
             return False
 
     def _in_object(self, found: Any) -> bool:

@@ -56,7 +56,7 @@ def decode(value: bytes, revision: int = 0) -> Any:
 
     Raises:
         NotAnObject: the value is encrypted or damaged, or neither JSON, CBOR nor an object of a built-in kind.
-            Also if it is CBOR, and cbor2 is missing or too old.
+            Also if it is CBOR, and cbor2 is missing.
     """
     if not value:
         raise NotAnObject("no value")
@@ -177,7 +177,7 @@ def _from_cbor(value: bytes) -> Any:
         return cbor.load(value)
     except ImportError:
         remedy = "run `pip install 'cbor2>=6.3'`, which needs Rust on an Intel Mac"
-        raise NotAnObject(f"CBOR, which needs cbor2 6.3 or later: {remedy}") from None
+        raise NotAnObject(f"CBOR, which needs cbor2: {remedy}") from None
 
 
 def _from_json(value: bytes) -> Any:
@@ -241,7 +241,8 @@ def _field_converter(field: Field) -> Convert | None:
     if field.is_map:
         assert field.message is not None
         inner = _field_converter(fields(field.message)[1]) or _same
-        return lambda items: {valid_text(key): inner(value) for key, value in items.items()}
+        # protobuf iterates over a map in another order in each process. Go's JSON sorts the keys.
+        return lambda items: {valid_text(key): inner(value) for key, value in sorted(items.items(), key=_key_bytes)}
     one = _converter(field.message) if field.message is not None else _SCALARS.get(field.descriptor.type)
     if not is_repeated(field.descriptor):
         return one
@@ -258,6 +259,12 @@ def _default(field: Field, change: Convert | None) -> Callable[[], Any]:
     assert change is not None
     empty = GetMessageClass(field.message)()
     return lambda: change(empty)
+
+
+def _key_bytes(item: tuple[str | bytes, Any]) -> bytes:
+    """Return the key of a map's item. protobuf returns it as bytes only if it is not UTF-8."""
+    key, _ = item
+    return key.encode() if isinstance(key, str) else key
 
 
 def _same(value: Any) -> Any:

@@ -86,6 +86,29 @@ def test_encrypted_values_are_decrypted_or_counted(keys, tmp_path):
     )
 
 
+@ONLY_RAFTKV
+def test_damaged_json_is_searched_as_stored_and_counted_if_it_may_hide_the_text(keys):
+    keys.put(
+        escaped=json.dumps({"city": "süd"})[:-1],
+        listed=json.dumps([{"city": "süd"}], indent=2)[:-1],
+        secret=stored("Secret", "shop/s", body={"data": secret_data("süd".encode())})[:-3],
+        literal='{"city": "süd\\n',
+        plain='{"city": "nord',
+        text="[section]\npath = C:\\Temp",
+    )
+    done = keys.run("get", keys.prefix, "--prefix", "--keys-only", "--grep", "süd")
+    assert (done.status, done.stdout.split()) == (0, [f"{keys.prefix}literal".encode()])
+    assert "3 values could not be decoded, and may contain the text (3 damaged or of an unknown kind)" in done.stderr
+
+
+@ONLY_RAFTKV
+def test_decoded_output_and_its_search_have_the_keys_of_a_map_in_order(keys):
+    names = sorted([*"zyxwvutsrq", "B", "a10", "a9", "é"])
+    keys.put(map=protobuf("ConfigMap", data=dict.fromkeys(reversed(names), "")))
+    done = keys.run("get", keys.prefix, "--prefix", "--grep", '"q":"","r":"","s":""', "-w", "decoded")
+    assert list(json.loads(done.stdout)["value"]["data"]) == names
+
+
 @pytest.mark.parametrize("form", ["simple", "json", "fields", "protobuf", "yaml", "decoded", "manifest"])
 def test_each_format_prints_the_matches_as_if_no_other_key_existed(keys, form):
     wanted = {name: stored("ConfigMap", f"{name}/cm", body={"data": {"a": "needle"}}) for name in ("a1", "a2", "a3")}
