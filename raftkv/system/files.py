@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from typing import BinaryIO
 
 from raftkv.system.platforms import UnsupportedSystem
-from raftkv.system.processes import output_of
 from raftkv.system.resources import UNLIMITED
 
 if sys.platform == "win32":
@@ -352,7 +351,10 @@ def boot_id() -> bytes | None:
     """
     try:
         if sys.platform == "darwin":
-            text = output_of("sysctl", "-n", "kern.bootsessionuuid")
+            import subprocess
+
+            command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
+            text = subprocess.run(command, capture_output=True, text=True, check=False).stdout
         else:
             with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
                 text = file.read()

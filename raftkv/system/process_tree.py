@@ -20,7 +20,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from raftkv.system.processes import is_stopped, output_of
+from raftkv.system.processes import is_stopped
 from raftkv.system.signals import SIGCONT, SIGKILL, SIGSTOP
 
 if sys.platform == "win32":
@@ -172,12 +172,19 @@ def _all_processes() -> list[_Process]:
             names = []
         return [one for name in names if name.isdigit() and (one := _read_process(int(name)))]
     else:
-        rows = map(str.split, output_of("ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "state=").splitlines())
-        return [_Process(int(pid), int(parent)) for pid, parent, state in rows if not state.startswith("Z")]
+        import psutil
+
+        # An entry of its cache would hide a new process that has the same ID.
+        psutil.process_iter.cache_clear()
+        rows = (one.info for one in psutil.process_iter(["pid", "ppid", "status"]))
+        return [_Process(row["pid"], row["ppid"]) for row in rows if row["status"] != psutil.STATUS_ZOMBIE]
 
 
 def _read_process(pid: int) -> _Process | None:
-    """Return a process as proc_pid_stat(5) describes it; None: it is gone or hidden."""
+    """Return a process as proc_pid_stat(5) describes it; None: it is gone or hidden.
+
+    psutil takes six times as long, and its start times change when the clock is set.
+    """
     try:
         with open(f"/proc/{pid}/stat", "rb") as stat:
             fields = stat.read().rpartition(b")")[2].split()

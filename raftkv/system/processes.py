@@ -1,4 +1,7 @@
-"""Fork hooks, children that die with their parent, and the state and priority of processes and threads."""
+"""Fork hooks, children that die with their parent, and the state and priority of processes and threads.
+
+psutil serves only the systems other than Linux, where it would need /proc and miss the states of threads.
+"""
 
 import contextlib
 import functools
@@ -179,8 +182,12 @@ def is_stopped(pid: int) -> bool:
             return not process_exists(pid)
         return True
     else:
-        state = output_of("ps", "-o", "state=", "-p", str(pid)).strip()
-        return state.startswith(("T", "Z")) if state else not process_exists(pid)
+        import psutil
+
+        try:
+            return psutil.Process(pid).status() in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE)
+        except psutil.Error:
+            return not process_exists(pid)
 
 
 def cpu_mark(pid: int) -> str:
@@ -192,16 +199,13 @@ def cpu_mark(pid: int) -> str:
         except OSError:
             return ""
     else:
-        return output_of("ps", "-o", "time=", "-p", str(pid)).strip()
+        import psutil
 
-
-def output_of(program: str, *arguments: str) -> str:
-    """Return the output of a program of macOS. Ignore its exit status, which is 1 if it finds nothing."""
-    import subprocess
-
-    # lsof is in /usr/sbin, which tools such as tox and cron leave out of PATH.
-    environment = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "LC_ALL": "C"}
-    return subprocess.run([program, *arguments], capture_output=True, text=True, env=environment, check=False).stdout
+        try:
+            times = psutil.Process(pid).cpu_times()
+        except psutil.Error:
+            return ""
+        return f"{times.user + times.system:.2f}"
 
 
 def lower_priority_after(cpu_seconds: float) -> None:

@@ -9,8 +9,6 @@ import sys
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from raftkv.system.processes import output_of
-
 if TYPE_CHECKING:
     import asyncio
 
@@ -107,7 +105,7 @@ def reserve_port() -> socket.socket:
         raise OSError(errno.EADDRINUSE, f"no free port from {_RESERVABLE_PORTS[0]} to {_RESERVABLE_PORTS[-1]}")
 
 
-async def connection_owner(pids: Collection[int], source: int, target: int) -> int | None:
+def connection_owner(pids: Collection[int], source: int, target: int) -> int | None:
     """Return the one of these processes that is connected from one port of 127.0.0.1 to another, or None."""
     if sys.platform == "linux":
         wanted = f"socket:[{_socket_inode(source, target)}]"
@@ -118,16 +116,13 @@ async def connection_owner(pids: Collection[int], source: int, target: int) -> i
                         if os.readlink(f"/proc/{pid}/fd/{name}") == wanted:
                             return pid
     else:
-        import asyncio
+        import psutil
 
-        selection = ("-a", "-p", ",".join(map(str, pids)), f"-iTCP:{source}")
-        owner = None
-        # One field per line: `p` and a process ID, then `n` and the addresses for each of its sockets.
-        for line in (await asyncio.to_thread(output_of, "lsof", "-nPw", "-Fpn", *selection)).splitlines():
-            if line.startswith("p"):
-                owner = int(line[1:])
-            elif line == f"n127.0.0.1:{source}->127.0.0.1:{target}":
-                return owner
+        ends = (("127.0.0.1", source), ("127.0.0.1", target))
+        for pid in pids:
+            with contextlib.suppress(psutil.Error):
+                if any((one.laddr, one.raddr) == ends for one in psutil.Process(pid).net_connections("tcp4")):
+                    return pid
     return None
 
 

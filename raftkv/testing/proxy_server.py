@@ -64,7 +64,7 @@ class ProxyServer:
 
         async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
-                caller = await self._owner(*_ports(writer)) if peers else None
+                caller = self._owner(*_ports(writer)) if peers else None
                 # Drop a peer connection without a known owner. It may be from a member that has already closed it, and
                 # its data must not bypass that member's faults.
                 if caller or not peers:
@@ -104,10 +104,10 @@ class ProxyServer:
             for pump in pumps:
                 pump.cancel()
 
-    async def _owner(self, port: int, target: int) -> str | None:
+    def _owner(self, port: int, target: int) -> str | None:
         """Return the member that owns the connection between these two ports."""
         started = {pid: name for name, pid in self._pids.items()}
-        return started.get(await sockets.connection_owner(started, port, target) or 0)
+        return started.get(sockets.connection_owner(started, port, target) or 0)
 
     def cut(self, links: Collection[Link]) -> int:
         """Let nothing pass these links."""

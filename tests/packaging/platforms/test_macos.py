@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shutil
 import signal
 import sys
 from pathlib import Path
@@ -17,8 +16,6 @@ from tests.support.builders.restoring import all_keys, changes
 from tests.support.programs.processes import Cluster, consecutive_ports
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, raftctl, run
 from tests.support.websocket import first_message
-
-needs_lsof = pytest.mark.skipif(not shutil.which("lsof"), reason="needs lsof, which is part of macOS")
 
 PROJECT = """
 import pytest
@@ -136,7 +133,6 @@ def test_values_are_read_from_the_disk_without_knowing_what_is_cached(tmp_path: 
             assert [event.previous and event.previous.value for event in events] == [None, b"old", b"new"]
 
 
-@needs_lsof
 def test_both_fixtures_work(tmp_path: Path) -> None:
     (tmp_path / "test_project.py").write_text(PROJECT)
     result = run_on("darwin", "-m", "pytest", "-q", "-W", "error", "--rootdir", str(tmp_path), str(tmp_path))
@@ -158,7 +154,6 @@ def test_members_end_when_the_cluster_command_is_killed(tmp_path: Path) -> None:
     until(ended, "the member has ended")
 
 
-@needs_lsof
 @pytest.mark.soak
 def test_the_lab_shows_an_election() -> None:
     def leaders() -> set[str]:

@@ -19,6 +19,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import traceback
 import types
 from pathlib import Path
 from typing import Any, NoReturn, cast
@@ -43,10 +44,12 @@ def _remove(missing: dict[types.ModuleType, str]) -> None:
 
 
 def _hide_linux_files(event: str, arguments: tuple[Any, ...]) -> None:
-    if event in ("open", "os.listdir", "os.scandir", "os.mkdir") and str(arguments[0]).startswith(
-        ("/proc", "/dev/shm")
-    ):
-        _refuse(errno.ENOENT)
+    accesses_file = event in ("open", "os.listdir", "os.scandir", "os.mkdir")
+    if accesses_file and str(arguments[0]).startswith(("/proc", "/dev/shm")):
+        # psutil for macOS asks the kernel, but this is its build for Linux.
+        callers = (frame.f_globals.get("__package__") for frame, _ in traceback.walk_stack(sys._getframe()))
+        if "psutil" not in callers:
+            _refuse(errno.ENOENT)
 
 
 def _emulate_darwin() -> None:
@@ -75,7 +78,7 @@ def _emulate_darwin() -> None:
         return 0
 
     def darwin_run(command: Any, *arguments: Any, **options: Any) -> Any:
-        if command == ["sysctl", "-n", "kern.bootsessionuuid"]:
+        if command == ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]:
             command = ["sh", "-c", "tr a-f A-F < /proc/sys/kernel/random/boot_id"]
         return run(command, *arguments, **options)
 
