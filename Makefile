@@ -9,6 +9,7 @@ READY := $(VENV)/ready
 PROTOC := $(VENV)/protoc
 SPHINX := $(VENV)/sphinx
 SOURCES := pyproject.toml setup.py scripts/compile.py $(shell find raftkv cli/raftctl -type f ! -path '*/__pycache__/*')
+CODE := raftkv cli benchmarks scripts tests --include='*.py'
 # Most installed modules are never imported, so pip writes no bytecode. Python caches that of the others on first use.
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 unexport PYTHONDONTWRITEBYTECODE
@@ -71,7 +72,6 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/python scripts/async_tests.py
-	@$(BIN)/python scripts/docstrings.py
 	@$(BIN)/python scripts/references.py
 	@$(BIN)/lint-imports --no-cache
 	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|memory_files|process_tree|processes|resources|short_paths|signals|sockets)\.py:' || \
@@ -85,6 +85,10 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 		{ echo "fractions of the memory budget belong in raftkv/load/policy.py" >&2; exit 1; }
 	@! grep -rnE 'call_(soon|later|at)\(.*(release|resize)\b' raftkv/load raftkv/transport raftkv/replica raftkv/server --include='*.py' || \
 		{ echo "do not schedule a release of memory: pass the allocation to its next holder" >&2; exit 1; }
+	@! grep -rnE '^ *(Arguments|Parameters|Attributes|Returns|Yields|Notes?|Invariant):|^ *:(param|return|raise)|^ *(Raises:? |Invariants: )|\. (Raises\b|Invariants?:)' $(CODE) || \
+		{ echo "docstrings have only the sections Args:, Raises:, Invariants: and Example:, each on its own line" >&2; exit 1; }
+	@! grep -rnE '(^|[^`])``([^`]|$$)|:[a-z]+:`' $(CODE) || { echo "put names of code in single backticks" >&2; exit 1; }
+	@! grep -rnE '§|\bthesis\b|\bdissertation, (section|figure)' $(CODE) || { echo "cite as in: dissertation section 6.4" >&2; exit 1; }
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl

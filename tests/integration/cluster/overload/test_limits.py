@@ -9,7 +9,6 @@ import queue
 import re
 import socket
 import time
-import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
