@@ -73,6 +73,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/ruff format --check .
 	@$(BIN)/python scripts/async_tests.py
 	@$(BIN)/python scripts/references.py
+	@$(BIN)/deptry raftkv cli
 	@$(BIN)/lint-imports --no-cache
 	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|memory_files|process_tree|processes|resources|short_paths|signals|sockets)\.py:' || \
 		{ echo "differences between systems belong in raftkv/system" >&2; exit 1; }

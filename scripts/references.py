@@ -1,4 +1,4 @@
-"""Check that the repository refers only to things that exist, and declares the packages that it imports.
+"""Check that the repository refers only to things that exist, and that the lock files have the lower bounds.
 
 Prose and strings name files, tests and methods, and nothing else notices when one of those is renamed.
 """
@@ -9,7 +9,6 @@ import sys
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from importlib.metadata import packages_distributions
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -32,7 +31,7 @@ def main() -> int:
     }
     shipped = (ast.parse(text) for name, text in texts.items() if re.fullmatch(r"(raftkv|cli)/.*\.py", name))
     nodes = [node for module in shipped for node in _statements(module)]
-    problems = [*missing_paths(texts), *missing_code(texts, nodes), *wrong_dependencies(nodes)]
+    problems = [*missing_paths(texts), *missing_code(texts, nodes), *wrong_lower_bounds()]
     problems += untested_guarantees(texts)
     problems += empty_parts(texts)
     for problem in dict.fromkeys(problems):
@@ -106,31 +105,18 @@ def _defined_names(owner: ast.ClassDef) -> Iterator[str]:
                 yield name
 
 
-def wrong_dependencies(nodes: list[ast.AST]) -> Iterator[str]:
-    """Report where pyproject.toml disagrees with the imports of the shipped code, or with the lock files."""
+def wrong_lower_bounds() -> Iterator[str]:
+    """Report where the lock files disagree with the lower bounds in pyproject.toml."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
-    declared = _versions(project["dependencies"] + extras["age"] + extras["s3"] + extras["secretbox"])
-    imported = _imported_packages(nodes)
-    for name in sorted(imported - declared.keys()):
-        yield f"pyproject.toml: {name} is imported, but not declared with a lower bound"
-    for name in sorted(declared.keys() - imported):
-        yield f"pyproject.toml: {name} is declared, but not imported"
+    requirements = project["dependencies"] + extras["age"] + extras["s3"] + extras["secretbox"]
+    yield from (f"pyproject.toml: {one} needs a lower bound" for one in requirements if not _versions([one]))
+    declared = _versions(requirements)
     for name, version in sorted(declared.items() - _pins("lowest").items()):
         yield f"requirements/lowest.lock: {name} is not pinned to its lower bound, {version}"
     # Generated code needs a protobuf that is at least as new as its protoc.
     if _pins("protoc")["protobuf"].release[:2] != declared["protobuf"].release[:2]:
         yield "requirements/protoc.lock: protobuf is not the oldest supported version"
-
-
-def _imported_packages(nodes: list[ast.AST]) -> set[str]:
-    modules = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
-    modules |= {node.module for node in nodes if isinstance(node, ast.ImportFrom) and node.module and not node.level}
-    # Only pytest loads the plugin that imports it. Since Python 3.14, `compression` replaces backports.zstd.
-    provided = sys.stdlib_module_names | {"raftkv", "raftctl", "pytest", "compression"}
-    packages = {**packages_distributions(), "backports": ["backports.zstd"]}
-    external = {module.partition(".")[0] for module in modules} - provided
-    return {canonicalize_name(package) for module in external for package in packages.get(module, [module])}
 
 
 def _pins(lock: str) -> dict[str, Version]:
