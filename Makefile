@@ -13,11 +13,6 @@ CODE := raftkv cli benchmarks scripts tests --include='*.py'
 # Most installed modules are never imported, so pip writes no bytecode. Python caches that of the others on first use.
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 unexport PYTHONDONTWRITEBYTECODE
-# uv installs several times faster than pip, but reads none of pip's settings. So it is given pip's index, and pip takes
-# over if uv is missing or fails.
-INDEX = $$($(BIN)/python -m pip config list | sed -n "s/.*\.index-url='\(.*\)'/\1/p" | head -n 1)
-UV_PIP = UV_INDEX_URL="$(INDEX)" $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
-install = $(UV_PIP) $(1) 2>/dev/null || $(PIP) $(1)
 
 # The folders of each test suite. Those with the longest files come first, so that all workers finish together.
 # The packages are listed for their doctests. Each test that is not marked soak is in one of fast, slow and real.
@@ -144,19 +139,17 @@ $(VENV)/bin/python:
 		"or run make PYTHON=/path/to/python" >&2; exit 1; }; \
 	$$python -m venv $(VENV)
 
-# uv, and the packages that raftkv needs at run time. This takes a few seconds.
+# The packages that raftkv needs at run time. This takes a few seconds.
 $(RUNS): requirements/run.lock pyproject.toml | $(VENV)/bin/python
 	@echo "installing into $(VENV) …"
-	@sed -n '/^uv==/,/[^\\]$$/p' requirements/dev.lock >$(VENV)/uv.lock
-	@$(PIP) --require-hashes --only-binary uv -r $(VENV)/uv.lock || echo "continuing without uv …"
-	@$(call install,--require-hashes -r requirements/run.lock)
-	@$(call install,--no-deps --no-build-isolation -e .)
+	@$(PIP) --require-hashes -r requirements/run.lock
+	@$(PIP) --no-deps --no-build-isolation -e .
 	@touch $@
 
 # The development tools.
 $(READY): requirements/dev.lock pyproject.toml $(RUNS)
 	@echo "installing the development tools into $(VENV) …"
-	@$(call install,--require-hashes -r requirements/dev.lock)
+	@$(PIP) --require-hashes -r requirements/dev.lock
 	@touch $@
 
 # The oldest supported protoc. It needs an older protobuf than the other tools, and has no wheels after Python 3.13.
