@@ -13,6 +13,8 @@ CODE := raftkv cli benchmarks scripts tests --include='*.py'
 # Most installed modules are never imported, so pip writes no bytecode. Python caches that of the others on first use.
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 unexport PYTHONDONTWRITEBYTECODE
+# Cog runs the calls in the comments of a page, and inserts what they print. Its own marker, `]]]`, occurs in types.
+COG := $(BIN)/python -m cogapp --verbosity=1 --markers='<!--cog --> <!--end-->' -P -p 'from scripts import api_reference as api, metrics'
 
 # The folders of each test suite. Those with the longest files come first, so that all workers finish together.
 # The packages are listed for their doctests. Each test that is not marked soak is in one of fast, slow and real.
@@ -90,8 +92,7 @@ lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and gene
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl
 	@$(BIN)/python scripts/proto.py --check
 	@$(BIN)/python scripts/sync_client.py --check
-	@$(BIN)/python -m scripts.api_reference --check
-	@$(BIN)/python -m scripts.metrics --check
+	@$(COG) --check --check-fail-msg='run `make generate`' docs/reference/*.md
 	@$(BIN)/python -m tests.simulation.mutants > /dev/null
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
@@ -102,8 +103,7 @@ format: $(READY) ## format the code and sort its imports
 generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous client, parts of the docs and Kubernetes' types
 	@$(BIN)/python scripts/proto.py
 	@$(BIN)/python scripts/sync_client.py
-	@$(BIN)/python -m scripts.api_reference
-	@$(BIN)/python -m scripts.metrics
+	@$(COG) -r docs/reference/*.md
 	@if command -v go >/dev/null; then $(BIN)/python -m scripts.kubernetes.generate; \
 	else echo "Kubernetes' types are not regenerated: Go is not installed"; fi
 

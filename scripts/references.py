@@ -63,7 +63,7 @@ def empty_parts(texts: dict[str, str]) -> Iterator[str]:
             prose = re.sub(r"(?ms)^```(?!\{).*?^```$", "code", text)
             # A section may begin with a subsection, but not with a heading of its own level or above.
             heading = r"^(#+) .*\n(?=(?:\s|<!--.*-->)*(?:\Z|(?!\1#)#+ ))"
-            placeholder = r"^<!--(?! end ).*-->(?=\s*(?:\Z|<!--))"
+            placeholder = r"^<!--(?!end-->).*-->(?=\s*(?:\Z|<!--))"
             for found in re.finditer(rf"{heading}|{placeholder}|^```\{{.*|\A\s*\Z", prose + "\n", re.MULTILINE):
                 yield f"{name}: nothing to read at {found[0].strip()!r}: write the text, or generate it into the page"
 

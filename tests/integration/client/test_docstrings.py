@@ -20,7 +20,7 @@ from tests.support.paths import ROOT
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, cluster
 
 PUBLIC = {name: getattr(package, name) for name in package.__all__}
-# `make lint` checks that the reference has the signature of every public function and constructor.
+# The reference has the signature of every public function and constructor (tests/unit/scripts/test_api_reference.py).
 FUNCTIONS = re.findall(r"^###+ ([\w.]+)\n\n```text\n", (ROOT / "docs/reference/client-api.md").read_text(), re.M)
 FUNCTIONS += [f"Async{name}" for name in FUNCTIONS if f"Async{name.partition('.')[0]}" in PUBLIC]
 

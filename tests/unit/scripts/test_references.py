@@ -12,9 +12,9 @@ from scripts.references import empty_parts, untested_guarantees
         ("# Title", 1),
         ("# Title\n\nText.\n\n## Empty\n\n## Full\n\nText.\n", 1),
         ("# Title\n\nSphinx fills this page.\n\n<!-- generated: help -->\n", 1),
-        ("# Title\n\nText.\n\n<!-- generated -->\n<!-- end -->\n\nText.\n", 1),
+        ("# Title\n\nText.\n\n<!--cog f() -->\n<!--end-->\n\nText.\n", 1),
         ("# Title\n\nText.\n\n```{include} other.md\n```\n", 1),
-        ("# Title\n\n## Section\n\n<!-- generated -->\nText.\n<!-- end -->\n", 0),
+        ("# Title\n\n## Section\n\n<!--cog f() -->\nText.\n<!--end-->\n", 0),
         ("# Title\n\n```sh\n# one comment\n# another\n```\n", 0),
     ],
 )
