@@ -1,4 +1,8 @@
-"""Connecting to the first of several addresses that responds (RFC 8305). uvloop lacks asyncio's implementation."""
+"""Connecting to the first of several addresses or URLs that responds (RFC 8305).
+
+uvloop lacks asyncio's implementation. aiohappyeyeballs takes only resolved addresses, so a slow name lookup for one of
+a member's URLs would delay its other URLs.
+"""
 
 import asyncio
 import os
