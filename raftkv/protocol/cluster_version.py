@@ -11,14 +11,10 @@ version in force never falls, and waits for learners and for members that have n
 final command, but has no rollback after the last member. A restore or a forced start sets it at once, because all
 members then come from one release. A member that meets data that is too new exits, and neither repairs nor replaces
 itself. CONTRIBUTING.md has the rules for a new version.
-
-A member with cluster version 1 cannot share a cluster with a release. A snapshot moves its data.
 """
 
 from typing import Final
 
-UNNAMED_VERSION: Final = 1
-"""Cluster version of a peer that names none. Development builds had it, and their states differ from each other."""
 BASE_VERSION: Final = 2
 """Cluster version of every new cluster. It is implied when a log entry or a store names no version."""
 GAPS_VERSION: Final = 3
@@ -47,20 +43,6 @@ def encode(number: int) -> bytes:
 def decode(value: bytes | None) -> int:
     """Return the cluster version in a value of `META_KEY`, which may be missing."""
     return int.from_bytes(value, "big") if value else BASE_VERSION
-
-
-def too_old(what: str, number: int) -> str | None:
-    """Return an error message with the remedy if the member or cluster `what` is below `BASE_VERSION`, otherwise None.
-
-    `number` is the cluster version that it has named, or 0.
-    """
-    if number >= BASE_VERSION:
-        return None
-    return (
-        f"{what} has cluster version {number or UNNAMED_VERSION}, but newer builds of raftkv need at least "
-        f"{BASE_VERSION}. Nothing is damaged: run the same build on all members. To upgrade, use `raftctl "
-        "snapshot save`, and then `raftctl snapshot restore` of the newer build"
-    )
 
 
 def too_new(what: str, number: int) -> str | None:

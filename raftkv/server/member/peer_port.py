@@ -28,7 +28,6 @@ from raftkv.server.monitoring.pages import peer_pages
 from raftkv.server.peer_calls import absent_methods, peer_methods
 from raftkv.server.router import Router
 from raftkv.server.start.survey import Callers
-from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import Admission, App, Context, Method, Multiplexer, Requests, Response
 from raftkv.transport.grpc.method import Unary
 from raftkv.transport.http import ServerLoad
@@ -36,9 +35,7 @@ from raftkv.transport.http.exchange import Exchange
 from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.addresses import Announcement
 from raftkv.transport.peer.authentication import (
-    REFUSAL_LOG_SECONDS,
     announcement,
-    check_cluster_version,
     claimed_cluster,
     claimed_history,
     claimed_sender,
@@ -157,7 +154,6 @@ class PeerPort:
         self._hook = hook
         self._listeners = listeners
         self._scope = scope
-        self._refusals = LogLimit(REFUSAL_LOG_SECONDS)
         self._announcements: dict[tuple[NodeId, Announcement], float] = {}
         """Time of the last stream (the loop's clock) for each caller and its URLs, oldest first."""
 
@@ -218,8 +214,6 @@ class PeerPort:
 
         async def refuse(batches: Requests, context: Context) -> bytes:
             self._note_urls(context)
-            if claimed_sender(context):
-                check_cluster_version(context, self._refusals)
             raise StatusError(Code.UNAVAILABLE, "raftkv: the member is starting, or has no usable data")
 
         own = {

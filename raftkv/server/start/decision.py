@@ -264,8 +264,7 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
         return Decision(Case.NO_ANSWER, _advised(config, survey, f"no member of {name} serves"))
     own = listed_at(known.members, urls)
     proof = _proof_of_start(directory, cluster, known, own) if own else ""
-    version = cluster.known.cluster_version
-    if cluster.lists and (problem := cluster_version.too_new(name, version) or cluster_version.too_old(name, version)):
+    if problem := cluster_version.too_new(name, cluster.known.cluster_version):
         return Decision(Case.TOO_OLD, problem, proof=proof)
 
     # Has this process lost the data of a current member?

@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 CLUSTER_ID = "x-raftkv-cluster-id"
 CLUSTER_VERSION = "x-raftkv-cluster-version"
-"""Highest cluster version that the caller supports."""
+"""Highest cluster version that the caller supports. Every release requires it of its callers."""
 HISTORY = "x-raftkv-history"
 TOOK_PART = "x-raftkv-took-part"
 """Present if the caller knows that the recipient has learned the ID of their restored history."""
@@ -44,6 +44,8 @@ STRANGER_SECONDS = 5.0
 """Time for which a stranger is reported after its last refusal. A running one tries again within 2 s."""
 MAX_STRANGERS = 16
 OTHER_CLUSTER_REMEDY = "check --initial-cluster and --initial-cluster-token of both"
+NO_VERSION = "raftkv: the caller names no cluster version: run a release of raftkv on all members"
+"""Response to a caller that may apply the log differently."""
 REMOVED = "raftkv: the member has been permanently removed from the cluster"
 """Response to a member that has been removed, from which it learns of its removal."""
 ALONE = "raftkv: this member has no other member, and serves only its clients: add the caller (`raftctl member add`)"
@@ -111,18 +113,6 @@ def claims_membership(cluster_id: int, headers: Sequence[tuple[bytes, bytes]]) -
 def claimed_history(context: Context) -> str:
     """Return the history ID in a caller's metadata; empty if there is none."""
     return str(context.metadata.get(HISTORY, ""))
-
-
-def check_cluster_version(context: Context, refusals: LogLimit) -> None:
-    """Refuse a member that would apply the log differently, and log that as often as `refusals` allows.
-
-    Raises:
-        StatusError: FAILED_PRECONDITION if its cluster version is too old.
-    """
-    number = _hexadecimal(context.metadata.get(CLUSTER_VERSION))
-    if problem := cluster_version.too_old(f"member {claimed_sender(context):x}", number):
-        refusals.log(logger, "refused a call: %s", problem, remote=context.peer)
-        raise StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
 
 
 class PeerAuthenticator:
@@ -265,12 +255,14 @@ class PeerAuthenticator:
 
         Raises:
             ClusterIDMismatch: the caller belongs to another cluster.
-            StatusError: FAILED_PRECONDITION if its cluster version is too old, or if it belongs to another history,
-                addresses another member, or has the ID of this one although `or_itself` is not set.
+            StatusError: FAILED_PRECONDITION if it names no cluster version, belongs to another history, addresses
+                another member, or has the ID of this one although `or_itself` is not set.
         """
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
         if cluster == self.cluster_id and sender:
-            check_cluster_version(context, self._refusals)
+            if CLUSTER_VERSION not in context.metadata:
+                self._refusals.log(logger, "refused member %x: %s", sender, NO_VERSION, remote=context.peer)
+                raise StatusError(Code.FAILED_PRECONDITION, NO_VERSION)
             self.check_history(claimed_history(context), sender, context.peer)
             self._check_not_restored_again(sender, context)
             if to == self.member_id and (or_itself or sender != self.member_id):

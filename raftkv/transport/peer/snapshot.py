@@ -183,7 +183,6 @@ class _Sender:
         self._kept: deque[Chunk] = deque()
         """Recent reads."""
         self._acknowledged = self._read_bytes = self._checksum = 0
-        self._accepts_frames = False
         self._connected = False
         """Whether the connection of the current call has opened."""
         self._began_at = -1
@@ -246,7 +245,6 @@ class _Sender:
             progress = peer_pb2.SnapshotProgress.FromString(encoded)
         except DecodeError:
             return
-        self._accepts_frames = progress.accepts_frames
         if (offset := min(progress.offset, self._read_bytes)) > self._acknowledged:
             self._acknowledged = offset
             self._on_progress()
@@ -292,7 +290,7 @@ class _Sender:
             # leader. With reads of a fixed size, its log could grow faster than the store is sent.
             length, sent_bytes = min(max(rate.overdue_bytes(), least), self._window_bytes()), 0
             for chunk in await self._chunks_at(offset, length):
-                frame = chunk.frame if self._accepts_frames else b""
+                frame = chunk.frame
                 part = peer_pb2.SnapshotPart(offset=chunk.offset, data=b"" if frame else chunk.data, frame=frame)
                 call.write(part.SerializeToString())
                 offset, sent_bytes = chunk.end, sent_bytes + len(frame or chunk.data)
@@ -305,7 +303,7 @@ class _Sender:
         """Return up to `length` bytes to send, which are read from the store unless an earlier call has sent them."""
         if offset < self._read_bytes:
             kept = next(kept for kept in self._kept if offset < kept.end)
-            if self._accepts_frames and 0 < len(kept.frame) <= length:
+            if 0 < len(kept.frame) <= length:
                 return [kept]
             # A frame cannot be cut, and a larger one might never pass a link that keeps breaking.
             return [Chunk(offset, kept.data[offset - kept.offset : offset - kept.offset + length])]

@@ -199,7 +199,6 @@ ROWS = [
     row(Case.OTHER_TOKEN, "wiped", [AUTO, OTHER_TOKEN], EMPTY, cluster("bc")),
     row(Case.AMBIGUOUS, "two leaders", [AUTO], EMPTY, cluster("b") | cluster("c", history="forced-1")),
     row(Case.TOO_OLD, "a newer cluster", [AUTO], EMPTY, cluster("bc", cluster_version=1000)),
-    row(Case.TOO_OLD, "a cluster of development builds", [AUTO], EMPTY, cluster("bc", cluster_version=0)),
     row(Case.TOOK_PART, "a slow registrar", [], EMPTY, empty("b") | cluster("c", "ABc", knows="a")),
     row(Case.NO_LEADER, "wiped", [AUTO], EMPTY, LEADERLESS),
     row(Case.REPLACEABLE, "another token", [AUTO, EXISTING, OTHER_TOKEN], EMPTY, cluster("bc")),

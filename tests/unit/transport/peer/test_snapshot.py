@@ -358,8 +358,8 @@ async def test_how_long_a_sender_keeps_calling(
 class RecordingCall:
     """Acknowledges and records each part."""
 
-    def __init__(self, on_response: Callable[[bytes], None], parts: list[Any], *, accepts_frames: bool) -> None:
-        self._on_response, self._parts, self._accepts_frames = on_response, parts, accepts_frames
+    def __init__(self, on_response: Callable[[bytes], None], parts: list[Any]) -> None:
+        self._on_response, self._parts = on_response, parts
         self.ended: asyncio.Future[tuple[int | None, str]] = asyncio.get_running_loop().create_future()
 
     def write(self, message: bytes) -> None:
@@ -369,30 +369,25 @@ class RecordingCall:
         elif not part.size:
             self._parts.append(part)
         end = part.offset + len(part.data or (part.frame and decompress(part.frame, CHUNK_BYTES)))
-        progress = peer_pb2.SnapshotProgress(offset=end, accepts_frames=self._accepts_frames)
-        self._on_response(progress.SerializeToString())
+        self._on_response(peer_pb2.SnapshotProgress(offset=end).SerializeToString())
 
     def close(self) -> None:
         pass
 
 
 @pytest.mark.loop("virtual")
-@pytest.mark.parametrize("accepts_frames", [True, False], ids=["this build", "an earlier build"])
-async def test_a_part_is_compressed_if_that_helps_and_the_rate_counts_what_is_sent(accepts_frames: bool) -> None:
+async def test_a_part_is_compressed_if_that_helps_and_the_rate_counts_what_is_sent() -> None:
     file, parts, rate = TEXT[:CHUNK_BYTES] + FILE[:CHUNK_BYTES], list[Any](), 100_000
 
     async def connect(on_response: Callable[[bytes], None]) -> snapshot.Call:
-        return RecordingCall(on_response, parts, accepts_frames=accepts_frames)
+        return RecordingCall(on_response, parts)
 
     clock = asyncio.get_running_loop().time
     started = clock()
     await snapshot.send_snapshot(
         connect, MESSAGE, len(file), partial(read, file=file), transfer_id=1, bytes_per_second=rate
     )
-    assert [(bool(part.frame), bool(part.data)) for part in parts] == [
-        (accepts_frames, not accepts_frames),
-        (False, True),
-    ]
+    assert [(bool(part.frame), bool(part.data)) for part in parts] == [(True, False), (False, True)]
     assert clock() - started == pytest.approx(sum(len(part.frame or part.data) for part in parts) / rate, rel=0.01)
 
 
@@ -402,7 +397,7 @@ async def test_parts_that_compress_well_do_not_lift_the_limit_for_later_ones() -
     file, clock, began = bytes(zeros) + FILE[:CHUNK_BYTES] * 4, asyncio.get_running_loop().time, list[float]()
 
     async def connect(on_response: Callable[[bytes], None]) -> snapshot.Call:
-        return RecordingCall(on_response, [], accepts_frames=True)
+        return RecordingCall(on_response, [])
 
     async def read_zeros_slowly(offset: int, length: int) -> list[snapshot.Chunk]:
         if offset < zeros:
@@ -428,7 +423,7 @@ async def test_a_part_that_was_lost_is_sent_compressed_again() -> None:
             else:
                 on_response(response)
 
-        call = RecordingCall(break_at_second_part, parts, accepts_frames=True)
+        call = RecordingCall(break_at_second_part, parts)
         return call
 
     await snapshot.send_snapshot(
@@ -457,7 +452,18 @@ class Caller:
         """Send a part. Return the acknowledged offset, or None if the call has succeeded."""
         self._parts.put_nowait(peer_pb2.SnapshotPart(**fields).SerializeToString())
         response = await anext(self.responses, None)
-        return None if response is None else peer_pb2.SnapshotProgress.FromString(response).offset
+        if response is None:
+            return None
+        self.progress = peer_pb2.SnapshotProgress.FromString(response)
+        return self.progress.offset
+
+
+async def test_a_receiver_asks_the_last_release_to_compress() -> None:
+    service, _ = recording_service()
+    caller = Caller(service)
+    await caller.open()
+    assert caller.progress.accepts_frames
+    service.abandon()
 
 
 def hash_of(data: bytes) -> bytes:
