@@ -2,7 +2,7 @@
 
 import sys
 
-from raftkv.system.imports import exempt_from_collection
+from raftkv.system.garbage import exempt_from_collection
 
 with exempt_from_collection():
     from raftkv.main import main

@@ -16,7 +16,7 @@ from raftkv.server.config import ConfigError
 from raftkv.server.config.flags import HelpRequested, UnexpectedArgument, VersionRequested, parse
 from raftkv.server.ports import bound_in_advance
 from raftkv.system import failpoints, platforms, signals
-from raftkv.system.imports import exempt_from_collection
+from raftkv.system.garbage import exempt_from_collection
 from raftkv.system.stdio import run_command
 
 

@@ -2,14 +2,12 @@
 
 import asyncio
 import contextlib
-import gc
 import logging
 import os
 import socket
-import sys
 import time
 import traceback
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
@@ -20,18 +18,11 @@ from raftkv.server.config.flags import environment_warnings, with_sources
 from raftkv.server.config.memory import describe
 from raftkv.server.config.tls_settings import tls_warnings
 from raftkv.server.member import MemberServer
-from raftkv.system import fallbacks, logs, memory, resources, signals, systemd
+from raftkv.server.member.activity import reporting_to_systemd
+from raftkv.system import fallbacks, garbage, logs, memory, resources, signals
 from raftkv.system.build_info import VERSION
 
 logger = logging.getLogger("raftkv")
-
-NOTIFY_RETRY_SECONDS = 0.2
-"""Pause after a notification has not reached systemd."""
-YOUNG_OBJECTS = 25_000
-"""Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""
-BUSY_SECONDS = 0.2
-IDLE_SECONDS = 5.0
-"""Intervals of `_limit_young_objects` on a busy and on an idle member."""
 
 
 def serve(config: Config, bound: dict[str, socket.socket]) -> int:
@@ -94,9 +85,9 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 async def _run(config: Config, bound: dict[str, socket.socket]) -> int:
-    member = MemberServer(config, collect_garbage=_collect_garbage, bound=bound)
+    member = MemberServer(config, collect_garbage=garbage.collect_all, bound=bound)
     with _stop_event(member) as asked:
-        async with _reporting_to_systemd(member):
+        async with reporting_to_systemd(lambda: (member.activity(), member.is_ready), member.until):
             return await _start_and_serve(member, config, asked)
 
 
@@ -114,8 +105,8 @@ async def _start_and_serve(member: MemberServer, config: Config, asked: "asyncio
         problem = with_sources(str(error), config.sources)
         logs.log_to_files(logger, problem)
         return logs.refuse(problem)
-    _tune_interpreter()
-    _limit_young_objects(time.process_time())
+    garbage.tune_interpreter()
+    garbage.limit_young_objects(asyncio.get_running_loop(), time.process_time())
     logger.info(
         "raftkv %s: member %s (%x) of cluster %x; clients on %s, peers on %s, data in %s",
         VERSION,
@@ -127,109 +118,6 @@ async def _start_and_serve(member: MemberServer, config: Config, asked: "asyncio
         os.path.abspath(config.data_dir),
     )
     return await _until_stopped(member, asked)
-
-
-@contextlib.asynccontextmanager
-async def _reporting_to_systemd(member: MemberServer) -> AsyncIterator[None]:
-    """Tell systemd what the member is doing, and when it is ready, so that a rolling restart can go on."""
-    if not systemd.expects_notifications():
-        yield
-        return
-    ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    shown: tuple[str, bool] | None = None
-
-    def has_changed() -> bool:
-        return (member.activity(), member.is_ready) != shown
-
-    async def report() -> None:
-        nonlocal shown
-        failing = False
-        while True:
-            last = ended.done()
-            if has_changed():
-                activity, ready = member.activity(), member.is_ready
-                try:
-                    await asyncio.to_thread(systemd.notify, activity, ready=ready)
-                    shown, failing = (activity, ready), False
-                except OSError as error:
-                    if not failing:
-                        logger.warning(
-                            "cannot notify systemd at NOTIFY_SOCKET=%s: %s", os.environ["NOTIFY_SOCKET"], error
-                        )
-                    failing = True
-            if last:
-                return
-            due = asyncio.ensure_future(asyncio.sleep(NOTIFY_RETRY_SECONDS) if failing else member.until(has_changed))
-            await _first(due, ended)
-            due.cancel()
-
-    reporting = asyncio.ensure_future(report())
-    try:
-        yield
-    finally:
-        # systemd keeps showing the last status after the exit.
-        ended.set_result(None)
-        await reporting
-
-
-def _tune_interpreter() -> None:
-    """Tune garbage collection, thread switching and memory allocation.
-
-    These settings affect the whole process, so a member inside a test process does not change them.
-
-    A full garbage collection stops the event loop for as long as it visits all objects: with a million of them, for
-    longer than an election timeout. So `_set_aside` exempts survivors from later collections, like the objects that
-    exist at the start. The switch interval limits how long a thread that returns from fdatasync waits for the
-    interpreter lock.
-    """
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(YOUNG_OBJECTS, 3, 2)
-    if not gc.get_threshold()[2]:
-        # This is the incremental collector of some releases of Python 3.14, which skips every second collection.
-        gc.set_threshold(YOUNG_OBJECTS // 2)
-    gc.callbacks.append(_set_aside)
-    sys.setswitchinterval(0.0005)
-    # Freeing a large block raises glibc's mmap and trim thresholds (mallopt(3)). Otherwise glibc would return the
-    # buffers of a large response to the kernel after each write.
-    bytes(4 << 20)
-
-
-def _limit_young_objects(cpu_seconds: float) -> None:
-    """Collect the young generation if it is large, and repeat that. `cpu_seconds` is the CPU time at the last call.
-
-    Python's threshold counts only the net growth. While clients replace their streams, each new object follows a frozen
-    one that was freed, so one collection would later visit the objects of all clients. The limit is half of
-    `YOUNG_OBJECTS`, because counting the objects visits them too.
-    """
-    is_busy = time.process_time() - cpu_seconds > BUSY_SECONDS / 10
-    if is_busy and _count_young_objects() > YOUNG_OBJECTS // 2:
-        gc.collect(1 if gc.get_count()[1] >= gc.get_threshold()[1] else 0)
-    pause = BUSY_SECONDS if is_busy else IDLE_SECONDS
-    asyncio.get_running_loop().call_later(pause, _limit_young_objects, time.process_time())
-
-
-def _count_young_objects() -> int:
-    # No bytecode may run while the list exists: another thread could not finish a tuple that is in it (bpo-15108).
-    return sum(map(len, map(gc.get_objects, [0])))
-
-
-def _collect_garbage() -> None:
-    """Free the objects of a replica or a repair that has ended, including those frozen by `_tune_interpreter`."""
-    gc.unfreeze()
-    gc.collect()
-
-
-def _set_aside(phase: str, info: dict[str, int]) -> None:
-    """Freeze the survivors of a full collection, and of any that has found hardly any garbage.
-
-    Such a collection means that the heap grows, for example with new clients, whose objects are thus visited only once.
-    If there is garbage, the survivors may be calls in progress that will leave cycles too. Freezing would leak them.
-    The incremental collector also reports the collections that it skips, after which the young objects remain.
-    """
-    few = YOUNG_OBJECTS // 100
-    if phase == "stop" and (info["generation"] == 2 or (info["collected"] < few and _count_young_objects() < few)):
-        gc.freeze()
 
 
 async def _until_stopped(member: MemberServer, asked: "asyncio.Future[None]") -> int:

@@ -65,7 +65,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - run: .ci/newcomer "$(echo ${{ matrix.python }} | cut -d . -f 1,2)"
-      - run: make test SUITE=slow ARGS=tests/unit/test_garbage_collection.py
+      - run: make test SUITE=slow ARGS=tests/unit/system/test_garbage.py
 
   seeds:
     runs-on: ubuntu-24.04

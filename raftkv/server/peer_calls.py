@@ -5,8 +5,9 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from raftkv.pb import peer_pb2
-from raftkv.raft import NodeId
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.raft import EntryKind, NodeId, Role
+from raftkv.replica.members.replacement import has_healthy_majority
 from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context, Method
@@ -66,3 +67,35 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
     serve(rpcs.DESCRIBE_ARCHIVER, describe_archiver)
     methods[rpcs.LEASE_TIME_TO_LIVE.path] = Method.unary(lease_time_to_live)
     return methods
+
+
+def known_members(replica: Replica) -> peer_pb2.KnownMembers:
+    """Return the members as a replica describes them to one that starts."""
+    return peer_pb2.KnownMembers(
+        changed_at=replica.state.membership.changed_at,
+        members=replica.state.membership.members,
+        initial_members=replica.state.membership.initial_members,
+        lineages=replica.state.membership.lineages.values(),
+        leading=replica.node.role is Role.LEADER,
+        cluster_version=replica.state.membership.versions.in_force,
+        healthy_majority=has_healthy_majority(replica.node),
+        awaited=_awaited_newcomers(replica),
+        removed=sorted(replica.state.membership.removed),
+    )
+
+
+def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
+    """Return the voters that have never started, if this member's election lacks only their votes.
+
+    The result includes a voter whose addition is in the log but not yet applied. Such a voter learns its ID only when
+    the election cannot succeed without it, because a leader could still replace that entry, and the new member would be
+    left with an ID that the cluster does not know (docs/design.md#a-shortened-log).
+    """
+    awaited, log = replica.node.awaited_votes(), replica.node.log
+    if not awaited:
+        return []
+    unapplied = log.slice(log.applied + 1, log.last_index + 1)
+    added = [log_pb2.ConfChange.FromString(one.data).add for one in unapplied if one.kind is EntryKind.CONF_CHANGE]
+    members = {one.ID: one for one in (*added, *replica.state.membership.members)}
+    newcomers = [one for one in members.values() if one.ID in awaited and not one.name]
+    return newcomers if len(newcomers) == len(awaited) else []

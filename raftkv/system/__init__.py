@@ -37,7 +37,7 @@ The other modules are the same on every system:
 - `backoff`, `timeouts`: the pauses between retries, and the timeouts that depend on each other.
 - `idle`: the periods in which an embedded member was not used.
 - `histogram`: bucket counts for metrics.
-- `imports`: importing without garbage collections.
+- `garbage`: tuning of the garbage collector.
 - `build_info`: how this installation was built.
 
 Some differences raise no error: on macOS, `fsync` leaves the data in the drive's cache, so `F_FULLFSYNC` is used. There

@@ -17,11 +17,11 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.availability import Outage
-from raftkv.server.assembly import publish
 from raftkv.server.interceptors.access import RULES
 from raftkv.server.interceptors.drain import HOLD_AFTER_SECONDS, KEEP_ALIVE, WATCH
 from raftkv.server.member import lifecycle
 from raftkv.server.member.gate import SNAPSHOT
+from raftkv.server.member.publishing import publish
 from raftkv.server.member.states import State
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REPAIRS, Options

@@ -18,8 +18,8 @@ from raftkv.replica.persistence.disk_space import ALARM_DELAY_SECONDS
 from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.alarms import NOSPACE
-from raftkv.server.assembly import known_members
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Quarantine
+from raftkv.server.peer_calls import known_members
 from raftkv.simulation.checks.space import CLEAN_UPS, SpaceTrial
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.limits import limited

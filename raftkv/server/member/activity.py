@@ -1,10 +1,20 @@
-"""Says in one line what a member is doing or waiting for. `systemctl status` shows that line."""
+"""Says in one line what a member is doing or waiting for, and reports it for `systemctl status`."""
 
-from collections.abc import Iterable
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
 from raftkv.raft import NodeId
 from raftkv.replica.replica import Replica
 from raftkv.server.member.states import CurrentState, State
+from raftkv.system import systemd
+
+logger = logging.getLogger("raftkv")
+
+NOTIFY_RETRY_SECONDS = 0.2
+"""Pause after a notification has not reached systemd."""
 
 
 def describe(current: CurrentState, replica: Replica, *, ready: bool) -> str:
@@ -37,3 +47,51 @@ def describe(current: CurrentState, replica: Replica, *, ready: bool) -> str:
     if node.leader == node.id:
         return "serving as the leader"
     return f"serving as a {'learner' if replica.api.status.learner else 'follower'}; the leader is {name(node.leader)}"
+
+
+@contextlib.asynccontextmanager
+async def reporting_to_systemd(
+    status: Callable[[], tuple[str, bool]], until: Callable[[Callable[[], bool]], Awaitable[None]]
+) -> AsyncIterator[None]:
+    """Tell systemd what the member is doing, and when it is ready, so that a rolling restart can go on.
+
+    `status` returns the activity and the readiness, and `until` waits for a condition on them.
+    """
+    if not systemd.expects_notifications():
+        yield
+        return
+    ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    shown: tuple[str, bool] | None = None
+
+    def has_changed() -> bool:
+        return status() != shown
+
+    async def report() -> None:
+        nonlocal shown
+        failing = False
+        while True:
+            last = ended.done()
+            if has_changed():
+                activity, ready = status()
+                try:
+                    await asyncio.to_thread(systemd.notify, activity, ready=ready)
+                    shown, failing = (activity, ready), False
+                except OSError as error:
+                    if not failing:
+                        logger.warning(
+                            "cannot notify systemd at NOTIFY_SOCKET=%s: %s", os.environ["NOTIFY_SOCKET"], error
+                        )
+                    failing = True
+            if last:
+                return
+            due = asyncio.ensure_future(asyncio.sleep(NOTIFY_RETRY_SECONDS) if failing else until(has_changed))
+            await asyncio.wait((due, ended), return_when=asyncio.FIRST_COMPLETED)
+            due.cancel()
+
+    reporting = asyncio.ensure_future(report())
+    try:
+        yield
+    finally:
+        # systemd keeps showing the last status after the exit.
+        ended.set_result(None)
+        await reporting

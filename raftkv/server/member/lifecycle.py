@@ -17,7 +17,7 @@ from raftkv.raft import ConflictingHistories, LostEntries
 from raftkv.replica.persistence.compaction import AutoCompactor
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.failures import Removed, StateDiffers, explain_conflict
-from raftkv.server.assembly import confirm_cluster_versions, publish, replica_options
+from raftkv.server.assembly import replica_options
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir import markers
 from raftkv.server.datadir.data_dir import disk_error
@@ -25,6 +25,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Host
 from raftkv.server.member.launcher import launch
 from raftkv.server.member.peer_port import PeerPort
+from raftkv.server.member.publishing import confirm_cluster_versions, publish
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.starter import Starter
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State

@@ -16,7 +16,6 @@ from raftkv.raft import NodeId
 from raftkv.replica.members.replacement import ReplacementRefused
 from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
-from raftkv.server.assembly import known_members
 from raftkv.server.config.tls_settings import is_https
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
@@ -25,7 +24,7 @@ from raftkv.server.member.peer_certificates import NOT_A_MEMBER, CertificateChec
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.supersession import Supersession
 from raftkv.server.monitoring.pages import peer_pages
-from raftkv.server.peer_calls import absent_methods, peer_methods
+from raftkv.server.peer_calls import absent_methods, known_members, peer_methods
 from raftkv.server.router import Router
 from raftkv.server.start.survey import Callers
 from raftkv.transport.grpc import Admission, App, Context, Method, Multiplexer, Requests, Response

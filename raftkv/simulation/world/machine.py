@@ -24,11 +24,7 @@ from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.state.membership import Membership
-from raftkv.server.assembly import (
-    assemble,
-    known_members,
-    replica_options,
-)
+from raftkv.server.assembly import assemble, replica_options
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir import markers
 from raftkv.server.datadir.data_dir import DataDir
@@ -39,6 +35,7 @@ from raftkv.server.member.host import Network, OpenData
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.starter import Refused
 from raftkv.server.member.states import State
+from raftkv.server.peer_calls import known_members
 from raftkv.server.repair.rejoin import RejoinRefused
 from raftkv.server.repair.status import RepairStatus
 from raftkv.server.start.cases import Case

@@ -40,7 +40,8 @@ print("imported:", *set(sys.modules) - before, file=sys.stderr)
 """
 FORBID_IMPORTS = """
 import sys
-from raftkv import main, serve
+from raftkv import main
+from raftkv.system import garbage
 
 class Forbidden:
     def find_spec(name, *_):
@@ -51,7 +52,7 @@ def forbid():
     sys.meta_path.insert(0, Forbidden)
     print("imports are forbidden", file=sys.stderr)
 
-serve._tune_interpreter = forbid
+garbage.tune_interpreter = forbid
 main.main()
 """
 UPGRADE = (

@@ -25,8 +25,9 @@ sys.exit(main.main())
 """
 BUG = """
 import sys
-from raftkv import main, serve
-serve._tune_interpreter = lambda: 1 / 0
+from raftkv import main
+from raftkv.system import garbage
+garbage.tune_interpreter = lambda: 1 / 0
 sys.exit(main.main())
 """
 

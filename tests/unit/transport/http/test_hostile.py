@@ -308,7 +308,7 @@ while True:
 
 @pytest.fixture
 def tuned() -> Iterator[None]:
-    """Run few full garbage collections, as `raftkv.serve` does, so that the tests' own objects do not cause delays."""
+    """Run few full garbage collections, as a member does, so that the tests' own objects do not cause delays."""
     before = gc.get_threshold()
     gc.collect()
     gc.freeze()

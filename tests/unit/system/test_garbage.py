@@ -5,12 +5,12 @@ import sys
 
 import pytest
 
-from raftkv.serve import YOUNG_OBJECTS
+from raftkv.system.garbage import YOUNG_OBJECTS
 
 SETUP = """
 import collections, gc
-from raftkv.serve import _tune_interpreter
-_tune_interpreter()
+from raftkv.system.garbage import tune_interpreter
+tune_interpreter()
 """
 
 
@@ -58,7 +58,7 @@ print(gc.get_freeze_count() - before)
 def test_objects_that_replace_frozen_ones_are_collected_in_time() -> None:
     program = """
 import asyncio
-from raftkv.serve import _limit_young_objects
+from raftkv.system.garbage import limit_young_objects
 
 async def main():
     streams = [[] for _ in range(100_000)]
@@ -66,7 +66,7 @@ async def main():
     for number in range(15_000):
         streams[number] = []
     assert len(gc.get_objects(generation=0)) > 14_000
-    _limit_young_objects(0.0)
+    limit_young_objects(asyncio.get_running_loop(), 0.0)
     print(len(gc.get_objects(generation=0)))
 
 asyncio.run(main())
