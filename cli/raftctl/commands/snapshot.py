@@ -16,7 +16,7 @@ from raftctl.session import TABLE_FORMATS, session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
 from raftkv.admin.wording import plural
-from raftkv.backup.snapshot import examine
+from raftkv.backup.snapshot.conversion import examine
 from raftkv.client import ClientError, Unavailable
 from raftkv.system.progress_bars import progress_bars
 

@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from raftctl import golang
 from raftctl.failure import Failure
 from raftctl.reading.ranges import Range
-from raftkv.backup.snapshot import EtcdFile, MissingDigest, OfflineError, keyspace
+from raftkv.backup.snapshot import keyspace
+from raftkv.backup.snapshot.etcd_file import EtcdFile
+from raftkv.backup.snapshot.snapshot_file import MissingDigest, OfflineError
 from raftkv.client.rpcs import Rpc
 from raftkv.pb.kv_pb2 import Event, KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse

@@ -21,8 +21,9 @@ from raftkv.store.engine.files import Files
 from raftkv.store.engine.manifest import segments_of, tables_of
 from raftkv.store.engine.segment import Segment
 from raftkv.store.engine.segment_file import load_segment, rows_of
-from raftkv.store.mvcc import Importer, Store
+from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.encoding import decode_kv, encode_kv
+from raftkv.store.mvcc.importer import Importer
 from raftkv.system.disk import OsDisk
 
 _PROGRESS_RECORDS = 1000

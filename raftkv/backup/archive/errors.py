@@ -1,6 +1,6 @@
 """The errors of archives."""
 
-from raftkv.backup.snapshot import OfflineError
+from raftkv.backup.snapshot.snapshot_file import OfflineError
 
 
 class ArchiveError(OfflineError):

@@ -27,7 +27,8 @@ from raftkv.protocol import cluster_version
 from raftkv.replica.state.changes import HASH_VERSION, StateHash, hash_state
 from raftkv.replica.state.state_machine import applied_position, set_applied_position
 from raftkv.store.engine import META, StoreDamaged, Unpacker, UnsupportedFormat
-from raftkv.store.mvcc import Importer, Store
+from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.importer import Importer
 from raftkv.store.mvcc.records import COMPACTED, NUMBER
 from raftkv.system.disk import Disk
 

@@ -1,6 +1,7 @@
 """Snapshot files: reading and writing etcd's format.
 
-`raftkv.server.restore.new_data_dir` creates data directories from them.
+`raftkv.server.restore.new_data_dir` creates data directories from them. This package exports nothing, so that a
+member imports only the writer.
 
 The modules:
     snapshot_file  gzip and zip, the SHA-256 at the end of a file, and shared types
@@ -11,9 +12,3 @@ The modules:
     keyspace       reads keys and their history without a server
     etcd_writer    writes a store as a snapshot file
 """
-
-from raftkv.backup.snapshot.conversion import examine
-from raftkv.backup.snapshot.etcd_file import EtcdFile
-from raftkv.backup.snapshot.snapshot_file import MissingDigest, OfflineError, Summary
-
-__all__ = ["EtcdFile", "MissingDigest", "OfflineError", "Summary", "examine"]

@@ -11,8 +11,9 @@ from raftkv.backup.snapshot.snapshot_file import Progress, Summary, no_progress
 from raftkv.store.auth import import_auth
 from raftkv.store.engine import META, Backend
 from raftkv.store.lease import write_leases
-from raftkv.store.mvcc import Importer, Store, write_bump, write_revision
+from raftkv.store.mvcc import Store, write_bump, write_revision
 from raftkv.store.mvcc.gaps import GAPS, encode_gaps
+from raftkv.store.mvcc.importer import Importer
 from raftkv.store.mvcc.interval import Interval
 
 ALL_KEYS: Interval = (b"", None)

@@ -19,8 +19,13 @@ from typing import Final, NamedTuple, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from raftkv.backup.snapshot.bbolt import DamagedFile, Database
+from raftkv.backup.snapshot.bbolt import DamagedFile
+from raftkv.backup.snapshot.bbolt.database import Database
 from raftkv.backup.snapshot.snapshot_file import (
+    LEASE_ID,
+    LEASE_REMAINING_TTL,
+    LEASE_TTL,
+    META_GAPS,
     OfflineError,
     Progress,
     Summary,
@@ -34,10 +39,6 @@ from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import VARINT, decode_varint, split_tag
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc.gaps import Gap, decode_gaps
-
-LEASE_ID, LEASE_TTL, LEASE_REMAINING_TTL = 1, 2, 3
-"""Field numbers of etcd's `leasepb.Lease`, which is not part of its API and has no descriptor here."""
-META_GAPS = b"raftkvRevisionGaps"
 
 N = TypeVar("N", auth_pb2.User, auth_pb2.Role)
 

@@ -16,8 +16,7 @@ from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
 from raftkv.backup.snapshot import bbolt
-from raftkv.backup.snapshot.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL, META_GAPS
-from raftkv.backup.snapshot.snapshot_file import Progress
+from raftkv.backup.snapshot.snapshot_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL, META_GAPS, Progress
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.wire import VARINT, int_field, tag
 from raftkv.raft import ConfState

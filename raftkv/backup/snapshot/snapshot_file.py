@@ -13,6 +13,10 @@ from typing import IO, NamedTuple
 from raftkv.backup.snapshot.bbolt import pages
 from raftkv.system import files
 
+LEASE_ID, LEASE_TTL, LEASE_REMAINING_TTL = 1, 2, 3
+"""Field numbers of etcd's `leasepb.Lease`, which is not part of its API and has no descriptor here."""
+META_GAPS = b"raftkvRevisionGaps"
+
 DIGEST_BYTES = 32
 READ_BYTES = 1 << 20
 _PAGE_BYTES = 512

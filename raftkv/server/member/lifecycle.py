@@ -10,6 +10,7 @@ import logging
 import os
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 from raftkv import errors
 from raftkv.pb.rpc_pb2 import Member
@@ -29,13 +30,15 @@ from raftkv.server.member.publishing import confirm_cluster_versions, publish
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.starter import Starter
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
-from raftkv.server.member.timers import ResumedTimers
 from raftkv.server.repair.status import RepairStatus
 from raftkv.server.start.directory import Directory
 from raftkv.server.start.survey import Surveyor
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.wal import WalError
 from raftkv.transport.peer.client import PeerClient
+
+if TYPE_CHECKING:
+    from raftkv.server.member.timers import ResumedTimers
 
 logger = logging.getLogger(__name__)
 
@@ -85,6 +88,12 @@ class MemberLifecycle:
         self._starter = Starter(config, host, scope, peer_port, current, repairs)
         self._identity: Identity | None = None
         self._timers: ResumedTimers | None = None
+        self._timers_class: type[ResumedTimers] | None = None
+        if config.resume_timers:
+            # Only embedded members need this module. They import it now, because a repair may delay the replica.
+            from raftkv.server.member import timers
+
+            self._timers_class = timers.ResumedTimers
         self._stopping = False
         self._relapses = 0
         """Number of replicas in a row that have stopped before they counted as healthy."""
@@ -236,8 +245,8 @@ class MemberLifecycle:
         config, propose = self._config, replica.api.consensus.propose
         mode, retention = config.auto_compaction_mode, config.auto_compaction_retention
         compactor = AutoCompactor(replica.node, replica.state.store, propose, mode, retention)
-        if config.resume_timers:
-            timers = ResumedTimers(config.data_dir, self._host, replica, compactor)
+        if self._timers_class is not None:
+            timers = self._timers_class(config.data_dir, self._host, replica, compactor)
             await timers.catch_up()
             self._timers = timers
             self._scope.task(timers.run())

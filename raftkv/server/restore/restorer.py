@@ -31,7 +31,7 @@ from typing import Protocol, TypeVar
 
 from raftkv import errors
 from raftkv.backup.archive import ArchiveError, Bucket, Target, format_time
-from raftkv.backup.snapshot import OfflineError
+from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.pb.peer_pb2 import RestoreOffer
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.server.config import Config, StartError

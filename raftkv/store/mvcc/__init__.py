@@ -22,7 +22,6 @@ from raftkv.store.mvcc.hashing import (
     hash_as_etcd,
     hash_history,
 )
-from raftkv.store.mvcc.importer import Importer
 from raftkv.store.mvcc.keyspace import RevisionRegression
 from raftkv.store.mvcc.ranges import RangePart, RangeStream
 from raftkv.store.mvcc.records import stored_compaction, write_bump, write_revision
@@ -35,7 +34,6 @@ __all__ = [
     "EtcdHash",
     "Events",
     "HistoryHash",
-    "Importer",
     "RangePart",
     "RangeStream",
     "RevisionRegression",

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.backup.archive import ArchiveError, BlockDecoder, Bucket, Catalog, Span, Target, export
-from raftkv.backup.snapshot import EtcdFile
+from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until

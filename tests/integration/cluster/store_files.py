@@ -10,8 +10,8 @@ from raftkv.store.engine import AUTH, LEASES, MANIFEST, META, Backend, StoreDama
 from raftkv.store.engine.deltas import read_manifest
 from raftkv.store.engine.files import Files
 from raftkv.store.engine.manifest import decode_manifest, segments_of
-from raftkv.store.mvcc import Importer
 from raftkv.store.mvcc.encoding import decode_kv
+from raftkv.store.mvcc.importer import Importer
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
 from raftkv.testing import MemberProcess, until

@@ -5,7 +5,8 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from raftkv.backup.snapshot import EtcdFile, bbolt
+from raftkv.backup.snapshot import bbolt
+from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.backup.snapshot.keyspace import Keyspace
 from raftkv.pb import kv_pb2
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse

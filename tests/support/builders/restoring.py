@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from raftkv.backup.snapshot import EtcdFile
 from raftkv.backup.snapshot.conversion import convert
+from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.client import Client, Event, Item
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import hash_as_etcd

@@ -6,8 +6,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from raftkv.backup.snapshot import EtcdFile
 from raftkv.backup.snapshot.conversion import convert
+from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.load.tasks import finish
 from raftkv.pb import kv_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb

@@ -7,8 +7,9 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from raftkv.backup.snapshot import EtcdFile, OfflineError
 from raftkv.backup.snapshot.bbolt.pages import META, META_BYTES, fnv1a
+from raftkv.backup.snapshot.etcd_file import EtcdFile
+from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.simulation.world.disk import FaultyDisk

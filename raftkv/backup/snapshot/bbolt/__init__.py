@@ -6,13 +6,12 @@ with a hash of the whole file.
 
 The modules:
     pages     the binary format
-    database  reads a file
+    database  reads a file; not exported, because a member only writes
     writer    encodes a file
     leaves    divides its keys into pages
 """
 
-from raftkv.backup.snapshot.bbolt.database import BoltBucket, Database
 from raftkv.backup.snapshot.bbolt.pages import DamagedFile
 from raftkv.backup.snapshot.bbolt.writer import Buckets, encode, measure
 
-__all__ = ["BoltBucket", "Buckets", "DamagedFile", "Database", "encode", "measure"]
+__all__ = ["Buckets", "DamagedFile", "encode", "measure"]

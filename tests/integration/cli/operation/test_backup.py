@@ -21,7 +21,7 @@ from pyrage.x25519 import Identity
 from raftkv.backup.archive import BlockEncoder, Catalog, format_time, open_bucket
 from raftkv.backup.archive.manifests import read_label, write_message
 from raftkv.backup.archive.names import DAMAGED, LABEL, ArchiveSegment, BaseBackup, ManifestName, RestorePoint
-from raftkv.backup.snapshot import EtcdFile
+from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.client import Put
 from raftkv.pb.archive_pb2 import TimelineManifest
 from raftkv.pb.log_pb2 import Ancestry

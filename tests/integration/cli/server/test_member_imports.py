@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from raftkv.testing import Program, until
 from tests.support.programs.processes import Cluster
 
-MAX_OWN_MODULES = 410
+MAX_OWN_MODULES = 405
 LIBRARIES = {
     "backports",
     "bcrypt",

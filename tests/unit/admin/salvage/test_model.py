@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from raftkv.admin.salvage import SalvageReport, salvage
-from raftkv.backup.snapshot import OfflineError
+from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.load.tasks import finish
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb

@@ -14,7 +14,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.admin.salvage import SalvageReport, Version, salvage
-from raftkv.backup.snapshot import OfflineError
+from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind, LostEntries

@@ -10,7 +10,7 @@ import pytest
 from raftkv.backup.archive import ArchiveError, BlockDecoder, BlockEncoder, Target, export, replay, verify
 from raftkv.backup.archive.block_codec import checked_blocks, with_trailer
 from raftkv.backup.archive.names import ArchiveSegment
-from raftkv.backup.snapshot import examine
+from raftkv.backup.snapshot.conversion import examine
 from raftkv.pb import archive_pb2
 from raftkv.store.lease import stored_leases
 from tests.unit.backup.archive.world import ArchivedMember, MemoryBucket, keys_of

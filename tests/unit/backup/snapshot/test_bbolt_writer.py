@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.snapshot.bbolt import Database, encode, measure, pages
+from raftkv.backup.snapshot.bbolt import encode, measure, pages
+from raftkv.backup.snapshot.bbolt.database import Database
 from raftkv.backup.snapshot.bbolt.writer import PAGE_BYTES
 from tests.support.builders.etcd_files import write_buckets
 

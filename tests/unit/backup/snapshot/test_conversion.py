@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.snapshot import EtcdFile, conversion
+from raftkv.backup.snapshot import conversion
+from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.datadir.offline import hash_offline
 from raftkv.server.restore.new_data_dir import Plan, Skip, restore

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.snapshot.bbolt import DamagedFile, Database
+from raftkv.backup.snapshot.bbolt import DamagedFile
+from raftkv.backup.snapshot.bbolt.database import Database
 from tests.support.builders.bbolt_writer import PAGE, Builder, branch, bucket, inline_bucket, leaf, meta
 
 ITEMS = [(b"key%04d" % number, b"v" * (number % 50)) for number in range(95)]

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftkv.backup.snapshot import EtcdFile, OfflineError
-from raftkv.backup.snapshot.etcd_file import EtcdRecord, LeaseRecord
+from raftkv.backup.snapshot.etcd_file import EtcdFile, EtcdRecord, LeaseRecord
+from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.builders.etcd_files import database, range_of_file, revision, signed
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.snapshot import EtcdFile
-from raftkv.backup.snapshot.bbolt import Database
+from raftkv.backup.snapshot.bbolt.database import Database
 from raftkv.backup.snapshot.conversion import convert
+from raftkv.backup.snapshot.etcd_file import EtcdFile
 from raftkv.backup.snapshot.etcd_writer import etcd_database
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError

@@ -11,8 +11,9 @@ from raftkv.replica.state.changes import EntryChanges, StateHash, hash_state
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState, set_applied_position
 from raftkv.store.engine import META, Backend
-from raftkv.store.mvcc import Importer, Store, write_revision
+from raftkv.store.mvcc import Store, write_revision
 from raftkv.store.mvcc.encoding import decode_kv
+from raftkv.store.mvcc.importer import Importer
 from tests.support.builders.store_steps import open_backend, reclaim
 from tests.support.replica.controlled import ALL, ColdDisk, put
 
