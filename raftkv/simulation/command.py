@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from raftkv.simulation.faults.plan import KINDS, describe
+from raftkv.simulation.faults.nemesis import KINDS, describe
 from raftkv.simulation.options import SECONDS, Options, draw
 from raftkv.simulation.run import Result, run
 from raftkv.simulation.shrink import shrink

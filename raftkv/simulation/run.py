@@ -30,7 +30,8 @@ from raftkv.simulation.clients.workload import Clients
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.deployment.datacenter import Datacenter
 from raftkv.simulation.deployment.scenarios import run_scenarios
-from raftkv.simulation.faults.plan import Fault, Nemesis, OnFault, plan_faults
+from raftkv.simulation.faults.nemesis import Nemesis, OnFault
+from raftkv.simulation.faults.plan import Fault, plan_faults
 from raftkv.simulation.invariants.repairs import mark_of
 from raftkv.simulation.limits import limited
 from raftkv.simulation.options import (

@@ -13,7 +13,7 @@ from raftkv.backup.archive.verifying import Verification
 from raftkv.backup.archiver import Problem
 from raftkv.pb import rpc_pb2
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.faults.plan import KINDS
+from raftkv.simulation.faults.nemesis import KINDS
 from raftkv.simulation.options import BACKUP, BACKUP_FAULTS, RECORDED_SEEDS, Options, draw
 from raftkv.simulation.world.archivers import DIRECTORY, Archivers
 from raftkv.simulation.world.disk import FaultyDisk

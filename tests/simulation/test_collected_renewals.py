@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.replica.leases.renewals import RenewalBatcher
-from raftkv.simulation.faults.plan import KINDS
+from raftkv.simulation.faults.nemesis import KINDS
 from raftkv.simulation.options import draw
 from raftkv.simulation.run import run
 

@@ -3,7 +3,7 @@
 from click.testing import CliRunner
 
 from raftkv.simulation.command import sim
-from raftkv.simulation.faults.plan import KINDS, describe
+from raftkv.simulation.faults.nemesis import KINDS, describe
 
 
 def test_the_help_describes_every_fault_type() -> None:

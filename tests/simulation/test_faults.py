@@ -2,17 +2,20 @@
 
 import pytest
 
-from raftkv.simulation.faults.plan import KINDS
-from raftkv.simulation.faults.staged import FAULTS, StagedFaults
+from raftkv.simulation.faults.nemesis import GROUPS, KINDS
+from raftkv.simulation.faults.plan import STATIC
+from raftkv.simulation.faults.staged import StagedFaults
 from raftkv.simulation.options import draw
 from raftkv.simulation.run import run
 from tests.simulation.searching import sim
 
-STAGED = [kind for kind, method in FAULTS.items() if method in vars(StagedFaults).values()]
+
+def test_every_fault_type_belongs_to_one_group_of_the_nemesis() -> None:
+    assert sorted(kind for group in GROUPS for kind in group.kinds()) == sorted(set(KINDS).difference(STATIC))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", STAGED)
+@pytest.mark.parametrize("kind", StagedFaults.kinds())
 def test_every_check_passes_under_a_staged_fault(kind: str) -> None:
     elections = 0.0
     for seed in (1, 2, 3):

@@ -12,6 +12,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.simulation import run
 from raftkv.simulation.checks.liveness import BeyondRepair, excuse
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.faults.log import LogFaults
 from raftkv.simulation.invariants.repairs import MARK
 from raftkv.simulation.options import REPAIRS, Options
 from raftkv.simulation.run import Simulation
@@ -86,7 +87,7 @@ def test_what_members_believe_is_no_excuse(simulation: Simulation) -> None:
 def test_a_torn_log_is_no_excuse_after_its_recovery(simulation: Simulation) -> None:
     cluster, machine = simulation.cluster, simulation.cluster.machines[1]
     cluster.kill(1, power=True)
-    simulation.nemesis._damage_tail(random.Random(1), 1)
+    LogFaults(cluster, simulation.clients)._damage_tail(random.Random(1), 1)
     cluster.start(1)
     assert machine.disk.torn_log
     cluster.run_for(5.0)

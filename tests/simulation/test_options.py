@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.simulation.faults.plan import KINDS, plan_faults
+from raftkv.simulation.faults.nemesis import KINDS
+from raftkv.simulation.faults.plan import plan_faults
 from raftkv.simulation.limits import LIMITS
 from raftkv.simulation.options import RECORDED_SEEDS, REJOINS, Options, draw
 from tests.support.paths import ROOT

@@ -29,6 +29,7 @@ from raftkv.server.repair.log_voter import LogVoter
 from raftkv.server.repair.store_repair import StoreRepair
 from raftkv.simulation.checks.liveness import BeyondRepair, excuse
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.faults.rejoin import RejoinFaults
 from raftkv.simulation.invariants.repairs import MARK
 from raftkv.simulation.options import REJOINS, REPAIRS, Options
 from raftkv.simulation.run import Simulation
@@ -361,7 +362,7 @@ def test_the_operator_returns_a_volume_although_the_vote_of_a_member_in_repair_e
             machine.start()
         put(cluster, 0, b"key", VALUE)
         cluster.run_for(3.0)
-        assert simulation.nemesis._mount(cluster.machines[1], None)
+        assert RejoinFaults(cluster, simulation.clients)._mount(cluster.machines[1], None)
         restart_damaged(cluster)
         elections = cluster.invariants.elections
         cluster.run_for(10.0)

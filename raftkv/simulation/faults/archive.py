@@ -8,8 +8,7 @@ from raftkv.backup.archive import BlockDecoder, BlockEncoder, Catalog
 from raftkv.backup.archive.manifests import write_label
 from raftkv.backup.archive.names import LABEL, MICROSECONDS, ArchiveSegment, BaseBackup, parse
 from raftkv.pb import archive_pb2
-from raftkv.simulation.faults.repair import RepairFaults
-from raftkv.simulation.faults.staged import fault
+from raftkv.simulation.faults.group import FaultGroup, fault
 from raftkv.simulation.invariants.repairs import MARK
 from raftkv.simulation.world.archivers import Archivers
 from raftkv.simulation.world.bucket import FaultyBucket
@@ -20,7 +19,7 @@ STEP_SECONDS = (0.1, 0.7, 3.0, 10.0, 3600.0, 8 * 86400.0, 365 * 86400.0)
 """Typical sizes of a clock's step."""
 
 
-class ArchiveFaults(RepairFaults):
+class ArchiveFaults(FaultGroup):
     """The faults that need a backup."""
 
     @property

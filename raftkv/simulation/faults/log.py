@@ -9,8 +9,7 @@ import os
 import random
 
 from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, Message, NodeId, Role
-from raftkv.simulation.faults.staged import fault
-from raftkv.simulation.faults.store import StoreFaults
+from raftkv.simulation.faults.group import FaultGroup, fault
 from raftkv.simulation.invariants.copies import holds, read_log
 from raftkv.simulation.world.disk import POWER_CUT, SECTOR_BYTES, DiskOutage, FaultyDisk, PowerCut
 from raftkv.simulation.world.machine import Machine, Process
@@ -20,7 +19,7 @@ from raftkv.store.wal import format as fmt
 from raftkv.store.wal.reader import Reader
 
 
-class LogFaults(StoreFaults):
+class LogFaults(FaultGroup):
     """The faults that aim at the end of a member's log."""
 
     @fault

@@ -13,8 +13,7 @@ from raftkv.pb.peer_pb2 import RejoinRequest
 from raftkv.raft import NodeId
 from raftkv.server.repair import rejoin
 from raftkv.server.repair.rejoin import RejoinRefused
-from raftkv.simulation.faults.log import LogFaults
-from raftkv.simulation.faults.staged import fault
+from raftkv.simulation.faults.group import FaultGroup, fault
 from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.simulation.world.machine import Machine, Process
 from raftkv.simulation.world.scheduler import SECOND
@@ -34,7 +33,7 @@ def _with_damaged_header(segment: bytes) -> bytes:
     return segment[:28] + bytes(byte ^ 0xFF for byte in segment[28:29]) + segment[29:]
 
 
-class RejoinFaults(LogFaults):
+class RejoinFaults(FaultGroup):
     """The faults after which members replace themselves."""
 
     def heal(self) -> None:

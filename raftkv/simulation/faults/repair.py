@@ -10,9 +10,7 @@ import random
 from functools import partial
 
 from raftkv.server.datadir import known_peers
-from raftkv.simulation.faults.rejoin import RejoinFaults
-from raftkv.simulation.faults.staged import fault
-from raftkv.simulation.faults.store import damaged
+from raftkv.simulation.faults.group import FaultGroup, damaged, fault
 from raftkv.simulation.invariants.repairs import MARK
 from raftkv.simulation.world.disk import DiskOutage, FaultyDisk
 from raftkv.simulation.world.machine import Machine, Process
@@ -24,7 +22,7 @@ MAX_HICCUPS = 2
 """Maximum number of `read-hiccup` faults in a run. More could fail every retry of a read, and so look like damage."""
 
 
-class RepairFaults(RejoinFaults):
+class RepairFaults(FaultGroup):
     """The faults after which members repair themselves."""
 
     _hiccups = 0

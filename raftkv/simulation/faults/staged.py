@@ -6,88 +6,28 @@ member change that only half of the members know.
 """
 
 import random
-from collections.abc import Callable
-from typing import Any
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import AppendEntriesResponse, EntryKind, Message, NodeId, RaftNode, Role
 from raftkv.replica.replica import Replica
+from raftkv.simulation.clients.workload import Clients
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.faults.group import FaultGroup, fault
 from raftkv.simulation.world.machine import Process
-from raftkv.simulation.world.network import Link
 from raftkv.simulation.world.scheduler import SECOND
 
-FaultMethod = Callable[[Any, random.Random, float], int]
-"""Starts a fault that lasts some seconds. Returns the number of the member it affects, or -1 for several."""
-FAULTS: dict[str, FaultMethod] = {}
-"""Name of each fault type and the method that implements it."""
 
+class StagedFaults(FaultGroup):
+    """The faults that consist of several steps."""
 
-def fault(method: FaultMethod) -> FaultMethod:
-    """Register a fault type. Its name is that of the method, with hyphens."""
-    FAULTS[method.__name__.replace("_", "-")] = method
-    return method
-
-
-class StagedFaults:
-    """Faults that consist of several steps, and helpers for all faults."""
-
-    def __init__(self, cluster: SimulatedCluster) -> None:
-        self._cluster = cluster
-        self._healed = False
-        options = cluster.options
-        self._election = options.heartbeat_ms * options.election_ticks / 1000
-        self._heartbeat = options.heartbeat_ms / 1000
-        self._latency = options.conditions.latency
-        self._max_latency = self._latency + options.conditions.jitter
+    def __init__(self, cluster: SimulatedCluster, clients: Clients) -> None:
+        super().__init__(cluster, clients)
         self._not_applying: list[Replica] = []
 
     def heal(self) -> None:
-        """End all faults for good."""
-        self._healed = True
+        super().heal()
         for replica in self._not_applying:
             replica.components.applier.resume()
-
-    def _later(self, seconds: float, callback: Callable[..., object], *args: object) -> None:
-        """Call `callback` after a delay, unless the cluster has been healed by then."""
-
-        def call() -> None:
-            if not self._healed:
-                callback(*args)
-
-        self._cluster.scheduler.after(seconds, call)
-
-    def _any(self, rng: random.Random) -> int:
-        """Draw a member. The leader has a probability of at least one half."""
-        leader = self._cluster.leader()
-        if leader is not None and rng.random() < 0.5:
-            return leader.number
-        return self._cluster.any_member(rng)
-
-    def _leader(self) -> int:
-        leader = self._cluster.leader()
-        return -1 if leader is None else leader.number
-
-    def _links(self, number: int, *, except_to: int = -1, incoming: bool = True) -> list[Link]:
-        """Return the links between a member and all others, except one."""
-        others = [other for other in self._cluster.in_service if other not in (number, except_to)]
-        outgoing = [(number, other) for other in others]
-        return outgoing + [(other, number) for other in others] if incoming else outgoing
-
-    def _cut(self, links: list[Link], seconds: float) -> None:
-        self._cluster.network.cuts.update(links)
-        self._later(seconds, self._cluster.network.cuts.subtract, links)
-
-    def _transfer_leadership(self, leader: Process, target: NodeId) -> None:
-        def transfer() -> None:
-            replica = leader.replica
-            if replica.node.role is Role.LEADER and not replica.fail_stop.failed.done():
-                replica.node.transfer_leader(target)
-                replica.components.wakeup.set()
-
-        leader.loop.run_in(transfer)
-
-    # Fault types
 
     @fault
     def short_terms(self, rng: random.Random, seconds: float) -> int:
@@ -187,16 +127,13 @@ class StagedFaults:
         self._cut(self._links(follower, except_to=number), elected)
         self._later(alone, self._lose_power, number)
         self._later(alone, self._cut, [(number, follower), (follower, number)], elected - alone)
-        self._later(written - 0.001, self._set_sync_seconds, follower, 0.3 * election)
-        self._later(written + election, self._set_sync_seconds, follower, 0.0008)
+        self._later(written - 0.001, cluster.machines[follower].set_sync_seconds, 0.3 * election)
+        self._later(written + election, cluster.machines[follower].set_sync_seconds, 0.0008)
         return follower
 
     def _lose_power(self, number: int) -> None:
         self._cluster.machines[number].stall(0.0)
         self._cluster.kill_and_restart(number, 0.02)
-
-    def _set_sync_seconds(self, number: int, seconds: float) -> None:
-        self._cluster.machines[number].set_sync_seconds(seconds)
 
     @fault
     def partitioned_change(self, rng: random.Random, seconds: float) -> int:

@@ -6,18 +6,22 @@ from collections.abc import Callable
 
 from raftkv.simulation.clients.workload import Clients
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.faults.staged import StagedFaults, fault
-from raftkv.simulation.world.disk import POWER_CUT, SECTOR_BYTES, DiskOutage, FaultyDisk
+from raftkv.simulation.faults.group import FaultGroup, damaged, fault
+from raftkv.simulation.world.disk import POWER_CUT, DiskOutage, FaultyDisk
 from raftkv.simulation.world.machine import Process
 
 
-class StoreFaults(StagedFaults):
+class StoreFaults(FaultGroup):
     """The faults that aim at the store of a member."""
 
     def __init__(self, cluster: SimulatedCluster, clients: Clients) -> None:
-        super().__init__(cluster)
-        self._clients = clients
+        super().__init__(cluster, clients)
         self._shrunk: list[FaultyDisk] = []
+
+    def heal(self) -> None:
+        super().heal()
+        for disk in self._shrunk:
+            disk.size_bytes = None
 
     @fault
     def torn_flush(self, rng: random.Random, seconds: float) -> int:
@@ -82,11 +86,6 @@ class StoreFaults(StagedFaults):
         self._cut(self._links(number), seconds + 1.0)
         return number
 
-    def _restart(self, process: Process, power: bool) -> None:
-        if not process.loop.dead:
-            self._cluster.kill(process.number, power=power)
-            self._later(0.05, self._cluster.start, process.number)
-
     @fault
     def full_store(self, rng: random.Random, seconds: float) -> int:
         """Fail flushes, rewrites and received snapshots with ENOSPC. The member must keep running."""
@@ -123,11 +122,6 @@ class StoreFaults(StagedFaults):
             shrink()
         self._later(2 * seconds + 3 * self._election, end)
         return number
-
-    def heal(self) -> None:
-        super().heal()
-        for disk in self._shrunk:
-            disk.size_bytes = None
 
     @fault
     def unreadable_store(self, rng: random.Random, seconds: float) -> int:
@@ -179,17 +173,3 @@ class StoreFaults(StagedFaults):
         machine = self._cluster.machines[number]
         put_back, starts = machine.disk.lose(path), machine.starts
         return lambda: put_back() if machine.starts == starts else None
-
-
-def damaged(rng: random.Random, data: bytes, other: bytes) -> bytes:
-    """Return the contents of a file with flipped bits or a lost sector, truncated, or exchanged for another file."""
-    at, which = rng.randrange(len(data)), rng.random()
-    if which < 0.7:
-        flipped = bytearray(data)
-        for place in [at] if which < 0.4 else range(at % 30, len(data), 30):
-            flipped[place] ^= 1 << rng.randrange(8)
-        return bytes(flipped)
-    if which < 0.8:
-        start = at - at % SECTOR_BYTES
-        return (data[:start] + bytes(SECTOR_BYTES) + data[start + SECTOR_BYTES :])[: len(data)]
-    return data[:at] if which < 0.9 else other
