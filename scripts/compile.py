@@ -99,6 +99,7 @@ SIMULATOR = (
     "replica/state/membership",
     "store/auth/store store/lease/store store/mvcc/attachments store/mvcc/hashing",
     "testing/checkers/history testing/checkers/linearizability testing/checkers/model testing/checkers/responses",
+    "testing/workload/operations",
     "simulation/world/calls simulation/clients/workload simulation/cluster simulation/world/disk",
     "simulation/world/hardware simulation/world/host",
     "simulation/invariants/safety simulation/world/machine simulation/world/network simulation/world/observed_wal",

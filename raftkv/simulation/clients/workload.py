@@ -9,7 +9,6 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Coroutine
-from hashlib import shake_128
 from typing import Any
 
 from google.protobuf.message import Message
@@ -24,8 +23,9 @@ from raftkv.simulation.options import MEMBER_CHANGES
 from raftkv.simulation.world.calls import WINDOW_BYTES, ClientCall, Metadata, OnEnd, OnMessage
 from raftkv.simulation.world.codecs import require
 from raftkv.testing.checkers.history import ClientOperation, FirstAnswer, History, WatchRecord, WatchSegment, marked
-from raftkv.testing.checkers.linearizability import FOREVER, Access
+from raftkv.testing.checkers.linearizability import Access
 from raftkv.testing.checkers.responses import LOGGED
+from raftkv.testing.workload.operations import Operation, RandomOperations, random_key
 from raftkv.transport.grpc.framing import PREFIX_BYTES
 
 _KV = "/etcdserverpb.KV/"
@@ -49,17 +49,6 @@ RPCS: dict[str, tuple[str, Any]] = {
 KEEP_ALIVE = _LEASE + "LeaseKeepAlive"
 WATCH = "/etcdserverpb.Watch/Watch"
 
-WEIGHTS = {
-    "put": 26,
-    "get": 16,
-    "range": 10,
-    "txn": 12,
-    "delete": 6,
-    "register": 22,
-    "lease": 6,
-    "read_txn": 3,
-}
-"""Relative frequency of each method of `RandomClient`. Compactions get theirs from `Options.compactions`."""
 CROWDS = (30, 100)
 """Possible numbers of operations that `Clients.crowd` starts."""
 CROWD_NUMBER = 300
@@ -187,17 +176,6 @@ class _Client:
     def now(self) -> int:
         return self.cluster.scheduler.now
 
-    def key(self) -> bytes:
-        # The minimum of two draws favours low numbers, so that some keys are hot.
-        count = self.cluster.options.keys
-        return b"k/%03d" % min(self.rng.randrange(count), self.rng.randrange(count))
-
-    def value(self) -> bytes:
-        """Return a value that contains the number of the next operation. One in four is easy to compress."""
-        size = self.rng.choice((0, 0, 10, 100, self.cluster.options.value_bytes))
-        number = len(self.clients.history.operations) + 1
-        return b"%d." % number + (shake_128(b"%d" % number).digest(size) if number % 4 else b"x" * size)
-
     async def call(self, kind: str, request: Message, timeout: float = 5.0) -> ClientOperation:
         """Perform and record an operation, whatever its outcome."""
         if kind == "range" and self.cluster.options.range_streams and not self.json and self.rng.random() < 0.4:
@@ -286,12 +264,37 @@ class _Client:
 class RandomClient(_Client):
     """Performs random operations."""
 
+    def __init__(self, clients: Clients, number: int, *, json: bool = False) -> None:
+        super().__init__(clients, number, json=json)
+        options = self.cluster.options
+        self.operations = RandomOperations(
+            client=number,
+            rng=self.rng,
+            observed=clients,
+            call=self.call,
+            now=self.now,
+            refused=lambda operation: operation.refused,
+            keys=options.keys,
+            registers=options.registers,
+            value_bytes=options.value_bytes,
+        )
+
     async def run(self) -> None:
         """Perform operations until `Clients.stop`."""
-        options = self.cluster.options
+        options, operations = self.cluster.options, self.operations
         pause = options.clients / options.rate
-        weights = {**WEIGHTS, "compact": options.compactions}
-        methods = [getattr(self, "_" + name) for name, weight in weights.items() for _ in range(weight)]
+        weights: dict[Operation, int] = {
+            self._put: 26,
+            operations.get: 16,
+            operations.get_range: 10,
+            operations.txn: 12,
+            operations.delete: 6,
+            operations.access_register: 22,
+            self._lease: 6,
+            operations.read_txn: 3,
+            operations.compact: options.compactions,
+        }
+        methods = [method for method, weight in weights.items() for _ in range(weight)]
         while not self.clients.stopping:
             await asyncio.sleep(self.rng.expovariate(1 / pause))
             await self.rng.choice(methods)()
@@ -299,8 +302,9 @@ class RandomClient(_Client):
     async def run_once(self, seconds: float) -> None:
         """Perform a single operation after a delay."""
         await asyncio.sleep(seconds)
+        operations = self.operations
         if not self.clients.stopping:
-            await self.rng.choice((self._put, self._put, self._txn, self._range, self._delete))()
+            await self.rng.choice((self._put, self._put, operations.txn, operations.get_range, operations.delete))()
 
     async def read_everything(self, member: int) -> None:
         """Read all keys at a member. The read is serializable, so it can run while an entry is half applied."""
@@ -328,90 +332,9 @@ class RandomClient(_Client):
                 self.clients.watch(self.number)
 
     async def _put(self) -> None:
-        request = rpc_pb2.PutRequest(key=self.key(), prev_kv=self.rng.random() < 0.3)
-        if self.clients.leases and self.rng.random() < 0.3:
-            request.lease = self.rng.choice(self.clients.leases[-4:])
-        request.value = self.value()
-        operation = await self.call("put", request)
+        operation = await self.operations.put(self.clients.leases[-4:])
         if operation.ok:
             self.clients.note_revision(operation.response.header.revision)
-
-    async def _get(self) -> None:
-        await self.call("range", rpc_pb2.RangeRequest(key=self.key(), serializable=self.rng.random() < 0.2))
-
-    async def _range(self) -> None:
-        rng = self.rng
-        first, end = sorted((self.key(), self.key()))
-        whole = rng.random() < 0.3
-        request = rpc_pb2.RangeRequest(
-            key=b"k/" if whole else first,
-            range_end=b"k0" if whole else end + b"\0",
-            limit=rng.choice((0, 0, 0, 1, 3)),
-            serializable=rng.random() < 0.2,
-            keys_only=rng.random() < 0.1,
-            count_only=rng.random() < 0.1,
-        )
-        if rng.random() < 0.3:
-            request.revision = max(1, self.clients.revision - rng.randrange(30))
-        await self.call("range", request)
-
-    def _compare(self) -> rpc_pb2.Compare:
-        rng = self.rng
-        compare = rpc_pb2.Compare(key=self.key(), result=rng.choice((0, 1, 2, 3)))  # type: ignore[arg-type]
-        which = rng.randrange(4)
-        if which == 0:
-            compare.target, compare.version = rpc_pb2.Compare.VERSION, rng.randrange(4)
-        elif which == 1:
-            compare.target = rpc_pb2.Compare.MOD
-            compare.mod_revision = max(0, self.clients.revision - rng.randrange(10))
-        elif which == 2:
-            compare.target = rpc_pb2.Compare.CREATE
-            compare.create_revision = rng.choice((0, max(0, self.clients.revision - rng.randrange(50))))
-        else:
-            compare.target, compare.value = rpc_pb2.Compare.VALUE, b"%d" % rng.randrange(10)
-        return compare
-
-    async def _txn(self) -> None:
-        rng = self.rng
-        request = rpc_pb2.TxnRequest(compare=[self._compare() for _ in range(rng.choice((0, 1, 1, 2)))])
-        for branch in (request.success, request.failure):
-            keys = sorted({self.key() for _ in range(3)})
-            for key in keys[: rng.randrange(1, 4)]:
-                op = branch.add()
-                which = rng.random()
-                if which < 0.6:
-                    op.request_put.key, op.request_put.value = key, self.value()
-                    op.request_put.prev_kv = rng.random() < 0.3
-                elif which < 0.8:
-                    op.request_delete_range.key = key
-                else:
-                    op.request_range.key, op.request_range.range_end = key, key + b"\xff"
-                    if rng.random() < 0.3:
-                        # Whether the revision is compacted or not, all members must agree on the outcome.
-                        op.request_range.revision = max(1, self.clients.revision + 2 - rng.randrange(40))
-        for branch in (request.success, request.failure):
-            # A transaction that writes in neither branch would be a "read-txn".
-            if not any(op.HasField("request_put") for op in branch):
-                op = branch.add()
-                op.request_put.key, op.request_put.value = b"t/%d" % self.number, self.value()
-        await self.call("txn", request)
-
-    async def _read_txn(self) -> None:
-        request = rpc_pb2.TxnRequest(compare=[self._compare()])
-        for branch in (request.success, request.failure):
-            for _ in range(2):
-                branch.add().request_range.key = self.key()
-        await self.call("read-txn", request)
-
-    async def _delete(self) -> None:
-        request = rpc_pb2.DeleteRangeRequest(key=self.key(), prev_kv=self.rng.random() < 0.3)
-        if self.rng.random() < 0.2:
-            request.range_end = self.key() + b"\0"
-        await self.call("delete", request)
-
-    async def _compact(self) -> None:
-        revision = max(1, self.clients.revision - self.rng.randrange(40))
-        await self.call("compact", rpc_pb2.CompactionRequest(revision=revision))
 
     async def _lease(self) -> None:
         """Request a lease, keep it alive for a while, and then revoke it or let it expire."""
@@ -432,50 +355,21 @@ class RandomClient(_Client):
         if revoke:
             await self.call("revoke", rpc_pb2.LeaseRevokeRequest(ID=lease_id))
 
-    async def _register(self) -> None:
-        """Access a key that only this method uses, for the linearizability checker."""
-        rng = self.rng
-        key = b"r/%d" % rng.randrange(self.cluster.options.registers)
-        which = rng.random()
-        value = b"%d" % (len(self.clients.history.operations) + 1)
-        if which < 0.35:
-            access = Access("put", self.now(), FOREVER, value)
-            operation = await self.call("put", rpc_pb2.PutRequest(key=key, value=value))
-        elif which < 0.7:
-            access = Access("get", self.now(), FOREVER)
-            operation = await self.call("range", rpc_pb2.RangeRequest(key=key))
-        elif which < 0.8:
-            access = Access("delete", self.now(), FOREVER)
-            operation = await self.call("delete", rpc_pb2.DeleteRangeRequest(key=key))
-        else:
-            known = [known.value for known in self.clients.accesses.get(key, [])[-4:] if known.value is not None]
-            expected = rng.choice(known) if known else b"none"
-            access = Access("cas", self.now(), FOREVER, value, expected)
-            matches = rpc_pb2.Compare(
-                key=key, target=rpc_pb2.Compare.VALUE, value=expected, result=rpc_pb2.Compare.EQUAL
-            )
-            put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value))
-            operation = await self.call("txn", rpc_pb2.TxnRequest(compare=[matches], success=[put]))
-        if operation.refused:
-            return
-        self.clients.accesses.setdefault(key, []).append(access)
-        if operation.ok:
-            access.answer(operation.returned, operation.response)
-
 
 class JsonClient(RandomClient):
     """Reads, writes and renews leases through the JSON gateway."""
 
     async def run(self) -> None:
         """Perform operations until `Clients.stop`."""
-        methods = (self._get, self._range, self._read_txn, self._lease, self._put_and_read, self._put_and_read)
+        reads = (self.operations.get, self.operations.get_range, self.operations.read_txn)
+        methods = (*reads, self._lease, self._put_and_read, self._put_and_read)
         while not self.clients.stopping:
             await asyncio.sleep(self.rng.expovariate(3.0))
             await self.rng.choice(methods)()
 
     async def _put_and_read(self) -> None:
         """Check a put by reading its revision, because it cannot be recognized in the log."""
-        request = rpc_pb2.PutRequest(key=b"json", value=self.value())
+        request = rpc_pb2.PutRequest(key=b"json", value=self.operations.value())
         put = await self.call("json-put", request)
         if put.ok:
             read = await self.call("range", rpc_pb2.RangeRequest(key=b"json", revision=put.response.header.revision))
@@ -671,7 +565,8 @@ class RandomWatcher(_Client):
     def __init__(self, clients: Clients, number: int, *, json: bool = False) -> None:
         super().__init__(clients, number, json=json)
         rng = self.rng
-        key, end = rng.choice(((b"k/", b"k0"), (b"\0", b"\0"), (self.key(), b""), (b"k/002", b"k/006")))
+        one_key = random_key(rng, self.cluster.options.keys)
+        key, end = rng.choice(((b"k/", b"k0"), (b"\0", b"\0"), (one_key, b""), (b"k/002", b"k/006")))
         self._request = rpc_pb2.WatchCreateRequest(
             key=key, range_end=end, prev_kv=rng.random() < 0.5, progress_notify=True
         )

@@ -6,6 +6,7 @@ In reading order:
 
     recording         the observations that all clients share
     recording_client  a client that records each call
+    operations        random requests, which the simulation sends too
     holders           clients that hold leases and locks, and their checks
     recorder          runs all clients and watchers
     verdict           checks the recording against the members' logs

@@ -10,17 +10,20 @@ import asyncio
 import contextlib
 import threading
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Self
+from collections.abc import Awaitable, Sequence
+from functools import partial
+from typing import Any, Self
+
+from google.protobuf.message import Message
 
 from raftkv.client import AsyncClient, AsyncWatch, ClientError, Event, Item, WatchCompacted, rpcs
 from raftkv.client.errors import is_transient
 from raftkv.client.internal import key_bytes
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.testing.checkers.history import WatchRecord, WatchSegment
-from raftkv.testing.checkers.linearizability import FOREVER, Access
+from raftkv.testing.checkers.history import ClientOperation, WatchRecord, WatchSegment
 from raftkv.testing.checkers.responses import LOGGED
 from raftkv.testing.workload.holders import LEASERS, LOCKERS, LeasingClient, LockingClient, is_gone
+from raftkv.testing.workload.operations import Operation, RandomOperations
 from raftkv.testing.workload.recording import Recording
 from raftkv.testing.workload.recording_client import RecordingClient
 
@@ -30,10 +33,12 @@ PAUSE_SECONDS = 0.08
 HOLDERS = 50
 """Client number at which the holders of leases and locks begin."""
 WRITES = LOGGED - {"grant", "revoke"}
-KEYS, REGISTERS = 5, 3
+KEYS, REGISTERS, VALUE_BYTES = 5, 3, 300
+KEPT_REVISIONS = 100
+"""Revisions that a compaction spares, so that watchers usually resume without a gap after a fault."""
 WATCHED = ((b"\0", b"\0", True), (b"k/", b"k0", False), (b"r/0", b"", True))
 """Key, range end and `prev_kv` of each watcher."""
-_MIX = (("put", 5), ("get", 4), ("range", 2), ("txn", 3), ("delete", 2), ("register", 8), ("compact", 0.1))
+_WRITE_RPCS = {"put": rpcs.PUT, "delete": rpcs.DELETE_RANGE, "txn": rpcs.TXN, "compact": rpcs.COMPACT}
 
 
 class Recorder(Recording):
@@ -138,100 +143,49 @@ class _RandomClient(RecordingClient):
     def __init__(self, recording: Recording, number: int, reads_at: int | None = None) -> None:
         super().__init__(recording, number, member=reads_at, pinned=number % 2 == 0 or reads_at is not None)
         self._reads_at = reads_at
+        self._operations = RandomOperations(
+            client=number,
+            rng=self.rng,
+            observed=recording,
+            call=self._send,
+            now=time.monotonic_ns,
+            refused=lambda operation: operation.number in recording.definite,
+            keys=KEYS,
+            registers=REGISTERS,
+            value_bytes=VALUE_BYTES,
+        )
 
     async def run(self) -> None:
-        kinds, weights = zip(*(_MIX if self._reads_at is None else (("register", 1),)), strict=True)
-        doing: dict[str, Callable[[], Awaitable[object]]] = {
-            "put": self._put,
-            "get": self._get,
-            "range": self._range,
-            "txn": self._txn,
-            "delete": self._delete,
-            "register": self._register,
-            "compact": self._compact,
+        operations = self._operations
+        weights: dict[Operation, float] = {
+            operations.put: 5,
+            operations.get: 4,
+            operations.get_range: 2,
+            operations.txn: 2,
+            self._read_and_delete: 1,
+            operations.delete: 2,
+            operations.access_register: 8,
+            partial(operations.compact, keep=KEPT_REVISIONS): 0.1,
         }
+        if self._reads_at is not None:
+            weights = {partial(operations.access_register, read_only=True): 1}
         try:
             while not self.recording.stopping:
                 await asyncio.sleep(self.rng.expovariate(1 / PAUSE_SECONDS))
-                await doing[self.rng.choices(kinds, weights)[0]]()
+                await self.rng.choices([*weights], [*weights.values()])[0]()
         finally:
             await self.client.close()
 
-    def _key(self) -> bytes:
-        return b"k/%d" % self.rng.randrange(KEYS)
+    async def _read_and_delete(self) -> None:
+        """Run a transaction whose read must not see its later deletion."""
+        request, key = rpc_pb2.TxnRequest(), self._operations.key()
+        request.success.add().request_range.key = key
+        request.success.add().request_delete_range.key = key
+        await self._send("txn", request)
 
-    def _value(self) -> bytes:
-        # The number of the operation, so that all values are different.
-        return b"%d" % (len(self.recording.history.operations) + 1)
-
-    async def _put(self) -> None:
-        await self.call(
-            "put",
-            rpcs.PUT,
-            rpc_pb2.PutRequest(key=self._key(), value=self._value(), prev_kv=self.rng.random() < 0.3),
-        )
-
-    async def _get(self) -> None:
-        request = rpc_pb2.RangeRequest(key=self._key(), serializable=self.rng.random() < 0.2)
-        await self.call("range", rpcs.range_rpc(request), request)
-
-    async def _range(self) -> None:
-        request = rpc_pb2.RangeRequest(key=b"k/", range_end=b"k0", limit=self.rng.choice((0, 0, 2)))
-        if self.rng.random() < 0.3:
-            request.revision = max(1, self.recording.revision - self.rng.randrange(20))
-        await self.call("range", rpcs.range_rpc(request), request)
-
-    async def _delete(self) -> None:
-        request = rpc_pb2.DeleteRangeRequest(key=self._key(), prev_kv=self.rng.random() < 0.3)
-        if self.rng.random() < 0.2:
-            request.range_end = b"k0"
-        await self.call("delete", rpcs.DELETE_RANGE, request)
-
-    async def _txn(self) -> None:
-        request = rpc_pb2.TxnRequest()
-        request.compare.add(
-            key=self._key(), target=rpc_pb2.Compare.VERSION, result=rpc_pb2.Compare.LESS, version=self.rng.randrange(6)
-        )
-        first, second = self.rng.sample([b"k/%d" % number for number in range(KEYS)], 2)
-        for branch in (request.success, request.failure):
-            put = branch.add().request_put
-            put.key, put.value = first, self._value()
-            branch.add().request_range.key = second
-        request.failure.add().request_delete_range.key = second
-        await self.call("txn", rpcs.TXN, request)
-
-    async def _compact(self) -> None:
-        revision = max(1, self.recording.revision - 100)
-        await self.call("compact", rpcs.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
-
-    async def _register(self) -> None:
-        """Access a key that the linearizability checker treats as a register."""
-        rng = self.rng
-        key, value = b"r/%d" % rng.randrange(REGISTERS), self._value()
-        accesses = self.recording.accesses.setdefault(key, [])
-        kinds = ("put", "get", "delete", "cas") if self._reads_at is None else ("get",)
-        kind = rng.choices(kinds, (3, 4, 1, 2)[: len(kinds)])[0]
-        access = Access(kind, time.monotonic_ns(), FOREVER, None if kind in ("get", "delete") else value)
-        if kind == "put":
-            operation = await self.call("put", rpcs.PUT, rpc_pb2.PutRequest(key=key, value=value))
-        elif kind == "get":
-            operation = await self.call("range", rpcs.RANGE, rpc_pb2.RangeRequest(key=key))
-        elif kind == "delete":
-            operation = await self.call("delete", rpcs.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=key))
-        else:
-            known = [known.value for known in accesses[-4:] if known.value is not None]
-            access.expected = rng.choice(known) if known else b"none"
-            request = rpc_pb2.TxnRequest()
-            compare = request.compare.add(key=key, target=rpc_pb2.Compare.VALUE, value=access.expected)
-            compare.result = rpc_pb2.Compare.EQUAL
-            put = request.success.add().request_put
-            put.key, put.value = key, value
-            operation = await self.call("txn", rpcs.TXN, request)
-        if operation.number in self.recording.definite:
-            return
-        accesses.append(access)
-        if operation.ok:
-            access.answer(operation.returned, operation.response)
+    async def _send(self, kind: str, request: Message) -> ClientOperation:
+        rpc: Any = rpcs.range_rpc(request) if isinstance(request, rpc_pb2.RangeRequest) else _WRITE_RPCS[kind]
+        return await self.call(kind, rpc, request)
 
 
 class _Watcher:
