@@ -137,32 +137,16 @@ REFILL_SECONDS = 60.0
 
 # Priorities
 
-OVERTAKING_CALLS: Final = (
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Lease/LeaseRevoke",
-    "/grpc.health.v1.Health/Check",
-)
-"""Small calls that use `URGENT_STREAMS`. Without them, clients lose their leases and load balancers their targets."""
-URGENT_CALLS: Final = (*OVERTAKING_CALLS, "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Compact")
-"""Calls with `Priority.URGENT`. They include those that free memory."""
-LOCK_CALLS: Final = (
-    "/v3lockpb.Lock/Lock",
-    "/v3electionpb.Election/Campaign",
-    "/v3electionpb.Election/Observe",
-    "/grpc.health.v1.Health/Watch",
-)
-"""Small calls that may never end. Among the other small calls, they would keep out the Unlock that they wait for."""
-
 
 class Priority(Enum):
     """The part of the reserve from which a call may borrow. A flood of one priority leaves the other parts alone."""
 
     URGENT = "urgent"
-    """The `URGENT_CALLS` and HTTP probes, if their requests are small."""
+    """HTTP probes, renewals and calls that free memory, if their requests are small."""
     SMALL = "small"
     """Other calls with one small request, such as a put or a range."""
     LOCK = "lock"
-    """The `LOCK_CALLS`. Their clients are not to blame for their length, so they are not evicted from their part."""
+    """Small calls that may never end. Their clients are not to blame, so they are not evicted from their part."""
     PAGE = "page"
     """Responses of up to `Limits.page_bytes`, and the requests that an open stream has read ahead."""
     BULK = "bulk"
@@ -438,7 +422,6 @@ assert UNCOUNTED_BYTES < READ_AHEAD_BYTES, "the requests of a stream must count 
 assert RESUME_BYTES < QUEUE_BYTES <= DEEP_QUEUE_BYTES, "a watch stream that resumes must have room in its queue"
 assert MAX_SUBMITTED_BYTES < MAX_PROPOSED_BYTES, "proposals must wait for the leader before they are refused"
 assert RESERVED_LOGINS < MAX_WAITING_LOGINS // 4, "a flood of logins must leave places to other hosts"
-assert set(URGENT_CALLS).isdisjoint(LOCK_CALLS), "calls that may never end must not take the urgent part"
 
 assert 2 * ADMITTED_EIGHTHS <= CALL_EIGHTHS, "large requests must leave room for logins, although they count twice"
 assert WAITING_EIGHTHS < CALL_EIGHTHS, "calls that wait for the member must leave room for probes"

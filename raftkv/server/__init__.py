@@ -4,6 +4,7 @@ Each part imports only parts that are listed before it. To follow a start from t
 
 - `config`: flags, environment variables and the configuration file.
 - `ports`: binds the URLs of the settings.
+- `rpcs`: the table with the traits of each RPC, such as its access rule.
 - `interceptors`: what every call passes: access rules, the audit log, draining and sampling.
 - `api`: the gRPC services.
 - `origins`, `router`: enforce --cors, and route the HTTP requests that are not gRPC.

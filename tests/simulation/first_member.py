@@ -5,7 +5,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv.protocol.status import Code, StatusError
-from raftkv.server.interceptors.drain import KEEP_ALIVE, WATCH
+from raftkv.server.rpcs import KEEP_ALIVE, WATCH
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.world.calls import ClientCall, Metadata
 from raftkv.simulation.world.machine import Machine

@@ -17,12 +17,11 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.availability import Outage
-from raftkv.server.interceptors.access import RULES
-from raftkv.server.interceptors.drain import HOLD_AFTER_SECONDS, KEEP_ALIVE, WATCH
+from raftkv.server.interceptors.drain import HOLD_AFTER_SECONDS
 from raftkv.server.member import lifecycle
-from raftkv.server.member.gate import SNAPSHOT
 from raftkv.server.member.publishing import publish
 from raftkv.server.member.states import State
+from raftkv.server.rpcs import KEEP_ALIVE, RPCS, SNAPSHOT, WATCH
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REPAIRS, Options
 from raftkv.simulation.world.calls import ClientConnection, Metadata
@@ -91,7 +90,7 @@ def test_without_a_quorum_only_the_calls_of_operators_are_answered(cluster: Simu
     stop(cluster)
     cut_off(cluster)
     cluster.start(0)
-    paths = [path for path in RULES if not path.startswith("/grpc.reflection.")]
+    paths = [path for path in RPCS if not path.startswith("/grpc.reflection.")]
     calls = {(path, more): Call(cluster, path, None, more) for path in paths for more in ((), (("hasleader", "true"),))}
     cluster.run_for(LONG_SECONDS)
     assert {path for (path, _), one in calls.items() if not one.waits} == {

@@ -7,8 +7,8 @@ import pytest
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import StatusError
-from raftkv.server.interceptors.drain import KEEP_ALIVE, WATCH
 from raftkv.server.member.states import State
+from raftkv.server.rpcs import KEEP_ALIVE, WATCH
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import REJOINS, REPAIRS, Options
 from raftkv.simulation.world.disk import FaultyDisk

@@ -9,7 +9,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.server.interceptors.drain import WATCH
+from raftkv.server.rpcs import WATCH
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.limits import limited
 from raftkv.simulation.options import Options

@@ -12,7 +12,7 @@ from raftkv.pb import members_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol import tls_report
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api.messages import decode
-from raftkv.server.interceptors.local_calls import RANGE, TOP
+from raftkv.server.rpcs import RANGE, RPCS
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.http.requests import Request
 from raftkv.transport.peer import rpcs
@@ -24,7 +24,7 @@ MAX_REQUEST_BYTES = 1024
 """Largest path and request of a relayed call."""
 PAGES = ("/metrics", "/readyz", tls_report.PATH)
 """The pages that are relayed."""
-_MAINTENANCE = [f"/etcdserverpb.Maintenance/{one}" for one in ("Status", "Alarm", "HashKV", "Defragment", "MoveLeader")]
+_RELAYED = frozenset(path for path, traits in RPCS.items() if traits.relayed)
 _HEALTH_READ = rpc_pb2.RangeRequest(key=b"health").SerializeToString()
 _METADATA = ("token", "authorization", "hasleader", "user-agent")
 
@@ -32,7 +32,7 @@ _METADATA = ("token", "authorization", "hasleader", "user-agent")
 def _check(call: members_pb2.RelayRequest) -> None:
     """Raise StatusError unless a call is about its receiver. Any member can answer the others."""
     is_health_read = (call.path, call.request) == (RANGE, _HEALTH_READ)
-    is_known = is_health_read or call.path in (*_MAINTENANCE, TOP) or call.path.partition("?")[0] in PAGES
+    is_known = is_health_read or call.path in _RELAYED or call.path.partition("?")[0] in PAGES
     if not is_known or call.ByteSize() > MAX_REQUEST_BYTES:
         raise StatusError(Code.INVALID_ARGUMENT, "raftkv: this call is not relayed: send it to the member's own URL")
 

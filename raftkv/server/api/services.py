@@ -20,11 +20,11 @@ from raftkv.server.api.members import MembersService
 from raftkv.server.api.messages import RequestLimits
 from raftkv.server.api.watch import WatchService
 from raftkv.server.config import Config
-from raftkv.server.interceptors.access import check_access_rules
 from raftkv.server.interceptors.call_checks import with_call_checks
 from raftkv.server.interceptors.drain import ClientDrain
 from raftkv.server.interceptors.fail_closed import FailClosed
 from raftkv.server.interceptors.samples import Samples
+from raftkv.server.rpcs import check_rows
 from raftkv.transport.grpc import Kind, Method, health, reflection
 
 _SERVICES: dict[str, type] = {
@@ -42,9 +42,15 @@ _SERVICES: dict[str, type] = {
 
 
 def method_kinds() -> dict[str, Kind]:
-    """Return the kind of each method of `client_methods`, by path. This needs no replica."""
+    """Return the kind of each method of `client_methods`, by path. This needs no replica.
+
+    Raises:
+        RuntimeError: a method has no row in `RPCS`.
+    """
     public = {**health.KINDS, **{path: method.kind for path, method in reflection.methods(()).items()}}
-    return {path: kind for path, kind, _, _ in _rpcs()} | public
+    kinds = {path: kind for path, kind, _, _ in _rpcs()} | public
+    check_rows(kinds)
+    return kinds
 
 
 def client_methods(
@@ -67,7 +73,7 @@ def client_methods(
         fail_closed: refuses calls while authentication is off; None: everyone is served then.
 
     Raises:
-        RuntimeError: a method cannot be served safely, for example because it has no access rule.
+        RuntimeError: the access rule of a method cannot be enforced.
     """
     limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
     watch = WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds)
@@ -88,7 +94,6 @@ def client_methods(
     public = health.methods(lambda: not replica.status.failed and not unready(), partial(replica.until, lazy=True))
     for path, method in reflection.methods({path.split("/")[1] for path in (*methods, *public)}).items():
         public[path] = method if fail_closed is None else fail_closed.guard_stream(method)
-    check_access_rules((*methods, *public))
     methods = {path: with_call_checks(replica, path, method, drain, fail_closed) for path, method in methods.items()}
     return methods | public
 

@@ -1,74 +1,17 @@
-"""Access rules: what each RPC requires of its caller once authentication is enabled.
+"""Enforces what each RPC requires of its caller once authentication is enabled: its `Rule`.
 
-A member does not start if an RPC has no rule. Permissions on keys may change while a call is under way, so they are
-checked when the request takes effect: by the handler that reads, or when the log entry is applied (see
-`raftkv.store.auth.authorizer`).
+Permissions on keys may change while a call is under way, so they are checked when the request takes effect: by the
+handler that reads, or when the log entry is applied (see `raftkv.store.auth.authorizer`).
 """
 
-from collections.abc import Awaitable, Callable, Iterable
-from enum import Enum
+from collections.abc import Awaitable, Callable
 
 from raftkv import errors
 from raftkv.replica.api import ReplicaApi
+from raftkv.server.rpcs import Rule
 from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
 from raftkv.transport.grpc import Context, Response
-
-
-class Rule(Enum):
-    """What an RPC requires of its caller while authentication is enabled."""
-
-    ANYONE = "nothing"
-    USER = "an existing user"
-    KEYS = "permission for all keys in the request, when it takes effect"
-    EACH_REQUEST = "the same as KEYS, for each request of a stream"
-    ROOT = "the role root"
-    ROOT_APPLIED = "the role root, when the log entry is applied"
-    ROOT_TO_CHANGE = "the same as ROOT_APPLIED for changes, an existing user otherwise"
-    ROOT_OR_SELF = "the role root, unless the request is about the caller itself"
-
-
-# Clients ask AuthStatus to find out whether they have to log in.
-_TABLE = """
-    ANYONE          etcdserverpb.Auth                        Authenticate AuthStatus
-    ANYONE          grpc.health.v1.Health                    Check Watch List
-    ANYONE          grpc.reflection.v1.ServerReflection      ServerReflectionInfo
-    ANYONE          grpc.reflection.v1alpha.ServerReflection ServerReflectionInfo
-    USER            etcdserverpb.Cluster                     MemberList
-    USER            etcdserverpb.Lease                       LeaseGrant
-    USER            etcdserverpb.Maintenance                 Status
-    USER            raftkvpb.Backup                          Timeline
-    USER            raftkvpb.Members                         Relay
-    KEYS            etcdserverpb.KV                          Range RangeStream Put DeleteRange Txn
-    KEYS            etcdserverpb.Lease                       LeaseRevoke LeaseTimeToLive LeaseLeases
-    KEYS            v3lockpb.Lock                            Lock Unlock
-    KEYS            v3electionpb.Election                    Campaign Proclaim Leader Observe Resign
-    EACH_REQUEST    etcdserverpb.Watch                       Watch
-    EACH_REQUEST    etcdserverpb.Lease                       LeaseKeepAlive
-    ROOT            etcdserverpb.Auth                        UserList RoleList
-    ROOT            etcdserverpb.Cluster                     MemberAdd MemberRemove MemberUpdate MemberPromote
-    ROOT            etcdserverpb.Maintenance                 Defragment Downgrade Hash HashKV Snapshot MoveLeader
-    ROOT            raftkvpb.Members                         Reconcile Top
-    ROOT_APPLIED    etcdserverpb.KV                          Compact
-    ROOT_APPLIED    etcdserverpb.Auth                        AuthEnable AuthDisable UserAdd UserDelete
-    ROOT_APPLIED    etcdserverpb.Auth                        UserChangePassword UserGrantRole UserRevokeRole
-    ROOT_APPLIED    etcdserverpb.Auth                        RoleAdd RoleDelete RoleGrantPermission RoleRevokePermission
-    ROOT_TO_CHANGE  etcdserverpb.Maintenance                 Alarm
-    ROOT_OR_SELF    etcdserverpb.Auth                        UserGet RoleGet
-"""
-RULES = {
-    f"/{service}/{method}": Rule[rule]
-    for rule, service, *methods in map(str.split, _TABLE.strip().splitlines())
-    for method in methods
-}
-"""The rule of each RPC, by its path."""
-
-
-def check_access_rules(paths: Iterable[str]) -> None:
-    """Raise RuntimeError, which prevents the start of the member, if an RPC has no rule."""
-    missing = sorted(set(paths) - RULES.keys())
-    if missing:
-        raise RuntimeError(f"raftkv.server.interceptors.access has no rule for {', '.join(missing)}")
 
 
 def caller(context: Context) -> Caller:

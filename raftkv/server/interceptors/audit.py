@@ -17,14 +17,12 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.server.interceptors.access import caller
 from raftkv.server.interceptors.audit_fields import Fields, all_writes, request_fields, request_type
 from raftkv.server.interceptors.audit_log import AuditLog
-from raftkv.server.interceptors.call_checks import AUTHENTICATE
 from raftkv.server.interceptors.drain import ClientDrain
+from raftkv.server.rpcs import AUTHENTICATE, RPCS
 from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.transport.grpc import Context, Method, Requests, Response, close_stream
 
-AUDITED = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/raftkvpb.")
-"""Path prefixes of the audited methods. Health checks and reflection do not access user data."""
 MAX_RATIONED_BYTES = 256
 """Size of a request above which a rationed line records only that size."""
 _REFUSALS = ("PermissionDenied", "Unauthenticated", "InvalidArgument")
@@ -87,7 +85,7 @@ def with_audit(log: AuditLog, path: str, method: Method, replica: ReplicaApi, dr
         replica: provides the users, and the revision that is recorded for streams.
         drain: sends the clients that repeat their calls to other members instead.
     """
-    if not path.startswith(AUDITED):
+    if not RPCS[path].audited:
         return method
     state = replica.state
 

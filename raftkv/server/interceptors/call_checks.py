@@ -6,17 +6,15 @@ requires a leader and there is none, or if the access rule or --fail-closed forb
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Final
 
 from google.protobuf.message import DecodeError
 
 from raftkv import errors
-from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
-from raftkv.server.interceptors.access import RULES, Rule, authorize, call_authorized
+from raftkv.server.interceptors.access import authorize, call_authorized
 from raftkv.server.interceptors.drain import ClientDrain, awaits_quorum, requires_leader, with_quorum
 from raftkv.server.interceptors.fail_closed import FailClosed
-from raftkv.server.interceptors.local_calls import RELAY, STATUS, TOP
+from raftkv.server.rpcs import AUTHENTICATE, RPCS, Rule
 from raftkv.transport.grpc import Context, Kind, Method, Response, respond_after
 
 
@@ -26,17 +24,10 @@ def end_without_leader(replica: ReplicaApi, context: Context) -> None:
         context.cancel_scope.join(replica.leadership.calls)
 
 
-AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
-"""The path of a login, whose handler waits for a leader."""
-_LEARNER_METHODS: Final = (STATUS, "/etcdserverpb.Maintenance/Snapshot", RELAY, TOP)
-
-
 def check_learner_support(path: str, request: bytes = b"") -> None:
-    """Raise NotSupportedForLearner for all calls except Status, Snapshot, Relay, Top and a serializable Range."""
-    if path in _LEARNER_METHODS:
-        return
+    """Raise NotSupportedForLearner unless a learner serves this call."""
     try:
-        served = path == "/etcdserverpb.KV/Range" and rpc_pb2.RangeRequest.FromString(request).serializable
+        served = RPCS[path].learner(request)
     except DecodeError:
         served = False
     if not served:
@@ -60,7 +51,7 @@ def with_call_checks(
 
     Args:
         replica: provides the member's status, users and roles.
-        path: the gRPC path, which selects the access rule.
+        path: the gRPC path, which selects the row of `RPCS`.
         drain: selects the calls that are sent to other members; None: no call is.
         fail_closed: refuses calls while authentication is off; None: everyone is served then.
 
@@ -68,7 +59,7 @@ def with_call_checks(
         RuntimeError: the access rule cannot be enforced for this kind of method.
     """
     status, auth, leadership = replica.status, replica.state.auth, replica.leadership
-    rule = RULES[path]
+    rule = RPCS[path].access
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.
     restricted = rule not in (Rule.ANYONE, Rule.EACH_REQUEST)
 
@@ -79,6 +70,7 @@ def with_call_checks(
         if status.learner:
             check_learner_support(path, request)
         if not status.leader or leadership.in_doubt:
+            # The handler of a login waits for a leader.
             if not status.leader and requires_leader(context) and path != AUTHENTICATE:
                 raise errors.NoLeader
             if awaits_quorum(path, request, context):

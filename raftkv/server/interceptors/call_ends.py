@@ -11,11 +11,13 @@ from functools import partial
 from typing import Final
 
 from raftkv import errors
+from raftkv.load.policy import Priority
 from raftkv.pb.rpc_pb2 import WatchRequest
 from raftkv.protocol.status import GO_NAMES, Code, StatusError
 from raftkv.server.interceptors import request_keys
 from raftkv.server.interceptors.drain import Drained
 from raftkv.server.interceptors.samples import Sampler, Samples
+from raftkv.server.rpcs import RPCS
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.system.histogram import Histogram
 from raftkv.system.log_limit import LogLimit
@@ -25,19 +27,6 @@ from raftkv.transport.grpc.method import Context, Kind, Method
 
 logger = logging.getLogger(__name__)
 
-_KEY_FIELDS: Final[dict[str, tuple[int, ...]]] = {
-    **dict.fromkeys(("Range", "RangeStream", "Put", "DeleteRange", "Lock", "Unlock"), (1,)),
-    **dict.fromkeys(("Campaign", "Leader", "Observe"), (1,)),
-    **dict.fromkeys(("Proclaim", "Resign"), (1, 1)),
-}
-"""The field numbers that lead to the key in the request of a method."""
-_WAITING: Final = ("Lock", "Campaign", "Observe")
-"""The methods that wait for other clients."""
-_LONG: Final = (
-    *("Snapshot", "Defragment", "Hash", "HashKV", "Compact", "MoveLeader", "Reconcile", "Relay", "Top"),
-    *("Authenticate", "UserAdd", "UserChangePassword"),
-)
-"""The other methods that are long by nature. The last ones hash a password."""
 _EXPECTED: Final = (Code.CANCELED, Code.NOT_FOUND, Code.FAILED_PRECONDITION)
 """The codes of normal work, such as the revocation of a lease that has expired."""
 SEPARATOR: Final = b"\xff"
@@ -45,10 +34,10 @@ SEPARATOR: Final = b"\xff"
 _MAX_NAME_BYTES: Final = 56
 
 
-def is_failure(method: str, error: StatusError) -> bool:
+def is_failure(error: StatusError, waits_for_others: bool) -> bool:
     """Return whether an error is unexpected. Compacted revisions, drained attempts and lock timeouts are expected."""
     if error.code is Code.DEADLINE_EXCEEDED:
-        return method not in _WAITING
+        return not waits_for_others
     return error.code not in _EXPECTED and error.message != errors.Compacted.TEXT and not isinstance(error, Drained)
 
 
@@ -96,12 +85,15 @@ class CallObserver:
             on_error: receives each call that ends with an error, unless its client has left.
         """
         self._name = name = path.rpartition("/")[2]
+        traits = RPCS[path]
         self._durations: Histogram | None = method.calls.durations
-        self._is_observed = method.kind is not Kind.BIDI and not path.startswith("/grpc.")
+        self._is_observed = method.kind is not Kind.BIDI and traits.audited
         self._has_plain_response = method.kind is Kind.UNARY and name != "Txn"
         """Whether `ended` counts the response itself. Streams use `sent`, and transactions `_count_txn`."""
         self._no_key = f"({name})".encode()
-        self._is_long = name in _WAITING or name in _LONG
+        self._key_fields = traits.key
+        self._is_long = traits.long
+        self._waits_for_others = traits.priority is Priority.LOCK
         self._samples = samples
         self._slow_seconds = slow_seconds
         self._last_fsync = last_fsync
@@ -132,7 +124,7 @@ class CallObserver:
             self._count_txn(context, result, now, size)
         elif self._name == "LeaseGrant" and samples.grants.is_due(now, 1):
             samples.grants.add(now, 1, client_label(context))
-        elif context.writes and self._name in _KEY_FIELDS:
+        elif context.writes and self._key_fields:
             self._count(samples.writes, now, 1, context)
             self._count(samples.written_bytes, now, len(context.message), context)
         if took > self._slow_seconds and not self._is_long:
@@ -152,7 +144,7 @@ class CallObserver:
             self._count(samples.failures, now, 1, context, key)
 
     def _failed(self, context: Context, error: StatusError, now: float, size: int) -> None:
-        failed = is_failure(self._name, error)
+        failed = is_failure(error, self._waits_for_others)
         if failed:
             self._count(self._samples.failures, now, 1, context)
         if failed and (error.code is Code.DEADLINE_EXCEEDED or error.message.startswith(errors.Timeout.TEXT)):
@@ -171,7 +163,7 @@ class CallObserver:
     def _first_key(self, context: Context) -> bytes:
         if self._name == "Txn":
             return request_keys.first_key(memoryview(context.message))
-        return request_keys.key_at(memoryview(context.message), _KEY_FIELDS.get(self._name, ()))
+        return request_keys.key_at(memoryview(context.message), self._key_fields)
 
     def _count_txn(self, context: Context, response: object, now: float, size: int) -> None:
         samples, branch, writes = self._samples, request_keys.SUCCESS, context.writes

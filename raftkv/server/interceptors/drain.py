@@ -38,15 +38,10 @@ from raftkv.protocol.drain import DRAIN_MESSAGE, GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.availability import Outage
 from raftkv.replica.driver.leadership import Leadership
-from raftkv.server.interceptors.local_calls import RANGE, RANGE_STREAM, STATUS, is_local
+from raftkv.server.rpcs import RANGE, RPCS, STATUS, WATCH, Retry, is_local
 from raftkv.transport.grpc import Context, Response
 
 logger = logging.getLogger(__name__)
-
-WATCH = "/etcdserverpb.Watch/Watch"
-KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
-_RESUMED = (WATCH, KEEP_ALIVE)
-_NOT_REPEATED_BY_GO = (RANGE_STREAM, "/etcdserverpb.Maintenance/Snapshot", "/v3electionpb.Election/Observe")
 
 MAX_RETURNS = 8
 """Refusals of one call after which its Go client evidently has no better member."""
@@ -113,7 +108,7 @@ class ClientDrain:
         if self.outage is None or path == STATUS:
             return None
         if self.outage is not Outage.AUDIT_LOG:
-            if path in _RESUMED:
+            if RPCS[path].go_retry is Retry.RESUME:
                 ends = requires_leader(context) if self.outage is Outage.CUT_OFF else self.ends_stream(path, context)
                 return partial(self._refuse, errors.NoLeader.TEXT, 0) if ends else None
             if is_local(path, request if isinstance(request, bytes) else b""):
@@ -142,9 +137,9 @@ class ClientDrain:
         if is_own_client(context):
             no_leader = (leaderless or is_cut_off) and not is_local(path, message)
             return partial(self._refuse, errors.NoLeader.TEXT if no_leader else advice, 0)
-        if not _is_go_client(context) or path in _NOT_REPEATED_BY_GO:
+        if not _is_go_client(context) or RPCS[path].go_retry is Retry.NEVER:
             return None
-        if path in _RESUMED:
+        if RPCS[path].go_retry is Retry.RESUME:
             return partial(self._refuse, advice, STREAM_PAUSE_SECONDS)
         # The attempts of a call share its deadline, but not its address: a proxy may open a connection for each.
         attempts, began = self._returns(hash((path, message, int(context.deadline or 0))))

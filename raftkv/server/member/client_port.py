@@ -8,7 +8,6 @@ from functools import partial
 from raftkv import errors
 from raftkv.load.accounts import Trust
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import LOCK_CALLS, OVERTAKING_CALLS, URGENT_CALLS
 from raftkv.load.scheduler import Scheduler
 from raftkv.protocol import tls_report
 from raftkv.replica.api import ReplicaApi
@@ -18,7 +17,6 @@ from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.server.config import Config
 from raftkv.server.gateway.json_gateway import Gateway
 from raftkv.server.gateway.json_paths import gateway_paths
-from raftkv.server.interceptors.call_checks import AUTHENTICATE
 from raftkv.server.interceptors.fail_closed import is_exempt
 from raftkv.server.member.backup import Backup
 from raftkv.server.member.gate import ClientGate, ClientInterceptor, unavailable
@@ -33,6 +31,7 @@ from raftkv.server.monitoring.metrics import Metrics, counter, gauge, starting_m
 from raftkv.server.monitoring.pages import certificates_page, client_pages, metrics_pages, variables_page
 from raftkv.server.repair.status import RepairStatus
 from raftkv.server.router import Router
+from raftkv.server.rpcs import AUTHENTICATE, LOCK_CALLS, OVERTAKING_CALLS, URGENT_CALLS
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.transport.grpc import App, ClientVersionCounter, Context, Multiplexer
@@ -94,7 +93,7 @@ class ClientPort:
             Scheduler(),
             has_credentials=self._has_credentials,
             paced_paths=frozenset({AUTHENTICATE}),
-            urgent_paths=frozenset(OVERTAKING_CALLS),
+            urgent_paths=OVERTAKING_CALLS,
         )
         self.scheduler = self._load.scheduler
         self._versions = ClientVersionCounter(b"client-api-version")

@@ -27,24 +27,17 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.replica.driver.availability import Outage
 from raftkv.server.api.services import client_methods, method_kinds
 from raftkv.server.config import Config
-from raftkv.server.interceptors.call_checks import AUTHENTICATE, call_after
+from raftkv.server.interceptors.call_checks import call_after
 from raftkv.server.interceptors.call_ends import CallObserver, observe_unknown
-from raftkv.server.interceptors.drain import KEEP_ALIVE, ClientDrain, Refusal, resumes_streams
+from raftkv.server.interceptors.drain import ClientDrain, Refusal, resumes_streams
 from raftkv.server.interceptors.fail_closed import FailClosed
-from raftkv.server.interceptors.local_calls import RELAY, STATUS, TOP
 from raftkv.server.interceptors.samples import Samples
 from raftkv.server.member.states import CurrentState, State
+from raftkv.server.rpcs import KEEP_ALIVE, RPCS, SNAPSHOT, STATUS, Traits
 from raftkv.system.log_limit import LogLimit
 from raftkv.transport.grpc import App, Context, Kind, Method, Requests, respond_after
 from raftkv.transport.http import ServerLoad
 
-SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
-NEVER_WAIT = (STATUS, "/etcdserverpb.Cluster/MemberList", RELAY, TOP, "/grpc.health.")
-"""Beginnings of the paths that operators and probes need while there is no quorum."""
-NEED_NO_DATA = (STATUS, "/grpc.")
-"""Beginnings of the paths that any replica answers: Status, health checks and reflection."""
-WHILE_SUPERSEDED = (*NEVER_WAIT, *NEED_NO_DATA, AUTHENTICATE, SNAPSHOT)
-"""Beginnings of the paths with which an operator examines or saves a superseded history."""
 SNAPSHOT_WAIT_SECONDS = 3.0
 """Time for which Snapshot waits for a member that is catching up.
 
@@ -201,19 +194,19 @@ class ClientGate:
     # Calls at a member that does not serve all of them
 
     def _is_served(self, path: str) -> bool:
-        replica = self._replica
+        replica, traits = self._replica, RPCS[path]
         if replica is None:
             return False
         if self._current.superseded and not replica.state.membership.is_joining(replica.status.id):
-            return path.startswith(WHILE_SUPERSEDED)
-        if self._serves_all or path.startswith(NEED_NO_DATA if self._current.absence else NEVER_WAIT):
+            return _is_served_if_superseded(traits)
+        if self._serves_all or not traits.needs_data:
             return True
         if self._current.absence:
             return False
         if path == KEEP_ALIVE:
             # Until the first leader is known, a renewal could only time out. A learner may have been promoted since.
             return bool(replica.status.leader or replica.leadership.changes) and not replica.status.learner
-        return path.startswith(NEED_NO_DATA)
+        return not traits.waits
 
     def _check(self, path: str, request: bytes | Requests, context: Context) -> Callable[[], Awaitable[None]] | None:
         """Refuse a call that has just arrived, or return what drains it or lets it wait. None: it is served now."""
@@ -247,7 +240,7 @@ class ClientGate:
 
     def _check_may_wait(self, path: str) -> None:
         current = self._current
-        if self._closed or current.refuses_all or path.startswith(NEVER_WAIT) or (path == SNAPSHOT and current.absence):
+        if self._closed or current.refuses_all or not RPCS[path].waits or (path == SNAPSHOT and current.absence):
             raise unavailable(self.reason)
 
     def _check_memory(self, context: Context) -> None:
@@ -285,8 +278,13 @@ class ClientGate:
             ) from None
 
 
+def _is_served_if_superseded(traits: Traits) -> bool:
+    """Return whether an operator needs an RPC to examine or save a superseded history."""
+    return traits.saves_history or not traits.waits or not traits.needs_data
+
+
 def _needs_data(path: str, context: Context) -> bool:
-    return not context.waits and not path.startswith(WHILE_SUPERSEDED)
+    return not context.waits and not _is_served_if_superseded(RPCS[path])
 
 
 def _wake(waiter: "asyncio.Future[None]") -> None:

@@ -13,7 +13,7 @@ from raftkv.load.memory import Holding
 from raftkv.load.policy import WAIT_SECONDS
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.server.interceptors.drain import WATCH
+from raftkv.server.rpcs import WATCH
 from raftkv.simulation.checks.failover import RANGE
 from raftkv.simulation.checks.ledger import audited, check_memory_at_rest
 from raftkv.simulation.checks.slow_readers import DELETE, RENEWAL, SlowReaders

@@ -11,7 +11,7 @@ from raftkv.load.memory import Holding
 from raftkv.load.policy import EVICT_SECONDS, STALLED_SECONDS, UNRESERVED_BYTES
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code
-from raftkv.server.interceptors.drain import WATCH
+from raftkv.server.rpcs import WATCH
 from raftkv.simulation.checks.failover import RANGE
 from raftkv.simulation.checks.stalls import KEEP_ALIVE, LEASE_ID, PUT, TRIAL_TIMEOUT_SECONDS
 from raftkv.simulation.cluster import SimulatedCluster

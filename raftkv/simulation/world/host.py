@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import LOCK_CALLS, URGENT_CALLS, Limits
+from raftkv.load.policy import Limits
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Work, in_thread
@@ -17,6 +17,7 @@ from raftkv.server.member.peer_port import PeerPort
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.router import Router
+from raftkv.server.rpcs import LOCK_CALLS, URGENT_CALLS
 from raftkv.simulation.world.hardware import Hardware
 from raftkv.simulation.world.scheduler import SECOND, ProcessLoop
 from raftkv.simulation.world.sockets import Server

@@ -11,8 +11,8 @@ from typing import Any
 from raftkv.load.accounts import Trust
 from raftkv.load.connections import ConnectionBudget
 from raftkv.load.memory import MemoryBudget
-from raftkv.load.policy import OVERTAKING_CALLS
 from raftkv.load.scheduler import Scheduler
+from raftkv.server.rpcs import OVERTAKING_CALLS
 from raftkv.simulation.world.network import Channel
 from raftkv.simulation.world.scheduler import ProcessLoop
 from raftkv.transport.http import MAX_STREAMS, ServerLoad
@@ -31,7 +31,7 @@ class Port:
         """Create a closed port, whose connections all have `trust` unless memory is short."""
         self.loop = loop
         self.budget = budget
-        self.load = ServerLoad(budget.memory, Scheduler(), trust, urgent_paths=frozenset(OVERTAKING_CALLS))
+        self.load = ServerLoad(budget.memory, Scheduler(), trust, urgent_paths=OVERTAKING_CALLS)
         self.app: Application | None = None
         """The application; None while the port is closed."""
         self.sockets: dict[ServerSocket, None] = {}

@@ -14,11 +14,12 @@ from raftkv import errors
 from raftkv.client import Put
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.members_pb2 import Activity, RelayRequest, RelayResponse, TopRequest, TopResponse
-from raftkv.server.interceptors.local_calls import RANGE_STREAM, RELAY, TOP
 from raftkv.testing.waiting import until
 from tests.support.programs.processes import Process, cluster, wait_log
 from tests.support.users import CHEAP, call, client_of, set_up, token_of
 
+RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
+RELAY, TOP = "/raftkvpb.Members/Relay", "/raftkvpb.Members/Top"
 
 def encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()

@@ -7,9 +7,8 @@ import time
 from pathlib import Path
 
 from raftkv.server.config.flags import parse
-from raftkv.server.interceptors.call_checks import AUTHENTICATE
-from raftkv.server.interceptors.drain import KEEP_ALIVE, WATCH
 from raftkv.server.member import MemberServer
+from raftkv.server.rpcs import AUTHENTICATE, KEEP_ALIVE, WATCH
 from raftkv.testing.addresses import Address, Ports
 from raftkv.transport.http import frames
 from raftkv.transport.http.server import HAND_OVER_PER_SECOND

@@ -1,6 +1,6 @@
 """The audit log has a line for each call of the API, with the user, the keys, the revision and the result.
 
-There is a case for each RPC in `RULES`. A new RPC fails here until it has one.
+There is a case for each RPC in `RPCS`. A new RPC fails here until it has one.
 """
 
 import re
@@ -23,8 +23,7 @@ from raftkv.pb.backup_pb2 import TimelineRequest
 from raftkv.pb.descriptors import POOL
 from raftkv.pb.members_pb2 import ReconcileRequest, RelayRequest, TopRequest
 from raftkv.protocol.status import GO_NAMES, Code
-from raftkv.server.interceptors.access import RULES, Rule
-from raftkv.server.interceptors.audit import AUDITED
+from raftkv.server.rpcs import RPCS, Rule
 from tests.integration.cluster.audit_log import await_line, lines
 from tests.support.certificates import Authority
 from tests.support.programs.processes import Cluster, cluster
@@ -279,10 +278,10 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 def test_every_call_that_needs_authentication_is_recorded() -> None:
-    assert {path for path, rule in RULES.items() if rule is not Rule.ANYONE and not path.startswith(AUDITED)} == set()
+    assert {path for path in RPCS if RPCS[path].access is not Rule.ANYONE and not RPCS[path].audited} == set()
 
 
-@pytest.mark.parametrize("path", sorted(path for path in RULES if path.startswith(AUDITED)))
+@pytest.mark.parametrize("path", sorted(path for path in RPCS if RPCS[path].audited))
 def test_a_call_is_recorded_with_its_user_request_and_result(path: str, member: Member) -> None:
     """Guarantees: complete-audit."""
     assert path in CASES, "add a case with the recorded part of the request"

@@ -22,7 +22,7 @@ from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
-from raftkv.server.interceptors.access import RULES, Rule, check_access_rules
+from raftkv.server.rpcs import RPCS, Rule, check_rows
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.security.secret_requests import RAW, REQUESTS, request_for
 from tests.support.certificates import Authority
@@ -58,7 +58,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         yield running.members[0]
 
 
-SERVED = sorted(RULES)
+SERVED = sorted(RPCS)
 
 
 ALARM, STATUS = "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status"
@@ -72,7 +72,7 @@ OPEN_TO_USERS = {
 }
 
 
-@pytest.mark.parametrize("path", [path for path in SERVED if RULES[path] is not Rule.ANYONE])
+@pytest.mark.parametrize("path", [path for path in SERVED if RPCS[path].access is not Rule.ANYONE])
 def test_cve_2026_33413_every_rpc_needs_a_user_with_permission(path: str, one: Process) -> None:
     """An RPC without an access rule fails this test, and prevents members from starting.
 
@@ -152,7 +152,7 @@ def test_cve_2026_33413_every_rpc_rejects_the_token_of_a_deleted_user(tmp_path: 
         with client_of(running, "root") as root:
             root.auth.delete_user("ann")
         for path in SERVED:
-            if RULES[path] is not Rule.ANYONE:
+            if RPCS[path].access is not Rule.ANYONE:
                 code, text = call(member.endpoint, path, token, request_for(path))
                 # A watch is rejected in a response.
                 assert code is not grpc.StatusCode.OK or text, path
@@ -176,24 +176,24 @@ def test_cve_2026_33413_every_rpc_rejects_the_certificate_of_a_deleted_user(tmp_
         with Client(endpoint, tls=secured, **root) as client:  # type: ignore[arg-type]
             client.auth.delete_user("ann")
         for path in SERVED:
-            if RULES[path] is not Rule.ANYONE:
+            if RPCS[path].access is not Rule.ANYONE:
                 code, text = call(endpoint, path, "", request_for(path), tls=credentials)
                 assert code is not grpc.StatusCode.OK or text, path
         assert call(endpoint, "/etcdserverpb.KV/Put", "", own, tls=credentials)[0] is not grpc.StatusCode.OK
 
 
 def test_an_rpc_without_an_access_rule_is_an_error() -> None:
-    check_access_rules(RULES)
+    check_rows(RPCS)
     with pytest.raises(RuntimeError, match=r"etcdserverpb\.KV/Forgotten"):
-        check_access_rules([*RULES, "/etcdserverpb.KV/Forgotten"])
+        check_rows([*RPCS, "/etcdserverpb.KV/Forgotten"])
 
 
 PEER = "http://127.0.0.1:0"
 WITHOUT_RULE = """
 import sys
-from raftkv.server.interceptors import access
+from raftkv.server import rpcs
 from raftkv.main import main
-del access.RULES["/etcdserverpb.KV/Compact"]
+del rpcs.RPCS["/etcdserverpb.KV/Compact"]
 sys.argv = ["raftkv", *sys.argv[1:]]
 sys.exit(main())
 """

@@ -22,9 +22,8 @@ from hypothesis import strategies as st
 from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.gateway.json_paths import json_routes
-from raftkv.server.interceptors.access import RULES
-from raftkv.server.interceptors.audit import AUDITED
 from raftkv.server.interceptors.audit_fields import request_type
+from raftkv.server.rpcs import RPCS
 from tests.support.builders.filled_messages import fill
 from tests.support.programs.processes import Process, cluster, wait_log
 from tests.support.programs.zygote import raftctl
@@ -34,7 +33,7 @@ from tests.support.users import CHEAP, call, client_of, set_up, token_of
 SECRET = "s3cret"
 HARMFUL = {"AuthDisable", "AuthEnable", "UserDelete", "Defragment", "MoveLeader", "MemberAdd", "MemberRemove", "Alarm"}
 """Called only without a token, because they would disturb the later calls."""
-PATHS = sorted(path for path in RULES if path.startswith(AUDITED))
+PATHS = sorted(path for path in RPCS if RPCS[path].audited)
 
 
 @pytest.fixture(scope="module")

@@ -19,11 +19,11 @@ from raftkv.protocol.caller import Caller
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.api import top
 from raftkv.server.api.services import method_kinds
-from raftkv.server.interceptors.audit import AUDITED
 from raftkv.server.interceptors.audit_fields import request_type
 from raftkv.server.interceptors.call_ends import CallObserver
 from raftkv.server.interceptors.drain import Drained
 from raftkv.server.interceptors.samples import MAX_PERIODS, PERIOD_SAMPLES, Sampler, Samples
+from raftkv.server.rpcs import RPCS
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.store.watch.stream import Watcher, WatchStream
 from raftkv.system.log_limit import BURST_LINES, LogLimit
@@ -36,7 +36,7 @@ from tests.support.line_counts import counting_lines
 from tests.support.replica.controlled import follower
 from tests.support.serving import call_context
 
-KINDS = {path: kind for path, kind in method_kinds().items() if path.startswith(AUDITED)}
+KINDS = {path: kind for path, kind in method_kinds().items() if RPCS[path].audited}
 OK = [b"header", SUCCEEDED]
 COMPARE_FAILED = [b"header", b""]
 GET = pb.RangeRequest(key=b"k")

@@ -12,8 +12,8 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.replica import Replica
 from raftkv.replica.state.state_machine import apply_login
 from raftkv.server.interceptors import access
-from raftkv.server.interceptors.access import RULES, Rule
 from raftkv.server.interceptors.call_checks import with_call_checks
+from raftkv.server.rpcs import RPCS, Rule, Traits
 from raftkv.store.auth import Caller
 from raftkv.store.auth.tokens import SimpleTokens
 from raftkv.transport.grpc import Context, Kind, Method
@@ -76,7 +76,7 @@ async def test_logging_in_requires_no_token() -> None:
     assert await with_call_checks(world.replica.api, LOGIN, Method.unary(caller_name)).handler(b"", context()) == b""
 
 
-@pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule is Rule.ROOT])
+@pytest.mark.parametrize("path", [path for path in RPCS if RPCS[path].access is Rule.ROOT])
 async def test_methods_for_root_do_not_start_for_other_users(path: str) -> None:
     world = MemberWithUsers(await idle_replica())
     world.auth.enable()
@@ -131,7 +131,7 @@ async def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
     """Some of these kinds are not used yet. The first method of such a kind must not be unprotected by accident."""
     world, handler = MemberWithUsers(await idle_replica()), Handler()
     world.auth.enable()
-    monkeypatch.setitem(RULES, RANGE, rule)
+    monkeypatch.setitem(RPCS, RANGE, Traits(rule))
     unchecked = rule in (Rule.ANYONE, Rule.EACH_REQUEST)
     supported = unchecked if kind is Kind.BIDI else kind is not Kind.CLIENT_STREAM and rule is not Rule.EACH_REQUEST
     if not supported:
@@ -153,7 +153,7 @@ async def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
 @pytest.mark.parametrize("kind", [Kind.UNARY, Kind.SERVER_STREAM, Kind.BIDI])
 async def test_a_learner_refuses_calls_of_every_kind(kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
     world, handler = MemberWithUsers(await idle_replica()), Handler()
-    monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
+    monkeypatch.setitem(RPCS, RANGE, Traits(Rule.ANYONE))
     method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
     world.replica.components.conf_changes.learner = True
     with pytest.raises(errors.NotSupportedForLearner):
@@ -167,7 +167,7 @@ def requiring_leader() -> Context:
 
 async def test_a_unary_call_that_requires_a_leader_is_refused_without_one(monkeypatch: pytest.MonkeyPatch) -> None:
     world, handler = MemberWithUsers(await idle_replica()), Handler()
-    monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
+    monkeypatch.setitem(RPCS, RANGE, Traits(Rule.ANYONE))
     method = with_call_checks(world.replica.api, RANGE, handler.method(Kind.UNARY))
     world.node.leader = 0
     with pytest.raises(errors.NoLeader):
@@ -183,7 +183,7 @@ async def test_a_stream_that_requires_a_leader_waits_for_one_and_is_checked_then
 ) -> None:
     """The checks run when the handler begins, because a starting member may not have applied its whole log before."""
     world, handler = MemberWithUsers(await idle_replica()), Handler()
-    monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
+    monkeypatch.setitem(RPCS, RANGE, Traits(Rule.ANYONE))
     method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
     for learner in (False, True):
         world.node.leader, world.replica.components.conf_changes.learner = 0, False

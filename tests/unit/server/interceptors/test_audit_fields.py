@@ -9,12 +9,12 @@ from google.protobuf.message_factory import GetMessages
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.server.interceptors import audit_fields
-from raftkv.server.interceptors.access import RULES
-from raftkv.server.interceptors.audit import AUDITED, response_fields
+from raftkv.server.interceptors.audit import response_fields
 from raftkv.server.interceptors.audit_fields import message_fields, request_fields, request_type
+from raftkv.server.rpcs import RPCS
 from tests.support.builders.filled_messages import SECRETS, fill
 
-PATHS = sorted(path for path in RULES if path.startswith(AUDITED))
+PATHS = sorted(path for path in RPCS if RPCS[path].audited)
 
 
 @pytest.mark.parametrize("path", PATHS)

@@ -13,9 +13,8 @@ from raftkv.pb import v3election_pb2, v3lock_pb2
 from raftkv.protocol.drain import GO_RETRY_MESSAGE, USER_AGENT
 from raftkv.protocol.status import StatusError
 from raftkv.replica.driver.availability import Outage
-from raftkv.server.interceptors.access import RULES
-from raftkv.server.interceptors.drain import KEEP_ALIVE, MAX_PAUSE_SECONDS, MAX_RETURNS, WATCH, ClientDrain
-from raftkv.server.interceptors.local_calls import STATUS, is_local
+from raftkv.server.interceptors.drain import MAX_PAUSE_SECONDS, MAX_RETURNS, ClientDrain
+from raftkv.server.rpcs import KEEP_ALIVE, RPCS, STATUS, WATCH, is_local
 from raftkv.transport.grpc import Context
 from tests.support.serving import call_context
 
@@ -56,7 +55,7 @@ async def refused_put(drain: ClientDrain, headers: dict[bytes, bytes], message: 
 async def test_only_clients_that_repeat_a_call_are_drained(cause: Outage) -> None:
     drain = draining(cause)
     for other in map(context, OTHERS):
-        assert not any(drain.refusal(path, b"", other) for path in RULES)
+        assert not any(drain.refusal(path, b"", other) for path in RPCS)
     for known in map(context, (GO, OWN)):
         assert drain.refusal(PUT_PATH, b"", known)
         assert not drain.refusal(STATUS, b"", known)
@@ -80,10 +79,10 @@ async def test_only_a_stream_that_requires_a_leader_is_ended_or_refused(
 ) -> None:
     """`Leadership` ends the open streams of a member that is cut off, at the same time as etcd."""
     drain, plain, strict = draining(outage), context(client), context(client | LEADER)
-    assert not any(drain.ends_stream(path, plain) for path in RULES)
+    assert not any(drain.ends_stream(path, plain) for path in RPCS)
     assert not any(drain.refusal(path, b"", plain) for path in (WATCH, KEEP_ALIVE))
     ended = {WATCH} if outage in (Outage.STALLED, Outage.NO_ROOM) else set()
-    assert {path for path in RULES if drain.ends_stream(path, strict)} == ended
+    assert {path for path in RPCS if drain.ends_stream(path, strict)} == ended
     refusals = {path: refusal for path in (WATCH, KEEP_ALIVE) if (refusal := drain.refusal(path, b"", strict))}
     assert set(refusals) == ({WATCH, KEEP_ALIVE} if outage is Outage.CUT_OFF else ended)
     for refusal in refusals.values():
