@@ -133,7 +133,9 @@ _SERVICES = {
         "Snapshot": Traits(
             Rule.ROOT, local=_always, learner=_always, go_retry=Retry.NEVER, saves_history=True, long=True
         ),
-        "MoveLeader": Traits(Rule.ROOT, relayed=True, local=_always, long=True, json="/v3/maintenance/transfer-leadership"),
+        "MoveLeader": Traits(
+            Rule.ROOT, relayed=True, local=_always, long=True, json="/v3/maintenance/transfer-leadership"
+        ),
         "Downgrade": Traits(Rule.ROOT),
     },
     "etcdserverpb.Auth": {

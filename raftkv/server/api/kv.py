@@ -73,7 +73,7 @@ class KVService:
         context.writes, proposal.allocation = True, context.allocation
         if wanted.prev_kv and wanted.range_end and self._reader.may_be_too_large(0, 1):
             as_txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_delete_range=wanted)])
-            return self._submit_if_answerable(as_txn, context, proposal, len(request), 0)
+            return self._when_answerable(as_txn, context, proposal, len(request), 0)
         return self._submit(proposal, len(request))
 
     def txn(self, request: bytes, context: Context) -> Awaitable[Response]:
@@ -117,14 +117,15 @@ class KVService:
         intervals = summary.returned_intervals
         bounded_bytes = summary.returned_keys * self._max_request_bytes + intervals * request_bytes
         if bounded_bytes and self._reader.may_be_too_large(bounded_bytes, intervals):
-            return self._submit_if_answerable(proposal.request, context, proposal, request_bytes, summary.put_cost)
+            return self._when_answerable(proposal.request, context, proposal, request_bytes, summary.put_cost)
         return self._submit(proposal, request_bytes, summary.put_cost)
 
-    async def _submit_if_answerable(
+    async def _when_answerable(
         self, txn: rpc_pb2.TxnRequest, context: Context, proposal: Proposal, request_bytes: int, cost_bytes: int
     ) -> list[bytes]:
+        """Wait for memory for the keys that a write returns, before the checks of every write."""
         await self._reader.check_response(txn, context.caller)
-        return await self._submit(proposal, request_bytes, cost_bytes)
+        return await self._check_and_submit(proposal, request_bytes, cost_bytes)
 
     async def compact(self, request: bytes, context: Context) -> list[bytes]:
         """Compact the history. With `physical`, respond after this member has removed the old versions."""
@@ -141,22 +142,18 @@ class KVService:
         return proposal
 
     def _submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0) -> Awaitable[list[bytes]]:
+        """Do the same as `_check_and_submit`, but without a task if no check can wait or fail."""
+        if not self._auth.enabled and self._quota.admits(cost_bytes) and request_bytes <= self._max_request_bytes:
+            return self._consensus.submit(proposal)
+        return self._check_and_submit(proposal, request_bytes, cost_bytes)
+
+    async def _check_and_submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
+        """Check the permission, the quota and the size of a valid write, in this order, and propose it."""
         if self._auth.enabled:
-            return self._submit_if_permitted(proposal, request_bytes, cost_bytes)
-        return self._submit_if_fits(proposal, request_bytes, cost_bytes)
-
-    async def _submit_if_permitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
-        await self._replica.proposal_check.check(proposal)
-        return await self._submit_if_fits(proposal, request_bytes, cost_bytes)
-
-    def _submit_if_fits(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> Awaitable[list[bytes]]:
-        """Check the quota and the size of a write, in etcd's order, and propose it."""
+            await self._replica.proposal_check.check(proposal)
+        # As in etcd, a full store refuses a write before its size is checked.
         if not self._quota.admits(cost_bytes):
-            return self._submit_if_admitted(proposal, request_bytes, cost_bytes)
+            await self._quota.admit(cost_bytes)
         if request_bytes > self._max_request_bytes:
             raise errors.RequestTooLarge
-        return self._consensus.submit(proposal)
-
-    async def _submit_if_admitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
-        await self._quota.admit(cost_bytes)
-        return await self._submit_if_fits(proposal, request_bytes, 0)
+        return await self._consensus.submit(proposal)

@@ -21,6 +21,7 @@ from tests.support.users import CHEAP, call, client_of, set_up, token_of
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
 RELAY, TOP = "/raftkvpb.Members/Relay", "/raftkvpb.Members/Top"
 
+
 def encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
