@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from raftkv.admin.doctor import suggestions
+from raftkv.admin.doctor.copies import Copies
 from raftkv.admin.doctor.facts import Facts, MemberFacts
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
@@ -85,6 +86,7 @@ def quorum(facts: Facts) -> Iterator[Finding]:
 
 def silent_members(facts: Facts) -> Iterator[Finding]:
     """Report members that do not respond."""
+    copies = Copies(facts)
     for one in facts.members:
         if one.seen.responds or one.seen.is_stranger:
             continue
@@ -103,10 +105,15 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             continue
         if not one.member.client_urls:
             evidence = [f"It was added with the peer URLs {','.join(one.member.peer_urls)}, and has no name yet."]
-            commands = [suggestions.remove(one)] if has_quorum(facts) else []
-            advice = advise(Remedy.START_ADDED, *([Remedy.REMOVE_ADDED] if commands else []))
+            remedies, commands = [Remedy.START_ADDED], []
+            if has_quorum(facts):
+                remedies.append(Remedy.REMOVE_ADDED)
+                commands.append(suggestions.remove(one))
+                if copies.cluster:
+                    remedies.append(Remedy.REVOKE_REMOVED)
+                    commands.append(copies.revoke_command(one))
             summary = f"Member {name} was added, but has never started."
-            yield Finding("warning", "not-started", [name], summary, evidence, advice, commands)
+            yield Finding("warning", "not-started", [name], summary, evidence, advise(*remedies), commands)
             continue
         # Drop the client's hint about TLS: a proxy in front of a dead member also closes the connection.
         evidence = [f"{seen.endpoint or name}: {seen.error.partition(': if it uses TLS')[0]}."]
@@ -134,13 +141,17 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         else:
             code, summary = "down", f"{name} is down."
             remedy = Remedy.START_AGAIN
-        if has_quorum(facts):
-            advice = advise(remedy, Remedy.REPLACE_LOST)
+        # A replacement needs a quorum, and the member's ID and peer URL.
+        if not has_quorum(facts) or facts.unlisted:
             yield Finding(
-                "warning", code, [name], summary, evidence, advice, [suggestions.remove(one), suggestions.add(one)]
+                "warning" if has_quorum(facts) else "critical", code, [name], summary, evidence, advise(remedy)
             )
+            continue
+        if copies.cluster:
+            replace, commands = Remedy.REVOKE_AND_REPLACE, copies.replace_commands(one)
         else:
-            yield Finding("critical", code, [name], summary, evidence, advise(remedy))
+            replace, commands = Remedy.REPLACE_LOST, [suggestions.remove(one), suggestions.add(one)]
+        yield Finding("warning", code, [name], summary, evidence, advise(remedy, replace), commands)
 
 
 def shared_urls(facts: Facts) -> Iterator[Finding]:

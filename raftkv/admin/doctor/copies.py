@@ -166,10 +166,22 @@ class Copies:
             if not one.seen.responds and not one.seen.tls.report and one.seen.error != NO_RESPONSE
         ]
 
-    def command(self, *words: str) -> str:
+    def command(self, *words: str | Operand) -> str:
         """Return a command of `raftctl cluster` for the directory, if that is known."""
         directory = self._facts.own.directory
         return quoting.command("raftctl", "cluster", *words, *(("--dir", directory.path) if directory else ()))
+
+    def revoke_command(self, one: MemberFacts) -> str:
+        """Return the command that revokes a member's keys. The cluster knows no name until the member has started."""
+        return self.command("revoke", Operand(one.member.name or "NAME"))
+
+    def replace_commands(self, one: MemberFacts) -> list[str]:
+        """Return the commands that replace a member by one with new keys, under the same name and address."""
+        # The client URL may be that of a proxy. The folders have the client port just below the peer port.
+        host, _, peer_port = urlsplit(one.member.peer_urls[0]).netloc.rpartition(":")
+        add = ("add", Operand(f"{one.name}={host}:{int(peer_port) - 1}"))
+        write_folder = self.command(*add, "--folder-only")
+        return [suggestions.remove(one), self.revoke_command(one), write_folder, self.command(*add)]
 
     def copy_commands(self, members: Iterable[MemberFacts]) -> list[str]:
         """Return the commands that copy the folders of those members that have reported their paths."""

@@ -39,6 +39,12 @@ class Remedy(Enum):
     RESUME = "Check its machine, and resume or restart the process."
     START_AGAIN = "Read the end of its log, and start it again."
     REPLACE_LOST = f"If it is lost for good, {_REPLACE}"
+    REVOKE_AND_REPLACE = (
+        "If it is lost for good, remove it, revoke its keys, and write a new folder, with the new machine's address if "
+        "that differs. Copy the folders of all members, start it with an empty data directory, and add it "
+        "(docs/cluster.md#replace-a-member)."
+    )
+    REVOKE_REMOVED = "After a removal, revoke that member's keys, and copy the folders of all members."
     REPLACE_DISPLACED = (
         "Do not let it run with that data, which could split the cluster. Salvage any writes that only it has. Once "
         "there is a quorum, move `member` out of its data directory, remove it, and add it again."

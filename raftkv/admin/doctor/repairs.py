@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.availability import has_quorum, lacks_data_for_quorum, voters, works
+from raftkv.admin.doctor.copies import Copies
 from raftkv.admin.doctor.facts import Facts
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
@@ -67,6 +68,9 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
                 values["silent"] = listed(other.name for other in silent)
                 remedies.append(Remedy.REMOVE_SILENT)
                 commands += map(suggestions.remove, silent)
+                if (copies := Copies(facts)).cluster:
+                    remedies.append(Remedy.REVOKE_REMOVED)
+                    commands += map(copies.revoke_command, silent)
             summary = f"No leader can be elected without {values['voters']}: {problem}"
             yield Finding(
                 "critical", "recovering", [one.name], summary, evidence, advise(*remedies, **values), commands

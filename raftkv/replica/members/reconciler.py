@@ -142,7 +142,7 @@ class Reconciler:
         problems = {one: found.problem for one, found in at_listed.items() if found.problem and one != node.id}
         for one in listed:
             if not one.name and at_listed[one.ID].presence is not Presence.FOREIGN:
-                problems[one.ID] = f"has not started yet at {','.join(one.peerURLs)}"
+                problems[one.ID] = f"has not joined yet at {','.join(one.peerURLs)}"
         answering = [one.ID for one in members if one.ID not in problems]
 
         def settled() -> bool:

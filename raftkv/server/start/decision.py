@@ -290,7 +290,7 @@ def _with_cluster(config: Config, directory: Directory, survey: Survey, cluster:
     if not (is_new or is_needed or config.auto_rejoin) and (difference := _difference(config, survey, cluster)):
         return Decision(Case.OTHER_MEMBERS if _overdue(config, survey) else Case.NOT_ADDED, difference)
     if own is None:
-        remedy = "Add one with `raftctl member reconcile`, or stop this process or correct its flags"
+        remedy = "Add one with `raftctl cluster add` or `member reconcile`, or stop this process or correct its flags"
         return Decision(Case.NOT_ADDED, f"{name} has no member at {','.join(urls)}. {remedy}")
     if proof:
         remedy = "Stop this process if that member runs elsewhere. If its data is lost, remove it, and add it again"

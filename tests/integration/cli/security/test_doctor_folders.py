@@ -69,6 +69,35 @@ def test_a_missed_revocation_is_named_and_cured(site: Site) -> None:
     wait_for(site, stale)
 
 
+def test_a_lost_member_is_replaced_and_its_keys_are_revoked(site: Site) -> None:
+    site.stop("c")
+    stolen = Path(shutil.move(site.machine("c"), site.root / "stolen")) / "client"
+    shutil.rmtree(site.root / "data/c")
+    *prepare, add = advised(endpoints(site), "down", Remedy.REVOKE_AND_REPLACE, flags=as_root(site))["commands"]
+    assert site.admits("a", stolen)
+    site.type_in(prepare)
+    site.copy()
+    site.start("c")
+    site.type_in([add])
+    site.check_serving()
+    site.withdrawn.append(stolen)
+    site.check_withdrawn()
+    assert not [one for one in wait_for(site, as_root(site)) if one["code"] == "learner"]
+
+
+def test_a_member_that_never_started_is_removed_and_its_keys_are_revoked(site: Site) -> None:
+    address = site.new_address("d")
+    until(lambda: "d has not joined" in site.attempt("add", address, "--timeout=2s").stderr, "d is added")
+    stolen = Path(shutil.copytree(site.directory / "members/d/client", site.root / "stolen"))
+    found = advised(endpoints(site), "not-started", Remedy.REVOKE_REMOVED, flags=as_root(site))
+    assert site.admits("a", stolen)
+    site.type_in([command.replace("revoke NAME", "revoke d") for command in found["commands"]])
+    site.copy()
+    site.withdrawn.append(stolen)
+    site.check_withdrawn()
+    wait_for(site, as_root(site))
+
+
 @pytest.mark.soak
 def test_a_member_that_missed_a_rotation_is_not_taken_for_down(site: Site) -> None:
     """Guarantees: lasting-revocations."""

@@ -182,7 +182,7 @@ def test_a_waiting_member_is_added_as_its_log_advises(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *FLAGS) as running, writing(running, running.members[:2]):
         *two, member = running.members
         resize(running, two, ["removed m2"], "--remove-only")
-        wait_log(member, "Add one with `raftctl member reconcile`")
+        wait_log(member, "Add one with `raftctl cluster add` or `member reconcile`")
         advised(member.endpoint, "starting", Remedy.FOLLOW_LOG)
         member.stop()
         former = shutil.copytree(member.data, tmp_path / "former")
@@ -208,7 +208,7 @@ def test_a_run_continues_after_the_command_the_leader_and_the_new_member_were_ki
             command = [sys.executable, "-m", "raftctl", *arguments(running, running.members)]
             with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as run:
                 assert run.stderr is not None
-                assert any("waiting: m3 has not started yet" in line for line in run.stderr)
+                assert any("waiting: m3 has not joined yet" in line for line in run.stderr)
                 run.kill()
             new.set_variable(failpoints.VARIABLE, "rejoin-moved=exit")
             new.start()

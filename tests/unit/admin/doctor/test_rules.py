@@ -233,6 +233,13 @@ def test_one_endpoint_without_a_member_list_does_not_prove_a_lost_quorum() -> No
     assert "restore" not in report
 
 
+def test_no_replacement_is_suggested_without_a_member_list(world: HealthyCluster) -> None:
+    world.kill(3)
+    world.members[3] = Member(0, "m3:2379", [], ["http://m3:2379"], False)
+    world.others["unlisted"] = "etcdserver: request timed out"
+    assert [(one.severity, one.code, one.commands) for one in world.findings()] == [("warning", "down", [])]
+
+
 def test_a_member_that_dies_during_the_observation_does_not_count(world: HealthyCluster) -> None:
     facts = world.facts()
     world.seen[3].error, world.seen[3].after = "connection refused", MetricsPage()
@@ -736,6 +743,9 @@ def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: H
     assert world.found() == ["critical no-quorum", "critical recovering m3", "critical down m1"]
     assert world.findings()[1].commands == ["raftkv wal accept-loss DATA_DIR", "raftctl member remove 1"]
     assert world.findings()[1].summary.startswith("No leader can be elected without m1")
+    root = CertificateInfo(1, "root", "raftkv 0123abcd client CA 1", "", NOW - DAY, NOW + 365 * DAY)
+    with_folders = replace(world.facts(), own=OwnFiles("root/tls.crt", (root,)))
+    assert judge(with_folders).findings[1].commands[1:] == ["raftctl member remove 1", "raftctl cluster revoke m1"]
     world.kill(2)
     assert "warning recovering m3" in world.found()
     assert "accept-loss" not in str(world.findings()), "one member is no majority"
