@@ -152,9 +152,9 @@ def has_step(directory: Directory, answer: Answer | None) -> bool:
     )
 
 
-def has_folder(directory: Directory, name: str, answer: Answer) -> bool:
-    """Return whether a member uses the CAs, revocations and certificates of its folder."""
-    for port, report in _ports(answer.report):
+def has_folder(directory: Directory, name: str, answer: Answer | None) -> bool:
+    """Return whether a member is known to use the CAs, revocations and certificates of its folder."""
+    for port, report in _ports(answer.report if answer else None):
         own = directory.certificate(name, port)
         if own and own.serial_number != report.certificate.serial:
             return False

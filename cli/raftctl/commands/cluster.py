@@ -25,6 +25,7 @@ from raftkv.system import quoting
 from raftkv.transport.http.certificates import in_days
 
 _COPY_ALL = "Copy the folders of all members and users to their machines. Members need no restart."
+_COPY_OTHERS = "Also copy the folders of the users, and of the other members, which need the new list for a restore."
 
 
 def _directory(command: Callable[..., None]) -> Callable[..., None]:
@@ -116,13 +117,17 @@ def add(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
       raftctl cluster add d=10.0.0.4,e=10.0.0.5
       raftctl cluster add d=10.0.0.4 --folder-only
     """
-    with _compared(path) as (directory, _):
+    with _compared(path) as (directory, found):
         directory.check_can_certify_members()
         new = parse_members(listed, directory.inventory.members, command=directory.command)
         directory.inventory.add_members(new)
         _write(directory)
-    _print_start(directory, list(new))
-    _place(directory, new, folder_only=folder_only, timeout=timeout)
+    if to_start := [name for name in new if not comparison.has_folder(directory, name, found.answers.get(name))]:
+        _print_start(directory, to_start)
+        print("Before the start, give it the raftkv.local.yaml or raftkv.env of the other members, if they have one.")
+        print(_COPY_OTHERS)
+    if not folder_only:
+        _place(directory, new, timeout)
 
 
 @cluster.command("move", arguments="NAME=HOST[:PORT]")
@@ -150,14 +155,13 @@ def move(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
         _write(directory)
     print(f"Stop {name}, and only then copy its data directory to {address.host}.")
     _print_start(directory, [name])
-    _place(directory, moved, folder_only=folder_only, timeout=timeout)
+    print(_COPY_OTHERS)
+    if not folder_only:
+        _place(directory, moved, timeout)
 
 
-def _place(directory: Directory, members: dict[str, Address], *, folder_only: bool, timeout: float) -> None:
+def _place(directory: Directory, members: dict[str, Address], timeout: float) -> None:
     """Wait until the cluster has these members at these addresses, and leave its other members as they are."""
-    print("Also copy the folders of the other members, which need the new list for a restore, and those of the users.")
-    if folder_only:
-        return
     with session().client() as client:
         present = client.admin.members(linearizable=True)
     urls = {address.peer_url for address in members.values()}
@@ -368,12 +372,16 @@ def sync(*, path: Path) -> None:
         _follow(directory, found, ())
         gone = list(filter(directory.is_revoked, inventory.removed))
         _report_new_keys(directory, directory.retire(gone))
+        behind = [one for one in inventory.current if not comparison.has_folder(directory, one, found.answers.get(one))]
         for name in inventory.current:
-            if answer := found.answers.get(name):
-                state = "the certificates, CAs and revocations of its folder"
-                print(f"{name} has {state if comparison.has_folder(directory, name, answer) else 'an older folder'}.")
+            if name in found.answers:
+                state = "an older folder" if name in behind else "the certificates, CAs and revocations of its folder"
+                print(f"{name} has {state}.")
     _warn_of_users_without_folders(directory, found)
-    print(_COPY_ALL)
+    if behind:
+        print(_COPY_ALL)
+    else:
+        print("Members need a copy only if the list of members has changed. The users' folders were not checked.")
 
 
 @cluster.command("recover", arguments="FOLDER")

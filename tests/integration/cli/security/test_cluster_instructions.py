@@ -1,0 +1,42 @@
+"""`raftctl cluster add` and `sync` ask only for the steps that may remain."""
+
+from pathlib import Path
+
+import pytest
+
+from raftkv.testing import until
+from tests.integration.cli.security.secure_site import founded
+from tests.support.programs.processes import START_SECONDS
+
+pytestmark = pytest.mark.timeout(400)
+
+
+def test_add_says_how_to_start_a_member_until_it_runs(tmp_path: Path) -> None:
+    with founded(tmp_path) as site:
+        address = site.new_address("d")
+        for _ in range(2):
+            printed = site.run("add", address, "--folder-only")
+            assert "start it there" in printed
+            assert "raftkv.local.yaml" in printed
+        site.copy()
+        site.start("d")
+        log = tmp_path / "d.log"
+        until(lambda: "Add one with `raftctl cluster add`" in log.read_text(), "d waits", START_SECONDS)
+        printed = site.run("add", address)
+        assert "promoted d" in printed
+        assert "start" not in printed
+        site.check_serving()
+
+
+def test_sync_asks_for_a_copy_unless_every_member_has_its_folder(tmp_path: Path) -> None:
+    copy_all = "Copy the folders of all members"
+    with founded(tmp_path) as site:
+        site.run("renew")
+        site.copy("a", "b")
+        assert copy_all in site.run("sync")
+        site.copy("c")
+        printed = site.run("sync")
+        assert copy_all not in printed
+        assert "The users' folders were not checked" in printed
+        site.stop("c")
+        assert copy_all in site.run("sync")
