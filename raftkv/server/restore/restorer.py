@@ -209,8 +209,8 @@ class Restorer:
                 return
             if listings % round(LOG_SECONDS / LISTING_SECONDS) == 0:
                 logger.info(
-                    "watching the archive for another %.0f s, to be sure that the old cluster has stopped; the restore "
-                    "token %s skips this",
+                    "watching the archive for another %.0f s, to be sure that the old cluster has stopped; "
+                    "--restore-token %s skips this",
                     seconds,
                     self._history.live_token(first),
                 )

@@ -597,7 +597,7 @@ def test_an_archive_of_a_newer_release_is_restored_after_an_upgrade(
         member.start(newer)
         wait_log(member, "skips this")
         member.kill()
-        member.set_flag("--restore-token", re.findall(r"token (\S+) skips this", member.log())[0])
+        member.set_flag(*re.findall(r"(--\S+) (\S+) skips this", member.log())[0])
         member.start(newer)
         check_restores(one, b"newer")
 

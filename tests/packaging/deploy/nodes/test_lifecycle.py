@@ -318,7 +318,7 @@ def test_restoring_again_and_again(new_release: contextlib.AbstractContextManage
             """Run an installation that repeats a restore, and return it with the token that the members ask for."""
 
             def token() -> list[str]:
-                return re.findall(r"--restore-token (\S+)", space.attempt("logs", "raftkv-0").stdout)
+                return re.findall(r"member --restore-token (\S+)", space.attempt("logs", "raftkv-0").stdout)
 
             first, _, rest = install.partition("kubectl")
             release.run(remove, first)
