@@ -52,7 +52,7 @@ def test_the_service_hands_over_when_its_leader_is_terminated(tmp_path: Path, mo
         first = start("a")
         assert first.stdout.readline() == "a wrote invoice 1\n"
         second = start("b")
-        until(lambda: client.count("billing/leader/") == 2, "b is a candidate")
+        until(lambda: client.count("/shop/billing/leader/") == 2, "b is a candidate")
         first.terminate()
         assert first.wait(60) == 0
         written = 1 + len(first.stdout.readlines())
