@@ -271,6 +271,24 @@ def test_a_transfer_ends_when_another_program_fills_the_disk(cluster: SimulatedC
     assert (follower.snapshots, follower.disk.used_bytes() < used + RESERVE) == (0, True)
 
 
+@pytest.mark.slow
+def test_the_log_that_is_kept_for_a_transfer_raises_no_alarm(cluster: SimulatedCluster) -> None:
+    leader, follower, _ = roles(cluster)
+    cluster.kill(follower.number, power=False)
+    compact_log(cluster, leader)
+    cluster.start(follower.number)
+    used = follower.disk.used_bytes()
+    assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
+    cluster.kill(follower.number, power=False)
+    leader.disk.leave_free(4 * RESERVE)
+    # The deletions add only to the log, and more than is free.
+    deletion = rpc_pb2.DeleteRangeRequest(key=bytes(RESERVE // 16)).SerializeToString()
+    for _ in range(80):
+        call(cluster, leader.number, "/etcdserverpb.KV/DeleteRange", deletion)
+        assert not cluster.run_until(lambda: alarmed(leader), 0.2, step=0.01)
+    assert replica(leader).components.space.held_bytes().keys() == {"member's snapshot"}
+
+
 def test_the_alarm_of_a_member_that_then_needs_a_snapshot_is_cleared(cluster: SimulatedCluster) -> None:
     leader, follower, _ = roles(cluster)
     follower.disk.leave_free(RESERVE // 2)

@@ -79,7 +79,7 @@ class OutgoingSnapshots:
         """Return whether the log up to an index must be kept for followers that need it after their snapshot.
 
         After a long transfer, the follower needs many appends to catch up. If those entries were compacted first, it
-        would need another snapshot.
+        would need another snapshot. That is the lesser harm if this member is low on space, and would refuse puts next.
         """
         now, matched = self._loop.time(), self.match_indexes()
         for peer, (fewest, until) in list(self._sent.items()):
@@ -89,7 +89,7 @@ class OutgoingSnapshots:
             elif lacking < fewest:
                 self._sent[peer] = lacking, now + HOLD_SECONDS
         # Ignore failed transfers: a follower that keeps refusing its snapshot must not make the log grow here.
-        return bool(self._sending.keys() - self._pausing or self._sent)
+        return bool(self._sending.keys() - self._pausing or self._sent) and not self.space.is_low
 
     async def close(self) -> None:
         """Cancel all transfers and wait for the thread."""
