@@ -143,7 +143,8 @@ class KVService:
 
     def _submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0) -> Awaitable[list[bytes]]:
         """Do the same as `_check_and_submit`, but without a task if no check can wait or fail."""
-        if not self._auth.enabled and self._quota.admits(cost_bytes) and request_bytes <= self._max_request_bytes:
+        # The quota comes last, because it counts each write that it admits.
+        if not self._auth.enabled and request_bytes <= self._max_request_bytes and self._quota.admits(cost_bytes):
             return self._consensus.submit(proposal)
         return self._check_and_submit(proposal, request_bytes, cost_bytes)
 

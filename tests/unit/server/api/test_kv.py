@@ -1,5 +1,6 @@
 """The order in which a write is checked."""
 
+import contextlib
 import itertools
 
 import pytest
@@ -11,6 +12,7 @@ from raftkv.server.api.messages import RequestLimits
 from raftkv.store.auth import Caller
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from raftkv.store.mvcc.validate import PUT_OVERHEAD_BYTES
 from tests.support.replica.idle import leading_replica
 from tests.support.serving import call_context
 
@@ -46,3 +48,13 @@ async def test_a_write_is_checked_for_validity_permission_quota_and_size(method,
         await write(request.SerializeToString(), context)
     context.allocation.release()
     assert store.revision == (1 if expected else 2)
+
+
+@pytest.mark.parametrize("value_bytes", [1, 200], ids=["small", "too large"])
+async def test_a_put_counts_once_towards_the_next_measurement_of_the_disk(value_bytes, tmp_path):
+    replica = await leading_replica(tmp_path, Store(Backend()), quota_bytes=1 << 30)
+    request, context = pb.PutRequest(key=b"k", value=bytes(value_bytes)).SerializeToString(), call_context()
+    with contextlib.suppress(errors.RequestTooLarge):
+        await KVService(replica.api, RequestLimits(max_request_bytes=100)).put(request, context)
+    context.allocation.release()
+    assert replica.components.space._admitted_bytes == PUT_OVERHEAD_BYTES + len(request)
