@@ -177,7 +177,9 @@ class SpaceTrial(StallTrial):
         if clean_up == "lagging member":
             cluster.kill(small.number, power=False)
             free = needed + FILLED_RESERVES * reserve
-            self._fill(rng, max(free, free + self._expendable_bytes(small) - self._live_bytes()) + reserve, b"filler-")
+            # The snapshot must not fit even if the member deletes all that it can.
+            surplus = max(0, self._expendable_bytes(small) - self._live_bytes())
+            self._fill(rng, free + surplus + reserve, b"filler-")
             self._write_until_compacted()
             self._start_with(small, free)
             self._expect(partial(self._refuses_snapshot, small), f"member {small.number} takes a store without room")
