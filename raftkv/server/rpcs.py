@@ -61,7 +61,7 @@ class Traits(NamedTuple):
 
     access: Rule
     audited: bool = True
-    """Whether the audit log records its calls, and the member's log the slow ones. False only without user data."""
+    """Whether its calls are audited, and logged if they are slow. False only for RPCs that access no user data."""
     relayed: bool = False
     """Whether Relay passes it on, because it is about the member that receives it."""
     local: Callable[[bytes], bool] = _never
@@ -76,11 +76,11 @@ class Traits(NamedTuple):
     saves_history: bool = False
     """Whether an operator needs it to save the history of a superseded member."""
     priority: Priority | None = None
-    """URGENT if it overtakes or frees memory. LOCK if it may never end, and could keep out the Unlock it waits for."""
+    """URGENT if it has `overtakes`, or frees memory. LOCK if it may never end, and so could keep out an Unlock."""
     overtakes: bool = False
-    """Whether it uses `URGENT_STREAMS`, because clients would lose their leases, or load balancers their targets."""
+    """Whether it uses `URGENT_STREAMS`. A delay would cost clients their leases, or load balancers their targets."""
     long: bool = False
-    """Whether it is slow by nature, so that its duration is not logged. Hashing a password is."""
+    """Whether it is slow by nature, like hashing a password, so that its duration is not logged."""
     key: tuple[int, ...] = ()
     """The field numbers that lead to the key in its request, for Top and the log."""
     json: str | None = ""
@@ -189,9 +189,11 @@ URGENT_CALLS: Final = frozenset(path for path, traits in RPCS.items() if traits.
 LOCK_CALLS: Final = frozenset(path for path, traits in RPCS.items() if traits.priority is Priority.LOCK)
 OVERTAKING_CALLS: Final = frozenset(path for path, traits in RPCS.items() if traits.overtakes)
 
-# The RPCs that are special cases outside their handlers
+# Paths that other modules treat as special cases
 RANGE: Final = "/etcdserverpb.KV/Range"
+TXN: Final = "/etcdserverpb.KV/Txn"
 WATCH: Final = "/etcdserverpb.Watch/Watch"
+GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
 KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"
 SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"

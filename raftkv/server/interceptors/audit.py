@@ -18,7 +18,7 @@ from raftkv.server.interceptors.access import caller
 from raftkv.server.interceptors.audit_fields import Fields, all_writes, request_fields, request_type
 from raftkv.server.interceptors.audit_log import AuditLog
 from raftkv.server.interceptors.drain import ClientDrain
-from raftkv.server.rpcs import AUTHENTICATE, RPCS
+from raftkv.server.rpcs import AUTHENTICATE, GRANT, RPCS, TXN
 from raftkv.store.mvcc.encoding import RESPONSE_HEADER
 from raftkv.store.mvcc.txn import SUCCEEDED
 from raftkv.transport.grpc import Context, Method, Requests, Response, close_stream
@@ -181,8 +181,8 @@ def response_fields(path: str, response: Response) -> Fields:
     if revision:
         fields["revision"] = revision
     # `succeeded` and `ID` directly follow the header, so the first bytes of the response contain them.
-    if path == "/etcdserverpb.KV/Txn":
+    if path == TXN:
         fields["succeeded"] = head.startswith(SUCCEEDED, end)
-    elif path == "/etcdserverpb.Lease/LeaseGrant":
+    elif path == GRANT:
         fields["ID"] = rpc_pb2.LeaseGrantResponse.FromString(head).ID
     return fields
