@@ -87,6 +87,14 @@ def test_a_typed_url_opens_the_key_that_it_spells_and_survives_a_reload(page: Pa
 
 
 @one_server
+def test_a_url_opens_a_very_long_key(page: Page, client: Client, url: str) -> None:
+    key = "k" * 200_000
+    client.put(key, "found")
+    page.goto(f"{url}#keys?key={key}")
+    expect(named(page, "group", "Value")).to_have_text("found")
+
+
+@one_server
 def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client, url: str) -> None:
     stored = compress(cbor.dump(decode(OBJECTS["/registry/example.com/gadgets/shop/g"])))
     client.put("/registry/example.com/gadgets/shop/g", stored)

@@ -22,7 +22,7 @@ export function duration(seconds) {
   return seconds < 1 ? `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms` : `${seconds.toFixed(1)} s`;
 }
 
-const encode = (text) => String.fromCharCode(...new TextEncoder().encode(text));
+const encode = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 const escapeBytes = (bytes) => bytes.replace(/./gs, (byte) => `\\x${byte.charCodeAt().toString(16).padStart(2, "0")}`);
 
 /** An escape in a key. Printable ASCII has none, except for the backslash, so C:\x64 is ordinary text. */
