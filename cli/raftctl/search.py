@@ -1,6 +1,7 @@
 """Finds text in keys and in their decoded values, for `get --grep` and the console."""
 
 import base64
+import codecs
 import contextlib
 import json
 import re
@@ -21,8 +22,8 @@ _BASE64_FIELDS = {"Secret": "data", "ConfigMap": "binaryData"}
 """The field whose values are base64, by the kind of object."""
 _HIDING_MARKS = (b"\\", *(f'"{kind}"'.encode() for kind in _BASE64_FIELDS))
 """JSON without any of these contains each of its strings literally."""
-_JSON_START = re.compile(rb'[\s\[]*[{\[]\s*"')
-"""What tells damaged JSON from text such as `[section]` or `{name}`."""
+_JSON_START = re.compile(rb'[{\[](?:[\s\[\]{},\d.eE+-]|true|false|null)*+"')
+"""An object or a list up to its first string. This tells damaged JSON from text such as `[section]` or `{name}`."""
 _DAMAGED = "damaged or of an unknown kind"
 _ENCODERS = [json.JSONEncoder(separators=(",", ":"), ensure_ascii=escapes) for escapes in (False, True)]
 """JSON as `jq -c` prints it, and as `-w decoded` does."""
@@ -60,9 +61,11 @@ class Search:
         if self._bytes in value:
             return True
         if self._is_yaml or self._is_json or any(mark in value for mark in _HIDING_MARKS):
-            with contextlib.suppress(NotAnObject, RecursionError):
-                return self._in_object(decode(value))
-            if _JSON_START.match(value):
+            stripped = value.removeprefix(codecs.BOM_UTF8).lstrip()
+            with contextlib.suppress(NotAnObject, ValueError, RecursionError):
+                # `decode` takes only objects and lists.
+                return self._in_object(json.loads(stripped) if stripped.startswith(b'"') else decode(stripped))
+            if _JSON_START.match(stripped):
                 self.undecoded[_DAMAGED] += 1
                 return False
         if not value.isascii() and shown(value) != value.decode(errors="ignore"):

@@ -92,13 +92,23 @@ def test_damaged_json_is_searched_as_stored_and_counted_if_it_may_hide_the_text(
         escaped=json.dumps({"city": "süd"})[:-1],
         listed=json.dumps([{"city": "süd"}], indent=2)[:-1],
         secret=stored("Secret", "shop/s", body={"data": secret_data("süd".encode())})[:-3],
+        tuple=json.dumps([-1.5e30, None, [True, {}], "süd"])[:-1],
         literal='{"city": "süd\\n',
         plain='{"city": "nord',
         text="[section]\npath = C:\\Temp",
     )
     done = keys.run("get", keys.prefix, "--prefix", "--keys-only", "--grep", "süd")
     assert (done.status, done.stdout.split()) == (0, [f"{keys.prefix}literal".encode()])
-    assert "3 values could not be decoded, and may contain the text (3 damaged or of an unknown kind)" in done.stderr
+    assert "4 values could not be decoded, and may contain the text (4 damaged or of an unknown kind)" in done.stderr
+
+
+@ONLY_RAFTKV
+def test_a_json_string_and_json_with_a_byte_order_mark_are_decoded(keys):
+    keys.put(city=json.dumps("süd") + "\n", other=json.dumps("nörd"), quotation='"North" is C:\\n')
+    keys.put(marked=json.dumps({"city": "süd"}).encode("utf-8-sig"))
+    done = keys.run("get", keys.prefix, "--prefix", "--keys-only", "--grep", "süd")
+    assert (done.status, done.stderr) == (0, "")
+    assert done.stdout.decode().split() == [f"{keys.prefix}city", f"{keys.prefix}marked"]
 
 
 @ONLY_RAFTKV
