@@ -124,7 +124,7 @@ def add(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
         _write(directory)
     if to_start := [name for name in new if not comparison.has_folder(directory, name, found.answers.get(name))]:
         _print_start(directory, to_start)
-        print("Before the start, give it the raftkv.local.yaml or raftkv.env of the other members, if they have one.")
+        print("If the other members have a raftkv.local.yaml or raftkv.env, copy it too, before the start.")
         print(_COPY_OTHERS)
     if not folder_only:
         _place(directory, new, timeout)
