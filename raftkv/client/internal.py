@@ -58,5 +58,6 @@ if not TYPE_CHECKING:
         for module, names in _MODULES.items():
             if name in names.split():
                 # Unlike `import_module`, this also imports a name that is a submodule.
-                return getattr(__import__(f"raftkv.client.{module}", fromlist=[name]), name)
+                found = globals()[name] = getattr(__import__(f"raftkv.client.{module}", fromlist=[name]), name)
+                return found
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
