@@ -75,6 +75,16 @@ def compact_log(cluster: SimulatedCluster, leader: Machine) -> None:
     assert cluster.run_until(lambda: log.snapshot_index > last, 3.0)
 
 
+def begin_transfer(cluster: SimulatedCluster, leader: Machine, follower: Machine) -> int:
+    """Run until a follower has a part of a snapshot. Return the bytes that its disk held before."""
+    cluster.kill(follower.number, power=False)
+    compact_log(cluster, leader)
+    cluster.start(follower.number)
+    used = follower.disk.used_bytes()
+    assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
+    return used
+
+
 def damage(machine: Machine) -> None:
     file = max(
         (one.file for one in replica(machine).state.store.backend.durable.segments if one.file),
@@ -260,11 +270,7 @@ def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cl
 
 def test_a_transfer_ends_when_another_program_fills_the_disk(cluster: SimulatedCluster) -> None:
     leader, follower, _ = roles(cluster)
-    cluster.kill(follower.number, power=False)
-    compact_log(cluster, leader)
-    cluster.start(follower.number)
-    used = follower.disk.used_bytes()
-    assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
+    used = begin_transfer(cluster, leader, follower)
     follower.disk.leave_free(RESERVE // 2)
     assert cluster.run_until(lambda: bool(replica(follower).components.space.problem("snapshot")), 0.5)
     assert not cluster.run_until(lambda: alarmed(leader), 5.0)
@@ -274,11 +280,7 @@ def test_a_transfer_ends_when_another_program_fills_the_disk(cluster: SimulatedC
 @pytest.mark.slow
 def test_the_log_that_is_kept_for_a_transfer_raises_no_alarm(cluster: SimulatedCluster) -> None:
     leader, follower, _ = roles(cluster)
-    cluster.kill(follower.number, power=False)
-    compact_log(cluster, leader)
-    cluster.start(follower.number)
-    used = follower.disk.used_bytes()
-    assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
+    begin_transfer(cluster, leader, follower)
     cluster.kill(follower.number, power=False)
     leader.disk.leave_free(4 * RESERVE)
     # The deletions add only to the log, and more than is free.
