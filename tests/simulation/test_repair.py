@@ -620,8 +620,11 @@ def test_a_fetched_value_without_the_right_checksum_is_not_sent(
     cluster, read_value = simulation.cluster, Repairs.read_value
 
     async def other_value(self: Repairs, to: int, wanted: peer_pb2.ValueRequest) -> peer_pb2.StoredValue:
-        return peer_pb2.StoredValue(value=(await read_value(self, to, wanted)).value[:-1] + b"?")
+        stored = await read_value(self, to, wanted)
+        return peer_pb2.StoredValue(value=stored.value[:-1] + b"?") if alters else stored
 
+    # A member binds its handlers when it starts, so undoing the patch would not reach it.
+    alters = True
     monkeypatch.setattr(Repairs, "read_value", other_value)
     commit_last_value(cluster, lose_tail=True)
     erase_value(cluster.machines[0])
@@ -630,7 +633,7 @@ def test_a_fetched_value_without_the_right_checksum_is_not_sent(
     before = [machine.snapshots for machine in cluster.machines]
     cluster.run_for(10.0)
     assert [machine.snapshots for machine in cluster.machines] == before
-    monkeypatch.undo()
+    alters = False
     check_heals(simulation, None)
 
 
