@@ -33,7 +33,8 @@ def replay(path: str) -> dict[str, Any]:
         for term, index, kind, data in contents.entries:
             if index > stored:
                 finish(state.apply(Entry(term, index, EntryKind(kind), data)))
-                if kind == EntryKind.CONF_CHANGE and log_pb2.ConfChange.FromString(data).HasField("sole"):
+                change = kind == EntryKind.CONF_CHANGE and log_pb2.ConfChange.FromString(data).WhichOneof("change")
+                if change in ("force", "sole"):
                     forces.append(index)
         while store.compaction_step():
             pass
