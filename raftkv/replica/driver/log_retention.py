@@ -58,14 +58,14 @@ class LogRetention:
         `LOG_BYTES`. It keeps at most `catch_up_entries` of the entries up to `durable_index`.
 
         While this member is `sending` a snapshot, the compaction waits until the log has grown by `HELD_BYTES`, because
-        the follower needs the entries after the snapshot. On a full disk, a compaction is always due.
+        the follower needs the entries after the snapshot. On a full disk, a compaction is always due and never waits.
         """
         node = self.node
         self._allowance = self.memory.allowance()
         quarter = self._allowance // 4
         if not self.is_due(durable_index, disk_full=disk_full):
             return None
-        if sending and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
+        if sending and not disk_full and self._grown_bytes < min(HELD_BYTES, 3 * quarter):
             return None
         keeps_few = len(node.conf_state.members()) <= 1 or disk_full
         kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter)
