@@ -68,4 +68,4 @@ def test_a_cycle_is_refused(tmp_path: Path, sources: dict[str, str]) -> None:
 def test_a_folder_without_init_is_refused_because_it_could_hide_a_cycle() -> None:
     command = [sys.executable, "-m", "ruff", "check", "--no-cache", "--stdin-filename", "raftkv/hidden/a.py"]
     done = subprocess.run(command, cwd=ROOT, input="A = 1\n", capture_output=True, text=True, timeout=120)
-    assert (done.returncode, "INP001" in done.stdout) == (1, True)
+    assert (done.returncode, "implicit-namespace-package" in done.stdout) == (1, True)
