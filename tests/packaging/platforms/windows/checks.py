@@ -48,6 +48,16 @@ threading.Thread(target=wait, args=[pathlib.Path(sys.argv.pop(1))], daemon=True)
 runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """
 """Runs a module, and raises the signal whose name appears in a directory. A real Ctrl-C would need a console."""
+HOSTING = """
+import os, sys
+from raftkv.testing import HostedMember, host
+
+member = HostedMember()
+print(host._running_host().receiver._pid, flush=True)
+sys.stdin.read()
+os._exit(0)
+"""
+"""Prints the process ID of a member's host, and ends without any cleanup when its input is closed."""
 
 
 class Running:
@@ -142,6 +152,18 @@ def contents(client: Client) -> dict[str, bytes]:
 def is_closed(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) != 0
+
+
+@contextlib.contextmanager
+def watched(pid: int) -> Iterator[Callable[[], bool]]:
+    """Yield a function that returns whether a process has ended. Its ID cannot be reused meanwhile."""
+    kernel, synchronize = ctypes.CDLL("kernel32"), 1 << 20
+    handle = kernel.OpenProcess(synchronize, False, pid)
+    assert handle
+    try:
+        yield lambda: kernel.WaitForSingleObject(handle, 0) == 0
+    finally:
+        kernel.CloseHandle(handle)
 
 
 def is_connected(connection: socket.socket) -> bool:
@@ -294,9 +316,14 @@ def test_a_member_survives_more_sockets_than_select_takes(raftkv: HostedMember) 
 
 def test_the_host_works_in_a_virtual_environment_and_ends_with_its_parent(tmp_path: Path) -> None:
     venv.create("venv", system_site_packages=True)
-    code = "import os, raftkv.testing as t; member = t.HostedMember(); print(member.port, flush=True); os._exit(0)"
-    port = int(subprocess.check_output([tmp_path / "venv/Scripts/python.exe", "-c", code], timeout=BOUND_SECONDS))
-    until(lambda: is_closed(port), "the host has ended")
+    command = [str(tmp_path / "venv/Scripts/python.exe"), "-c", HOSTING]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        assert parent.stdout is not None
+        # Watch the process, not its port: Wine may keep that open, as `Running.crash` explains.
+        with watched(int(parent.stdout.readline())) as has_ended:
+            assert not has_ended()
+            parent.communicate(timeout=BOUND_SECONDS)
+            until(has_ended, "the host has ended")
 
 
 def test_both_clients_work(raftkv: HostedMember) -> None:
