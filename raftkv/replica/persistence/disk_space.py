@@ -11,6 +11,8 @@ The space that work may take, where D is the size of a deletion of everything:
 - Any other snapshot: all but 72 MiB. Without the old store, its own reserve must be free, and its size again up to 32
   MiB. The memory of its index stands in for D.
 - The store of a repair: all but 96 MiB. A damaged member keeps serving until 192 MiB would remain.
+- A full segment of the log: all but the reserve and 64 MiB. Otherwise the log grows by short ones.
+- The log that is kept for a snapshot transfer: half of the space beyond the reserve.
 
 Puts count all of a replaced store as free, and up to 16 MiB of copies. A put is not even logged during an alarm, and
 waits up to 2 s for the deletion of quarantined files. A defragmentation does what fits, and then fails with the amount
@@ -30,8 +32,7 @@ its key, and a file is removed only after a manifest without it is durable. This
 - The store grows by at most D. A tombstone takes its key and at most 50 B. A revoked lease takes a mark that is smaller
   than its record, and a merge copies the delta files once.
 - The log grows by about 2 D if each key has a request of its own, and by at most 64 MiB, because it is compacted after
-  every flush, even during a snapshot transfer. It takes a segment of 64 MiB only if 128 MiB are free, which leaves D +
-  32 MiB of the reserve.
+  every flush, even during a snapshot transfer. It takes only short segments then.
 - A rewrite that is already running has left D, and a quarter of the rest for the log. With a large request for each
   key, the log can need more than that before the rewrite ends.
 - The compaction needs no copy, because segments without a live record are simply removed. They are larger than the
@@ -197,18 +198,18 @@ class DiskSpace:
         backend, failed = self.store.backend, self._failed_flush
         return backend.pending_bytes + (failed[1] if failed else backend.flushing_bytes)
 
-    def _needed_bytes(self, cost_bytes: int) -> int:
+    def needed_bytes(self, cost_bytes: int = 0) -> int:
         """Return the least free space at which this much `fits`."""
         reserve = reserve_for(0 if self.store is None else self.store.deletion_bytes, self._reserve_bytes)
         return self._unwritten_bytes() + cost_bytes + reserve + 1
 
-    def _spare_bytes(self, cost_bytes: int) -> int:
+    def spare_bytes(self, cost_bytes: int = 0) -> int:
         """Return what is really free beyond the reserve and this much more. It is negative if space is missing."""
-        return UNLIMITED if self._measured_bytes is None else self._measured_bytes - self._needed_bytes(cost_bytes)
+        return UNLIMITED if self._measured_bytes is None else self._measured_bytes - self.needed_bytes(cost_bytes)
 
     def fits(self, cost_bytes: int) -> bool:
         """Return whether the disk can take this much more, and has its reserve once the loans are repaid."""
-        return self._usable_bytes >= self._needed_bytes(cost_bytes)
+        return self._usable_bytes >= self.needed_bytes(cost_bytes)
 
     def admits(self, cost_bytes: int) -> bool:
         """Return whether a request of this cost fits, and count it if so."""
@@ -236,7 +237,7 @@ class DiskSpace:
     @property
     def is_low(self) -> bool:
         """Whether at most `CLEAR_MARGIN` is free beyond the reserve."""
-        return self._spare_bytes(self._margin_bytes) < 0
+        return self.spare_bytes(self._margin_bytes) < 0
 
     @property
     def shortfall_bytes(self) -> int:
@@ -244,7 +245,7 @@ class DiskSpace:
 
         The margin is at most the size of the data that can still be deleted, so deleting all of it is always enough.
         """
-        return max(0, -self._spare_bytes(min(self._margin_bytes, self.store.used_bytes))) if self.store else 0
+        return max(0, -self.spare_bytes(min(self._margin_bytes, self.store.used_bytes))) if self.store else 0
 
     @property
     def refuses_puts(self) -> bool:
@@ -259,7 +260,7 @@ class DiskSpace:
     @property
     def room_bytes(self) -> int:
         """Space that can be used before it `is_low`."""
-        return max(0, self._spare_bytes(self._margin_bytes))
+        return max(0, self.spare_bytes(self._margin_bytes))
 
     def check_entries(self, *, is_voter: bool) -> bool:
         """Return whether there is room for entries. A disk that was full has none until `HEADROOM` is free.
@@ -268,7 +269,7 @@ class DiskSpace:
         """
         missing = 0
         if self._stays_full or self.is_full:
-            missing = max(0, -self._spare_bytes(int(HEADROOM * self._reserve_bytes)))
+            missing = max(0, -self.spare_bytes(int(HEADROOM * self._reserve_bytes)))
         self.missing_bytes[ENTRIES] = 0 if is_voter else missing
         if self.missing_bytes[ENTRIES] and not self._stays_full:
             logger.error("%s. Until then, this learner receives no data, and is not promoted", self.problem(ENTRIES))
@@ -347,7 +348,7 @@ class DiskSpace:
             return max(0, size - self.room_bytes)
         if self.store is None or self._measured_bytes is None or not self.refuses_puts:
             # The other half is for the puts that arrive meanwhile. If some are refused, a small copy must still run.
-            return max(0, 2 * size - self._spare_bytes(0) - self.refuses_some_puts * self._reserve_bytes // 4)
+            return max(0, 2 * size - self.spare_bytes() - self.refuses_some_puts * self._reserve_bytes // 4)
         # Leave room for a deletion and for the log. If the reserve is already gone, small copies must still run.
         free = max(0, self._measured_bytes - self._unwritten_bytes())
         return max(0, size * 4 // 3 - max(free - self.store.deletion_bytes, min(free, self._reserve_bytes // 2)))
@@ -428,7 +429,7 @@ class DiskSpace:
         if self.volume is None or not self.is_low:
             self._delay_until, self._relieved_at = now + ALARM_DELAY_SECONDS, -math.inf
         elif idle and now - self._relieved_at >= RELIEF_SECONDS:
-            wanted_bytes, self._relieved_at = self._needed_bytes(self._margin_bytes), now
+            wanted_bytes, self._relieved_at = self.needed_bytes(self._margin_bytes), now
             self._relief = self._loop.create_task(self._free(self.volume, wanted_bytes, in_part=True))
             self._relief.add_done_callback(lambda _: self.end_delay())
 

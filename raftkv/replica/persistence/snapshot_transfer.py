@@ -43,6 +43,10 @@ HOLD_SECONDS = 30.0
 """Time for which the log is kept for a follower that has installed its snapshot, but is not catching up."""
 REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
+_OUTGROWN = (
+    "member %x needs another snapshot, because the writes during the last one have outgrown the log. If that repeats, "
+    "raise --snapshot-send-bytes-per-second, or give this member more disk space or memory"
+)
 
 SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Read], Awaitable[None]]
 """Transfers one snapshot over the network."""
@@ -75,11 +79,11 @@ class OutgoingSnapshots:
         which the log is kept for it."""
         self.sent: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
 
-    def holding(self, durable_index: int) -> bool:
-        """Return whether the log up to an index must be kept for followers that need it after their snapshot.
+    def hold_bytes(self, durable_index: int) -> int:
+        """Return the size up to which the log is kept for followers that need it after their snapshot; 0: none does.
 
         After a long transfer, the follower needs many appends to catch up. If those entries were compacted first, it
-        would need another snapshot. That is the lesser harm if this member is low on space, and would refuse puts next.
+        would need another snapshot. Even so, as much must stay free beyond the reserve, or puts would be refused.
         """
         now, matched = self._loop.time(), self.match_indexes()
         for peer, (fewest, until) in list(self._sent.items()):
@@ -89,7 +93,7 @@ class OutgoingSnapshots:
             elif lacking < fewest:
                 self._sent[peer] = lacking, now + HOLD_SECONDS
         # Ignore failed transfers: a follower that keeps refusing its snapshot must not make the log grow here.
-        return bool(self._sending.keys() - self._pausing or self._sent) and not self.space.is_low
+        return max(0, self.space.spare_bytes()) if self._sending.keys() - self._pausing or self._sent else 0
 
     async def close(self) -> None:
         """Cancel all transfers and wait for the thread."""
@@ -102,6 +106,8 @@ class OutgoingSnapshots:
     def send(self, message: InstallSnapshot) -> None:
         """Send the store to a peer, unless a transfer is in progress. The outcome is reported to Raft."""
         if message.to not in self._sending:
+            if self.just_installed(message.to):
+                logger.warning(_OUTGROWN, message.to)
             self._sending[message.to] = self._loop.create_task(self._transfer(message))
 
     def is_sending(self, peer: NodeId) -> bool:
@@ -113,7 +119,7 @@ class OutgoingSnapshots:
         return bool(self._pausing)
 
     def just_installed(self, peer: NodeId) -> bool:
-        """Return whether a peer has installed its snapshot, and `holding` still keeps the log for it."""
+        """Return whether a peer has installed its snapshot, and `hold_bytes` still keeps the log for it."""
         return peer in self._sent
 
     def stop(self) -> None:

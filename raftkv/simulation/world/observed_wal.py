@@ -58,6 +58,10 @@ class ObservedWal:
         """Forward to `Wal.trim`."""
         return self._wal.trim(keep_from, keep_bytes)
 
+    def keep_free(self, reserve_bytes: int) -> None:
+        """Forward to `Wal.keep_free`."""
+        self._wal.keep_free(reserve_bytes)
+
     def open_cursor(self, first: int) -> tuple[Cursor, int]:
         """Forward to `Wal.open_cursor`."""
         return self._wal.open_cursor(first)

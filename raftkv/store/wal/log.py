@@ -45,7 +45,7 @@ SEGMENT_BYTES = 64 << 20
 FIRST_BYTES = 4 << 20
 """Size of a new log. Its segment grows to the full size only when this much is used, so a quiet member stays small."""
 SHORT_SEGMENT_FACTOR = 16
-"""New segments are smaller by this factor if the disk has no space for two full ones."""
+"""New segments are smaller by this factor if the disk has no space for two full ones beyond its reserve."""
 ZERO_AHEAD_BYTES = 256 << 10
 """Size of the regions that are zeroed in advance: a small group that enters one fills the rest with zeros.
 
@@ -185,6 +185,9 @@ class Log(Protocol):
     def trim(self, keep_from: int, keep_bytes: int) -> int:
         """Delete retired segments; see `Wal.trim`."""
 
+    def keep_free(self, reserve_bytes: int) -> None:
+        """Set the space that is not for full segments; see `Wal.keep_free`."""
+
     def open_cursor(self, first: int) -> tuple[Cursor, int]:
         """Begin to read compacted entries; see `Wal.open_cursor`."""
 
@@ -211,6 +214,7 @@ class Wal:
         self._disk = disk
         self._directory = directory
         self._segment_bytes = segment_bytes
+        self._reserve_bytes = 0
         self._boot_id = disk.boot_id()
         self._segments: list[_Segment] = []
         self._file: File | None = None
@@ -417,6 +421,10 @@ class Wal:
         """Delete retired segments as `delete_retired` does, and return the bytes that stay. Blocks, in any thread."""
         return delete_retired(self._disk, self._directory, keep_from=keep_from, keep_bytes=keep_bytes)
 
+    def keep_free(self, reserve_bytes: int) -> None:
+        """Let only short segments come near the disk's reserve. A full one would stop puts although it is empty."""
+        self._reserve_bytes = reserve_bytes
+
     def open_cursor(self, first: int) -> tuple[Cursor, int]:
         """Return a cursor at a compacted entry, and about how many bytes of the log follow it. Blocks, in any thread.
 
@@ -479,11 +487,11 @@ class Wal:
         self._save_extent(sync=True)
 
     def _has_room(self, size: int) -> bool:
-        """Return whether a segment of this size leaves a full one's space free.
+        """Return whether a segment of this size leaves a full one's space free, beyond the reserve.
 
         The store must still be able to flush, because only that lets the log release a segment.
         """
-        return self._disk.free_bytes(self._directory) >= size + self._segment_bytes
+        return self._disk.free_bytes(self._directory) >= size + self._segment_bytes + self._reserve_bytes
 
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         if not self._segments:

@@ -96,6 +96,15 @@ def test_on_a_nearly_full_disk_a_new_segment_follows_instead(disk: FaultyDisk, e
     assert len(Wal.open(disk, "wal", SEGMENT_BYTES)[1].entries) == 2
 
 
+@pytest.mark.parametrize("missing", [0, 1])
+def test_a_full_segment_leaves_as_much_beyond_the_reserve(disk: FaultyDisk, missing: int) -> None:
+    wal, reserve = almost_grown(disk), 3 * SEGMENT_BYTES
+    wal.keep_free(reserve)
+    disk.leave_free(reserve + 2 * SEGMENT_BYTES - missing)
+    append(wal, 2)
+    assert sizes(disk) == ([FIRST_BYTES, SEGMENT_BYTES // log.SHORT_SEGMENT_FACTOR] if missing else [SEGMENT_BYTES])
+
+
 def test_no_log_is_created_without_room_for_a_full_segment(disk: FaultyDisk) -> None:
     disk.leave_free(SEGMENT_BYTES - 1)
     with pytest.raises(OSError, match="No space"):
