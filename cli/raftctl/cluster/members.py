@@ -2,7 +2,7 @@
 
 import itertools
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Self
@@ -69,14 +69,14 @@ def parse_members(
     text: str,
     known: Mapping[str, Address],
     *,
-    moving: bool = False,
+    movable: Container[str] = (),
     command: Callable[[str], str] = "raftctl cluster {}".format,
 ) -> dict[str, Address]:
     """Parse NAME=HOST[:PORT],… for a cluster that may have members already.
 
     Args:
         text, known: the list, and the present members, which it may repeat.
-        moving: whether it may give them other addresses.
+        movable: the present members to which it may give other addresses.
         command: completes a suggested command for their directory.
 
     Raises:
@@ -97,7 +97,7 @@ def parse_members(
         address = Address(host, port)
         if name in found:
             raise Failure(f"there is already a member {name}: choose another name", BAD_ARGUMENTS)
-        if not moving and known.get(name, address) != address:
+        if name not in movable and known.get(name, address) != address:
             remedy = f"choose another name, or move it with `{command(quoting.command('move', item.strip()))}`"
             raise Failure(f"there is already a member {name}: {remedy}", BAD_ARGUMENTS)
         found[name] = address

@@ -110,7 +110,7 @@ def add(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
     """Write a new member's folder, and add it to the cluster.
 
     The command waits while you copy the folder and start the member, which votes only once it has caught up. It is safe
-    to interrupt and to repeat.
+    to interrupt and to repeat. If the name is that of a removed member, its old keys are revoked.
 
     \b
     Examples:
@@ -119,8 +119,13 @@ def add(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
     """
     with _compared(path) as (directory, found):
         directory.check_can_certify_members()
-        new = parse_members(listed, directory.inventory.members, command=directory.command)
-        directory.inventory.add_members(new)
+        inventory = directory.inventory
+        new = parse_members(listed, inventory.members, movable=inventory.removed, command=directory.command)
+        # A lost machine may still have the keys, and nothing would show that once the name is in use again.
+        for name in [name for name in new if name in inventory.removed]:
+            _report_new_keys(directory, directory.revoke(name, replace=False))
+            print(f"Revoked the keys that {name} had before its removal. Copy its new folder even if it already runs.")
+        inventory.add_members(new)
         _write(directory)
     if to_start := [name for name in new if not comparison.has_folder(directory, name, found.answers.get(name))]:
         _print_start(directory, to_start)
@@ -148,7 +153,7 @@ def move(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
         raise Failure("move one member at a time, so that the others keep a quorum", BAD_ARGUMENTS)
     with _compared(path) as (directory, _):
         directory.check_can_certify_members()
-        moved = parse_members(listed, directory.inventory.members, moving=True)
+        moved = parse_members(listed, directory.inventory.members, movable=directory.inventory.members)
         ((name, address),) = moved.items()
         directory.inventory.move(name, address)
         directory.check_unedited(name)
@@ -370,6 +375,7 @@ def sync(*, path: Path) -> None:
         inventory, found = directory.inventory, survey(directory)
         comparison.catch_up(directory, found)
         _follow(directory, found, ())
+        _warn_of_removed_members(directory)
         gone = list(filter(directory.is_revoked, inventory.removed))
         _report_new_keys(directory, directory.retire(gone))
         behind = [one for one in inventory.current if not comparison.has_folder(directory, one, found.answers.get(one))]
@@ -420,6 +426,7 @@ def _compared(path: Path, skipped: Sequence[str] = (), distrusted: str = "") -> 
         comparison.check_current(directory, found)
         _follow(directory, found, [*skipped, distrusted])
         yield directory, found
+        _warn_of_removed_members(directory, [*skipped, distrusted])
 
 
 def _follow(directory: Directory, found: Survey, skipped: Sequence[str]) -> None:
@@ -431,13 +438,16 @@ def _follow(directory: Directory, found: Survey, skipped: Sequence[str]) -> None
     members = directory.inventory.current
     if silent := [name for name in members if name not in found.reports and name not in skipped]:
         warn(f"no report from {', '.join(silent)}, so {directory.path} may lack what only they know")
+    for name in silent:
+        if members[name].client_url in found.strangers:
+            warn(f"a member of another cluster answers at the address of {name}. Do not copy this folder over its own")
+
+
+def _warn_of_removed_members(directory: Directory, skipped: Sequence[str] = ()) -> None:
     for name in directory.inventory.removed:
         if name not in skipped and not directory.is_revoked(name):
             revoke = directory.command(quoting.command("revoke", name))
             warn(f"{name} was removed, but its certificates are valid: run `{revoke}`")
-    for name in silent:
-        if members[name].client_url in found.strangers:
-            warn(f"a member of another cluster answers at the address of {name}. Do not copy this folder over its own")
 
 
 def _write(directory: Directory) -> None:

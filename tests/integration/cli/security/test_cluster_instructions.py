@@ -1,5 +1,6 @@
 """`raftctl cluster add` and `sync` ask only for the steps that may remain."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,26 @@ def test_add_says_how_to_start_a_member_until_it_runs(tmp_path: Path) -> None:
         assert "promoted d" in printed
         assert "start" not in printed
         site.check_serving()
+
+
+@pytest.mark.parametrize("moves", [False, True], ids=["same address", "another address"])
+def test_add_revokes_the_keys_of_a_removed_member_whose_name_it_reuses(tmp_path: Path, moves: bool) -> None:
+    with founded(tmp_path) as site:
+        address = site.new_address("c") if moves else site.endpoint("c").replace("https://", "c=")
+        site.stop("c")
+        lost = Path(shutil.move(site.machine("c"), tmp_path / "lost")) / "client"
+        shutil.rmtree(tmp_path / "data/c")
+        until(lambda: site.root_command("member", "remove", "c").status == 0, "c is removed", START_SECONDS)
+        assert site.admits("a", lost)
+        printed = site.run("add", address, "--folder-only")
+        assert "Revoked the keys that c had" in printed
+        assert "cluster revoke" not in printed
+        site.copy()
+        site.start("c")
+        assert "Revoked" not in site.run("add", address)
+        site.check_serving()
+        site.withdrawn.append(lost)
+        site.check_withdrawn()
 
 
 def test_sync_asks_for_a_copy_unless_every_member_has_its_folder(tmp_path: Path) -> None:
