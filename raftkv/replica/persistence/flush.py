@@ -91,7 +91,7 @@ class Flusher:
     def tick(self) -> None:
         """Start the next flush when it is due."""
         backend, index, now = self.state.store.backend, self.state.index, self._loop.time()
-        if self.disk.is_full and backend.files.has_unused and not self.busy:
+        if self.disk.reported.full and backend.files.has_unused and not self.busy:
             # The next flush would close them, but the log could take the reserve before that.
             self.jobs.run(self.thread, backend.files.close_unused, lambda: None)
         if self._postponed or (backend.pending_bytes <= FLUSH_BYTES and now - self._began_at <= FLUSH_SECONDS):

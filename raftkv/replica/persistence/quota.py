@@ -18,7 +18,7 @@ from raftkv.load.memory import Holding, MemoryBudget
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.overload import Overloaded
 from raftkv.protocol.status import Code, StatusError
-from raftkv.raft import NodeId, RaftNode
+from raftkv.raft import DiskStatus, NodeId, RaftNode
 from raftkv.raft.progress import Progress
 from raftkv.replica.persistence.disk_space import ENTRIES, FLUSH, REPAIR, SNAPSHOT, DiskSpace
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
@@ -140,9 +140,8 @@ class Quota:
             space.missing_bytes[REPAIR] = 0
         space.is_alarmed = self.alarms.is_on(NOSPACE, node.id)
         full = not space.check_entries(is_voter=node.id in node.conf_state.voters)
-        shortage = space.problem(SNAPSHOT) or space.problem(ENTRIES)
-        self.disk.room_bytes = space.room_bytes
-        self.disk.report(full=full, damaged=damaged, shortage=shortage)
+        status = DiskStatus(full=full, damaged=damaged, has_capacity=not full, room_bytes=space.room_bytes)
+        self.disk.report(status, shortage=space.problem(SNAPSHOT) or space.problem(ENTRIES))
 
     def _measure_index(self, *, reclaiming: bool) -> None:
         self.index_bytes = self.memory.index_bytes = index_bytes(self.store)

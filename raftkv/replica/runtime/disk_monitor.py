@@ -76,19 +76,14 @@ class DiskMonitor:
         """Why the disk counts as stalled; empty if it does not."""
         self._remembered_ticks = 0
         """Ticks until the last stall is forgotten."""
-        self.is_full = self._damaged = self._has_capacity = False
-        self.room_bytes = 0
-        """Free space for entries that this member has missed. It is only passed on to the leader."""
+        self.reported = DiskStatus()
+        """The state of the storage at the last `report`, which `tick` completes."""
         self.shortage = ""
         """Why the disk has no room to catch up with the leader; empty if it has."""
 
-    def report(self, *, full: bool, damaged: bool, shortage: str) -> None:
-        """Record the other problems of the storage.
-
-        Args:
-            shortage: why the disk has no room to catch up with the leader; empty if it has.
-        """
-        self.is_full, self._damaged, self.shortage, self._has_capacity = full, damaged, shortage, not full
+    def report(self, status: DiskStatus, shortage: str) -> None:
+        """Record the other problems of the storage."""
+        self.reported, self.shortage = status, shortage
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""
@@ -112,10 +107,8 @@ class DiskMonitor:
         memory = MEMORY_ELECTIONS * self.election_ticks
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
-        recently, limit = self._remembered_ticks > 0, self.max_index_bytes
-        return DiskStatus(
-            ticks, bool(problem), recently, self.is_full, self._damaged, self._has_capacity, limit, self.room_bytes
-        )
+        stalled, recently, limit = bool(problem), self._remembered_ticks > 0, self.max_index_bytes
+        return self.reported._replace(ticks=ticks, stalled=stalled, stalled_recently=recently, max_index_bytes=limit)
 
     def _find_problem(self) -> str:
         limit = self.election_ticks

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from raftkv.raft import Message, RequestVoteResponse
+from raftkv.raft import DiskStatus, Message, RequestVoteResponse
 from raftkv.replica.driver.availability import Availability, Outage
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from tests.unit.raft.group import Group
@@ -128,7 +128,7 @@ def test_stalled_disks_are_no_outage_if_no_member_is_better_off(size: int, stall
 def test_a_lack_of_room_is_an_outage_if_the_others_are_a_quorum(size: int, changes: list[object]) -> None:
     world = ObservedMembers(size)
     for shortage in ("no room for a snapshot", ""):
-        world.disks[2].report(full=False, damaged=False, shortage=shortage)
+        world.disks[2].report(DiskStatus(), shortage)
         world.run(1)
     assert world.changes == changes
 
