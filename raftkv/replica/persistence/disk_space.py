@@ -121,8 +121,8 @@ class DiskSpace:
 
     volume: Volume | None
     """The file system that holds the data; None: everything fits."""
-    store: Store | None
-    """The open store, whose unflushed records will need space; None during a repair."""
+    store: Store
+    """The open store, whose unflushed records will need space. A repair has none, and passes an empty one."""
     confirm: Callable[[], Awaitable[bool]]
     """Returns whether a healthy majority holds every committed entry, so that quarantined files may be deleted."""
     thread: Blocking
@@ -193,14 +193,12 @@ class DiskSpace:
 
     def _unwritten_bytes(self) -> int:
         """Return the size of the changes that the flush in progress and the next one have yet to write."""
-        if self.store is None:
-            return 0
         backend, failed = self.store.backend, self._failed_flush
         return backend.pending_bytes + (failed[1] if failed else backend.flushing_bytes)
 
     def needed_bytes(self, cost_bytes: int = 0) -> int:
         """Return the least free space at which this much `fits`."""
-        reserve = reserve_for(0 if self.store is None else self.store.deletion_bytes, self._reserve_bytes)
+        reserve = reserve_for(self.store.deletion_bytes, self._reserve_bytes)
         return self._unwritten_bytes() + cost_bytes + reserve + 1
 
     def spare_bytes(self, cost_bytes: int = 0) -> int:
@@ -245,7 +243,7 @@ class DiskSpace:
 
         The margin is at most the size of the data that can still be deleted, so deleting all of it is always enough.
         """
-        return max(0, -self.spare_bytes(min(self._margin_bytes, self.store.used_bytes))) if self.store else 0
+        return max(0, -self.spare_bytes(min(self._margin_bytes, self.store.used_bytes)))
 
     @property
     def refuses_puts(self) -> bool:
@@ -301,8 +299,7 @@ class DiskSpace:
 
     def _held_bytes(self, paths: dict[str, int]) -> int:
         """Return the dead bytes of some files. A file that the store no longer has is dead as a whole."""
-        segments = self.store.backend.history.segments if self.store else []
-        dead = {one.file.path: one.dead_bytes for one in segments if one.file}
+        dead = {one.file.path: one.dead_bytes for one in self.store.backend.history.segments if one.file}
         return sum([dead.get(path, size) for path, size in paths.items()])
 
     def held_bytes(self) -> dict[str, int]:
@@ -346,7 +343,7 @@ class DiskSpace:
         if not gains or self._floor_bytes or any(map(self._is_read, paths)):
             # It would not end with more free space, or would take that of the store being received.
             return max(0, size - self.room_bytes)
-        if self.store is None or self._measured_bytes is None or not self.refuses_puts:
+        if self._measured_bytes is None or not self.refuses_puts:
             # The other half is for the puts that arrive meanwhile. If some are refused, a small copy must still run.
             return max(0, 2 * size - self.spare_bytes() - self.refuses_some_puts * self._reserve_bytes // 4)
         # Leave room for a deletion and for the log. If the reserve is already gone, small copies must still run.
@@ -375,7 +372,7 @@ class DiskSpace:
         floor = least = self._reserve_bytes
         spare = least + int(HEADROOM * least) + leaving * self._margin_bytes
         old: dict[tuple[Files, str], int] = {}
-        if purpose == SNAPSHOT and self.store is not None:
+        if purpose == SNAPSHOT:
             backend = self.store.backend
             files = _file_bytes(backend.history.segments)
             old = {(backend.files, path): size for path, size in files.items() if not self._is_read(path)}
@@ -400,8 +397,7 @@ class DiskSpace:
 
     def transfer_ended(self) -> None:
         """Keep only the loans for a store that has been replaced, whose files are about to be closed."""
-        if self.store is not None:
-            self._loans = {key: size for key, size in self._loans.items() if key[0] is not self.store.backend.files}
+        self._loans = {key: size for key, size in self._loans.items() if key[0] is not self.store.backend.files}
         self._floor_bytes = 0
 
     # Expendable files

@@ -37,7 +37,8 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, Quarantine
 from raftkv.server.repair.log_voter import LogVoter
-from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, unused_generation
+from raftkv.store.engine import MANIFEST, Backend, StoreDamaged, UnsupportedFormat, unused_generation
+from raftkv.store.mvcc import Store
 from raftkv.store.wal import Log, WalContents
 from raftkv.system.backoff import Backoff
 from raftkv.system.disk import Disk
@@ -126,7 +127,7 @@ class StoreRepair:
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
         """The hash that the store being received must have."""
-        self.space = DiskSpace(volume, None, confirm=partial(_confirm_majority, ask), thread=thread)
+        self.space = DiskSpace(volume, Store(Backend()), confirm=partial(_confirm_majority, ask), thread=thread)
         """Checks that another member's store fits on the disk, and remembers if the last one did not."""
         self._incoming = IncomingSnapshots(
             accept=self._accept,

@@ -43,11 +43,12 @@ class Sender:
         self.matched: int | None = 0
         self.reported: list[tuple[float, bool]] = []
         self.ended = asyncio.Event()
-        self.space = DiskSpace(None, None, confirm=pytest.fail, thread=pytest.fail)
+        store = Store(self.backend)
+        self.space = DiskSpace(None, store, confirm=pytest.fail, thread=pytest.fail)
         self.pauses: list[float] = []
         """Seconds before each acknowledgement of the peer."""
         self.transfers = OutgoingSnapshots(
-            Store(self.backend),
+            store,
             space=self.space,
             match_indexes=lambda: {} if self.matched is None else {PEER: self.matched},
             send_snapshot=self._send,
