@@ -187,26 +187,20 @@ class Reclaimer:
         if self._task is not None:
             await self._task
         await self.flusher.flushed()
-        backend = self.store.backend
+        backend, space = self.store.backend, self.space
         # Ignore later files, or the compactions of a busy cluster could keep this from ending.
         newest = max([one.file.serial for one in backend.history.segments if one.file], default=0)
 
-        def wasteful() -> list[Segment]:
-            return [
-                one for one in backend.history.segments if one.dead_bytes and one.file and one.file.serial <= newest
-            ]
+        def is_due(segment: Segment) -> bool:
+            return segment.dead_bytes > 0 and segment.file is not None and segment.file.serial <= newest
 
-        def begin_next() -> Rewrite | None:
-            fitting = next((one for one in wasteful() if not self.space.missing_for_copy([one])), None)
-            return None if fitting is None else backend.begin_defragment(fitting.first)
-
-        while (rewrite := begin_next()) is not None:
+        while rewrite := backend.begin_defragment(lambda one: is_due(one) and not space.missing_for_copy([one])):
             await self._rewrite(backend, rewrite)
-        missing = max([self.space.missing_for_copy([one]) for one in wasteful()], default=0)
+        missing = max([space.missing_for_copy([one]) for one in backend.history.segments if is_due(one)], default=0)
         backend.defragment_manifest()
         await self._free_space()
         if missing:
-            held = " and the ".join([name for name, size in self.space.held_bytes().items() if size])
+            held = " and the ".join([name for name, size in space.held_bytes().items() if size])
             step = f"wait for the end of the {held}" if held else f"free {math.ceil(missing / (1 << 20))} MiB"
             raise OSError(errno.ENOSPC, f"the disk has no room for a copy of some files: {step}, and try again")
         self.timings.defragment.observe(self._loop.time() - started)

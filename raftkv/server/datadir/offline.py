@@ -35,12 +35,10 @@ def defragment(path: str) -> tuple[int, int]:
         store = _compacted(Store(backend))
         backend.tidy()
         store.flush()
-        first = 0
-        while (rewrite := backend.begin_defragment(first)) is not None:
+        while (rewrite := backend.begin_defragment()) is not None:
             rewrite.write()
             backend.end_rewrite(rewrite)
             store.flush()
-            first = rewrite.end
         backend.defragment_manifest()
         store.flush()
         return before, backend.size_bytes

@@ -9,7 +9,7 @@ A rewrite also writes a segment in a thread. The next flush commits it, and remo
 """
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import count
 from typing import NamedTuple
@@ -59,8 +59,6 @@ class Rewrite:
         self._files = files
         self._serial = serial
         self.sources: list[Source] = [(segment, segment.alive()) for segment in segments]
-        self.end: int = segments[-1].number[-1] + 1
-        """The last source record's number plus one."""
         self.size_bytes: int = sum([segment.live_bytes for segment in segments])
         self.path: str = "" if segments[0].file is None else segments[0].file.path
         """The file of the first source, if it has one."""
@@ -546,9 +544,9 @@ class Backend(Tables):
         if self.deltas.parts:
             self._touched = self._merge_deltas = True
 
-    def begin_defragment(self, first: int) -> Rewrite | None:
-        """Prepare to rewrite the first segment with a dead record, from record `first` on, if there is one."""
-        segment = next((one for one in self._stored() if one.dead_bytes and one.number[-1] >= first), None)
+    def begin_defragment(self, may_copy: Callable[[Segment], bool] = lambda segment: True) -> Rewrite | None:
+        """Prepare to rewrite the first segment that has a dead record and may be copied, if there is one."""
+        segment = next((one for one in self._stored() if one.dead_bytes and may_copy(one)), None)
         self._rewrite = None if segment is None else self._copy([segment])
         return self._rewrite
 

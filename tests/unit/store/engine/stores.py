@@ -44,7 +44,7 @@ def small_store(disk: FaultyDisk, size: int = 4) -> Store:
 
 def defragment(backend: Backend) -> None:
     """Rewrite each segment that has a dead record, and commit the result."""
-    while (rewrite := backend.begin_defragment(0)) is not None:
+    while (rewrite := backend.begin_defragment()) is not None:
         try:
             rewrite.write()
         finally:

@@ -79,7 +79,7 @@ class Rewriting(Scenario):
 
     def work(self) -> None:
         backend = self.store.backend
-        while (rewrite := backend.begin_defragment(0)) is not None:
+        while (rewrite := backend.begin_defragment()) is not None:
             try:
                 rewrite.write()
             finally:

@@ -118,7 +118,7 @@ class Pair:
                 self.end_flush()
         if chance(0.3):
             if self.rewrite is None:
-                self.rewrite = backend.begin_rewrite() or backend.begin_defragment(0)
+                self.rewrite = backend.begin_rewrite() or backend.begin_defragment()
             elif self.rewrite.done:
                 backend.end_rewrite(self.rewrite)
                 self.rewrite = None
