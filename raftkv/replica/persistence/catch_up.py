@@ -20,6 +20,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from raftkv.load.memory import Holding
 from raftkv.protocol.compression import compress
@@ -180,21 +181,15 @@ class RetiredLog:
         keeps = self.node.config.fetches_entries and self.space.room_bytes > store_bytes
         if self._decided_by != (needed, keeps):
             self._decided_by = needed, keeps
-            self._delete(needed, store_bytes if keeps else 0)
+            self._deleting = True
+            self.jobs.run(self.thread, partial(self._delete, needed, store_bytes if keeps else 0), self._deleted)
 
     def _delete(self, keep_from: int, keep_bytes: int) -> None:
-        kept: list[int] = []
+        """Delete segments in the thread. `tick` does not read `_retired_bytes` meanwhile."""
+        try:
+            self._retired_bytes = self.wal.trim(keep_from, keep_bytes)
+        except OSError as error:
+            logger.warning("cannot delete retired segments of the log: %s", error)
 
-        def delete() -> None:
-            try:
-                kept.append(self.wal.trim(keep_from, keep_bytes))
-            except OSError as error:
-                logger.warning("cannot delete retired segments of the log: %s", error)
-
-        def done() -> None:
-            self._deleting = False
-            if kept:
-                self._retired_bytes = kept[0]
-
-        self._deleting = True
-        self.jobs.run(self.thread, delete, done)
+    def _deleted(self) -> None:
+        self._deleting = False
