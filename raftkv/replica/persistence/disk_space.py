@@ -86,7 +86,7 @@ _WORDS = {SNAPSHOT: "a snapshot", REPAIR: "a repair", ENTRIES: "more entries", F
 
 
 def reserve_for(deletion_bytes: int, least_bytes: int) -> int:
-    """Return the reserve of a store whose complete deletion writes this much. docs/design.md#full-disks derives it."""
+    """Return the reserve of a store whose complete deletion writes this much. The top of this file derives it."""
     return max(least_bytes, deletion_bytes + min(3 * deletion_bytes, 3 * least_bytes // 2))
 
 

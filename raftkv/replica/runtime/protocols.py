@@ -63,7 +63,7 @@ class Volume(Protocol):
         """Return the free space."""
 
     def free_inodes(self) -> int:
-        """Return the number of files that can still be created; 0 if that is unknown."""
+        """Return the number of files that can still be created, or `UNLIMITED`."""
 
     def quarantined_bytes(self) -> int:
         """Return the size of the quarantined files that `delete_quarantined` may delete."""
