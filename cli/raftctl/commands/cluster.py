@@ -124,7 +124,7 @@ def add(listed: str, *, path: Path, folder_only: bool, timeout: float) -> None:
         # A lost machine may still have the keys, and nothing would show that once the name is in use again.
         for name in [name for name in new if name in inventory.removed]:
             _report_new_keys(directory, directory.revoke(name, replace=False))
-            print(f"Revoked the keys that {name} had before its removal. Copy its new folder even if it already runs.")
+            print(f"{name} gets new keys. Copy the folders of all members: until then, they accept its old ones.")
         inventory.add_members(new)
         _write(directory)
     if to_start := [name for name in new if not comparison.has_folder(directory, name, found.answers.get(name))]:

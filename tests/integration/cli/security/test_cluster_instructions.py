@@ -39,11 +39,11 @@ def test_add_revokes_the_keys_of_a_removed_member_whose_name_it_reuses(tmp_path:
         until(lambda: site.root_command("member", "remove", "c").status == 0, "c is removed", START_SECONDS)
         assert site.admits("a", lost)
         printed = site.run("add", address, "--folder-only")
-        assert "Revoked the keys that c had" in printed
+        assert "c gets new keys. Copy the folders of all members" in printed
         assert "cluster revoke" not in printed
         site.copy()
         site.start("c")
-        assert "Revoked" not in site.run("add", address)
+        assert "new keys" not in site.run("add", address)
         site.check_serving()
         site.withdrawn.append(lost)
         site.check_withdrawn()
