@@ -61,7 +61,7 @@ class DiskStatus(NamedTuple):
     damaged: bool = False
     """Whether a file of the state machine is known to be damaged."""
     has_capacity: bool = False
-    """Whether neither the disk nor the state machine's index is full. Raft only passes this on to the leader."""
+    """Whether the disk is known not to be full. Raft only passes this on to the leader."""
     max_index_bytes: int = 0
     """The state machine's limit on the memory of its index; 0: none. Raft only passes this on to the leader."""
     room_bytes: int = 0
