@@ -501,7 +501,8 @@ class Wal:
             size = max(min(FIRST_BYTES, self._segment_bytes), needed)
             return self._disk.create(path, size), size
         size = max(self._segment_bytes, needed)
-        if not self._has_room(size):
+        # With more space than this, short segments do, and the caller of `trim` decides which retired ones stay.
+        if self._disk.free_bytes(self._directory) < size + self._segment_bytes:
             delete_retired(self._disk, self._directory)
         try:
             if self._has_room(size):

@@ -105,6 +105,18 @@ def test_a_full_segment_leaves_as_much_beyond_the_reserve(disk: FaultyDisk, miss
     assert sizes(disk) == ([FIRST_BYTES, SEGMENT_BYTES // log.SHORT_SEGMENT_FACTOR] if missing else [SEGMENT_BYTES])
 
 
+@pytest.mark.parametrize(("free", "retired"), [(3 * SEGMENT_BYTES, 1), (2 * SEGMENT_BYTES, 0)])
+def test_only_a_nearly_full_disk_costs_the_retired_segments(disk: FaultyDisk, free: int, retired: int) -> None:
+    wal = almost_grown(disk)
+    wal.keep_free(SEGMENT_BYTES)
+    append(wal, 2, SEGMENT_BYTES)
+    wal.write([wal.encode(None, (), snapshot=(1, 1, b""))])
+    assert wal.release(1)
+    disk.leave_free(free)
+    append(wal, 3, SEGMENT_BYTES)
+    assert sum(name.endswith(".retired") for name in disk.list("wal")) == retired
+
+
 def test_no_log_is_created_without_room_for_a_full_segment(disk: FaultyDisk) -> None:
     disk.leave_free(SEGMENT_BYTES - 1)
     with pytest.raises(OSError, match="No space"):
