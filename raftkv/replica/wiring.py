@@ -326,6 +326,7 @@ class Components:
             snapshot_count=options.snapshot_count,
             catch_up_entries=options.catch_up_entries,
             memory=Holding(environment.memory),
+            spare_bytes=self.space.spare_bytes,
         )
         self.writer = LogWriter(
             node,

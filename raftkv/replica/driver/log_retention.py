@@ -1,5 +1,6 @@
 """The policy for compacting the log."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftkv.load.memory import Holding
@@ -31,6 +32,8 @@ class LogRetention:
     """The number of entries that stay."""
     memory: Holding
     """Counts the log. A small allowance lowers this module's limits in bytes."""
+    spare_bytes: Callable[[], int]
+    """Returns the free disk space beyond the reserve. A small one lowers them too, or the log would raise NOSPACE."""
 
     def __post_init__(self) -> None:
         self._allowance = self.memory.allowance()
@@ -44,11 +47,15 @@ class LogRetention:
         self._grown_bytes += size_bytes
         self.memory.resize(self.memory.size_bytes + size_bytes)
 
+    def _disk_share_bytes(self) -> int:
+        return max(KEPT_ALONE_BYTES, self.spare_bytes() // 4)
+
     def is_due(self, durable_index: int, *, disk_full: bool) -> bool:
         """Return whether the log is long enough for `point` to compact it."""
         entries, allowance = durable_index - self.node.log.snapshot_index, self._allowance
         most = 1 if disk_full else self.catch_up_entries + self.snapshot_count
-        is_large = self._grown_bytes >= min(LOG_BYTES, allowance // 4) or self.memory.size_bytes >= allowance // 2
+        due_bytes = min(LOG_BYTES, allowance // 4, self._disk_share_bytes())
+        is_large = self._grown_bytes >= due_bytes or self.memory.size_bytes >= allowance // 2
         return entries > 0 and (entries >= most or is_large)
 
     def point(self, durable_index: int, *, disk_full: bool, hold_bytes: int) -> SnapshotMetadata | None:
@@ -68,7 +75,7 @@ class LogRetention:
         if not disk_full and self._grown_bytes < min(hold_bytes, HELD_BYTES, 3 * quarter):
             return None
         keeps_few = len(node.conf_state.members()) <= 1 or disk_full
-        kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter)
+        kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter, self._disk_share_bytes())
         point = node.snapshot_point(durable_index, max_entries=self.catch_up_entries, max_bytes=kept_bytes)
         # More entries may stay than last time, but an earlier point would leave a gap in the log on disk.
         if point.index <= max(node.log.snapshot_index, self._latest_index):

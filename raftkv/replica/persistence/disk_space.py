@@ -12,7 +12,8 @@ The space that work may take, where D is the size of a deletion of everything:
   MiB. The memory of its index stands in for D.
 - The store of a repair: all but 96 MiB. A damaged member keeps serving until 192 MiB would remain.
 - A full segment of the log: all but the reserve and 64 MiB. Otherwise the log grows by short ones.
-- The log that is kept for a snapshot transfer: half of the space beyond the reserve.
+- The log that is kept for a snapshot transfer: half of the space beyond the reserve. Otherwise the log keeps a quarter
+  of that space for followers, and grows by another quarter until it is compacted. Both are at least 4 MiB.
 
 Puts count all of a replaced store as free, and up to 16 MiB of copies. A put is not even logged during an alarm, and
 waits up to 2 s for the deletion of quarantined files. A defragmentation does what fits, and then fails with the amount

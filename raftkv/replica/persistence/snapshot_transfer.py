@@ -45,7 +45,7 @@ REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 _OUTGROWN = (
     "member %x needs another snapshot, because the writes during the last one have outgrown the log. If that repeats, "
-    "raise --snapshot-send-bytes-per-second, or give this member more disk space or memory"
+    "raise --snapshot-send-bytes-per-second, or give the leader more disk space or memory"
 )
 
 SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Read], Awaitable[None]]
@@ -106,7 +106,7 @@ class OutgoingSnapshots:
     def send(self, message: InstallSnapshot) -> None:
         """Send the store to a peer, unless a transfer is in progress. The outcome is reported to Raft."""
         if message.to not in self._sending:
-            if self.just_installed(message.to):
+            if message.term != REPAIR_TERM and self._sent.pop(message.to, None) is not None:
                 logger.warning(_OUTGROWN, message.to)
             self._sending[message.to] = self._loop.create_task(self._transfer(message))
 

@@ -136,7 +136,7 @@ def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
     return LogWriter(
         one.node,
         Wal.create(OsDisk(), str(directory / "wal"), b""),
-        LogRetention(one.node, snapshot_count=10, catch_up_entries=5, memory=unlimited_holding()),
+        LogRetention(one.node, 10, 5, unlimited_holding(), spare_bytes=lambda: 1 << 40),
         send=lambda messages: None,
         jobs=one.jobs,
         thread=thread.run,

@@ -29,7 +29,7 @@ class Voter:
         self.writer = LogWriter(
             self.node,
             Wal.create(OsDisk(), str(directory / "wal"), b""),
-            LogRetention(self.node, snapshot_count=10, catch_up_entries=5, memory=unlimited_holding()),
+            LogRetention(self.node, 10, 5, unlimited_holding(), spare_bytes=lambda: 1 << 40),
             send=self.sent.extend,
             jobs=BackgroundJobs(self.fail_stop),
             thread=self.thread.run,

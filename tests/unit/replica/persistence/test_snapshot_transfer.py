@@ -14,6 +14,7 @@ from raftkv.replica.persistence.disk_space import SNAPSHOT, STALL_SECONDS, DiskS
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import (
     HOLD_SECONDS,
+    REPAIR_TERM,
     RETRY_SECONDS,
     IncomingSnapshots,
     OutgoingSnapshots,
@@ -180,3 +181,16 @@ async def test_the_values_of_an_incoming_store_take_no_memory() -> None:
     snapshot.abandon()
     await transfers.close()
     assert memory.used_bytes == 0
+
+
+@pytest.mark.parametrize(("term", "warnings"), [(5, 1), (REPAIR_TERM, 0)])
+async def test_a_repeated_snapshot_is_reported_once_unless_it_is_a_repair(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, term: int, warnings: int
+) -> None:
+    sender = Sender(tmp_path, failures=0)
+    await sender.transfer()
+    sender.failures, sender.message = 3, InstallSnapshot(1, PEER, term, sender.message.metadata)
+    for _ in range(4):
+        await sender.transfer()
+    await sender.close()
+    assert caplog.text.count("needs another snapshot") == warnings

@@ -160,7 +160,7 @@ def point(retention: LogRetention, durable_index: int, *, disk_full: bool = Fals
 
 
 def retention_of(log: Log, snapshot_count: int) -> LogRetention:
-    return LogRetention(log, snapshot_count=snapshot_count, catch_up_entries=5, memory=unlimited_holding())  # type: ignore[arg-type]
+    return LogRetention(log, snapshot_count, 5, unlimited_holding(), spare_bytes=lambda: 1 << 40)  # type: ignore[arg-type]
 
 
 @pytest.mark.plain_python("replaces the Raft node")

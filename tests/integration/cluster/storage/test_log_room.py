@@ -1,0 +1,49 @@
+"""The log alone raises no NOSPACE on a disk that has room for puts.
+
+Guarantees: full-disks.
+"""
+
+from pathlib import Path
+
+from raftkv.testing import until
+from tests.integration.cluster.store_files import flush
+from tests.support.faults.small_disk import fill, free, mounted
+from tests.support.programs.processes import STABLE_LEADER, cluster, first_index
+
+MIB = 1 << 20
+RAISED = "alarm NOSPACE of member"
+
+
+def test_the_first_write_after_a_start_takes_no_full_segment(tmp_path: Path) -> None:
+    # The first tick comes after a heartbeat interval.
+    flags = *STABLE_LEADER, "--heartbeat-interval", "5000"
+    with mounted(tmp_path / "m0", 400) as disk, cluster(tmp_path, 1, *flags) as one:
+        (member,) = one.members
+        with member.client() as client:
+            for _ in range(63):
+                client.delete(bytes(MIB))
+        member.stop()
+        fill(disk, 129 * MIB)
+        member.start()
+        with member.client() as client:
+            client.delete(bytes(MIB))
+            assert free(disk) > 120 * MIB
+            client.put("after", bytes(MIB))
+
+
+def test_the_entries_for_followers_leave_room_for_puts(tmp_path: Path) -> None:
+    with mounted(tmp_path / "m0") as disk, cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        small = three.members[0]
+        with small.client() as client:
+            # Deleting a missing key adds to the log, but not to the store. This nearly fills the first segment.
+            for _ in range(60):
+                client.delete(bytes(MIB))
+            flush(small)
+            fill(disk, 90 * MIB)
+            for _ in range(12):
+                for _ in range(4):
+                    client.delete(bytes(MIB))
+                flush(small)
+            until(lambda: first_index(small) > 60, "the log is compacted")
+            client.put("after", "the deletions")
+        assert RAISED not in small.log()
