@@ -348,7 +348,7 @@ class Components:
             state,
             when_durable=self.writer.when_durable,
             on_flushed=lambda index: self.writer.compact(
-                index, disk_full=self.space.refuses_puts, hold_bytes=self.outgoing.hold_bytes(index)
+                index, disk_full=self.space.refuses_puts, sending=self.outgoing.holding(index)
             ),
             jobs=self.jobs,
             thread=environment.flush_thread,

@@ -133,7 +133,7 @@ def test_both_sides_release_a_transfer_that_cannot_continue(compacted: Outage) -
     assert (compacted.has_partial_store(), transfers(compacted.leader)) == (True, (0, 0, 1))
     cluster.run_for(2 * SILENCE_SECONDS)
     assert (compacted.has_partial_store(), transfers(compacted.leader)) == (False, (0, 1, 0))
-    assert not compacted.leader.process.replica.components.outgoing.hold_bytes(1 << 30)
+    assert not compacted.leader.process.replica.components.outgoing.holding(1 << 30)
     cluster.network.cuts.clear()
     compacted.catch_up()
 

@@ -33,7 +33,7 @@ class LogRetention:
     memory: Holding
     """Counts the log. A small allowance lowers this module's limits in bytes."""
     spare_bytes: Callable[[], int]
-    """Returns the free disk space beyond the reserve. A small one lowers them too, or the log would raise NOSPACE."""
+    """Returns the disk space beyond the reserve. Little space lowers them too, or the log would raise NOSPACE."""
 
     def __post_init__(self) -> None:
         self._allowance = self.memory.allowance()
@@ -58,21 +58,21 @@ class LogRetention:
         is_large = self._grown_bytes >= due_bytes or self.memory.size_bytes >= allowance // 2
         return entries > 0 and (entries >= most or is_large)
 
-    def point(self, durable_index: int, *, disk_full: bool, hold_bytes: int) -> SnapshotMetadata | None:
+    def point(self, durable_index: int, *, disk_full: bool, sending: bool) -> SnapshotMetadata | None:
         """Return the point to compact to, given that the store is durable up to `durable_index`; None: not yet.
 
         A compaction is due when the log holds `catch_up_entries` + `snapshot_count` entries, or has grown by
         `LOG_BYTES`. It keeps at most `catch_up_entries` of the entries up to `durable_index`.
 
-        For a follower that needs the entries after its snapshot, the compaction waits until the log has grown by
-        `hold_bytes`, or at most `HELD_BYTES`. On a full disk, a compaction is always due and never waits.
+        While this member is `sending` a snapshot, the compaction waits until the log has grown by `HELD_BYTES`, because
+        the follower needs the entries after the snapshot. On a full disk, a compaction is always due and never waits.
         """
         node = self.node
         self._allowance = self.memory.allowance()
         quarter = self._allowance // 4
         if not self.is_due(durable_index, disk_full=disk_full):
             return None
-        if not disk_full and self._grown_bytes < min(hold_bytes, HELD_BYTES, 3 * quarter):
+        if sending and not disk_full and self._grown_bytes < min(HELD_BYTES, 3 * quarter, self.spare_bytes()):
             return None
         keeps_few = len(node.conf_state.members()) <= 1 or disk_full
         kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter, self._disk_share_bytes())

@@ -93,11 +93,11 @@ class LogWriter:
         """
         self._installation = _Installation(move_into_place, then)
 
-    def compact(self, durable_index: int, *, disk_full: bool, hold_bytes: int) -> None:
+    def compact(self, durable_index: int, *, disk_full: bool, sending: bool) -> None:
         """Compact the log if it has grown enough. The arguments are those of `LogRetention.point`."""
         if self.fail_stop.closed:
             return
-        point = self.retention.point(durable_index, disk_full=disk_full, hold_bytes=hold_bytes)
+        point = self.retention.point(durable_index, disk_full=disk_full, sending=sending)
         if point is not None:
             self._unsynced.append((point, self.wal.encode(None, (), snapshot=_recorded(point))))
             self.wakeup.set()

@@ -79,11 +79,11 @@ class OutgoingSnapshots:
         which the log is kept for it."""
         self.sent: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
 
-    def hold_bytes(self, durable_index: int) -> int:
-        """Return the size up to which the log is kept for followers that need it after their snapshot; 0: none does.
+    def holding(self, durable_index: int) -> bool:
+        """Return whether the log up to an index must be kept for followers that need it after their snapshot.
 
         After a long transfer, the follower needs many appends to catch up. If those entries were compacted first, it
-        would need another snapshot. Even so, as much must stay free beyond the reserve, or puts would be refused.
+        would need another snapshot.
         """
         now, matched = self._loop.time(), self.match_indexes()
         for peer, (fewest, until) in list(self._sent.items()):
@@ -93,7 +93,7 @@ class OutgoingSnapshots:
             elif lacking < fewest:
                 self._sent[peer] = lacking, now + HOLD_SECONDS
         # Ignore failed transfers: a follower that keeps refusing its snapshot must not make the log grow here.
-        return max(0, self.space.spare_bytes()) if self._sending.keys() - self._pausing or self._sent else 0
+        return bool(self._sending.keys() - self._pausing or self._sent)
 
     async def close(self) -> None:
         """Cancel all transfers and wait for the thread."""
@@ -119,7 +119,7 @@ class OutgoingSnapshots:
         return bool(self._pausing)
 
     def just_installed(self, peer: NodeId) -> bool:
-        """Return whether a peer has installed its snapshot, and `hold_bytes` still keeps the log for it."""
+        """Return whether a peer has installed its snapshot, and `holding` still keeps the log for it."""
         return peer in self._sent
 
     def stop(self) -> None:

@@ -20,7 +20,6 @@ from raftkv.replica.persistence.snapshot_transfer import (
     OutgoingSnapshots,
 )
 from raftkv.store.mvcc import Store
-from raftkv.system.resources import UNLIMITED
 from raftkv.transport.peer.snapshot import Read, TransferInterrupted
 from tests.support.builders.store_steps import open_backend
 from tests.support.replica.stores import NEW, copy_of, make_store
@@ -121,20 +120,20 @@ async def test_the_log_is_kept_until_the_peer_has_caught_up_or_a_time_limit(tmp_
     sender = Sender(tmp_path, failures=1)
     transfer = asyncio.ensure_future(sender.transfer())
     await asyncio.sleep(0)
-    assert sender.transfers.hold_bytes(NEW + 1)
+    assert sender.transfers.holding(NEW + 1)
     await transfer
-    assert not sender.transfers.hold_bytes(NEW + 1)
+    assert not sender.transfers.holding(NEW + 1)
     await sender.transfer()
     sender.matched = NEW
-    assert sender.transfers.hold_bytes(NEW + 1)
+    assert sender.transfers.holding(NEW + 1)
     sender.matched = NEW + 1
-    assert not sender.transfers.hold_bytes(NEW + 1)
+    assert not sender.transfers.holding(NEW + 1)
     await sender.transfer()
     sender.matched = NEW
     await asyncio.sleep(HOLD_SECONDS / 2)
-    assert sender.transfers.hold_bytes(NEW + 1)
+    assert sender.transfers.holding(NEW + 1)
     await asyncio.sleep(HOLD_SECONDS + 1)
-    assert not sender.transfers.hold_bytes(NEW + 1)
+    assert not sender.transfers.holding(NEW + 1)
     await sender.close()
 
 
@@ -143,12 +142,12 @@ async def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_tra
     await sender.transfer()
     for fetched in range(1, 5):
         sender.matched = NEW + 200 * fetched
-        assert sender.transfers.hold_bytes(NEW + 1000 + 100 * fetched)
+        assert sender.transfers.holding(NEW + 1000 + 100 * fetched)
         await asyncio.sleep(HOLD_SECONDS * 0.6)
     # It still fetches entries, but no faster than they are written.
     for fetched, held in ((5, True), (6, False)):
         sender.matched = NEW + 200 * fetched
-        assert sender.transfers.hold_bytes(sender.matched + 600) == (UNLIMITED if held else 0)
+        assert sender.transfers.holding(sender.matched + 600) == held
         await asyncio.sleep(HOLD_SECONDS * 0.6)
     await sender.close()
 

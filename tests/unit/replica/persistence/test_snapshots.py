@@ -154,8 +154,8 @@ class Log:
         return snapshots.SnapshotMetadata(index=index - max_entries, term=1, conf_state=ConfState(voters=(1,)))
 
 
-def point(retention: LogRetention, durable_index: int, *, disk_full: bool = False, hold_bytes: int = 0) -> int | None:
-    found = retention.point(durable_index, disk_full=disk_full, hold_bytes=hold_bytes)
+def point(retention: LogRetention, durable_index: int, *, disk_full: bool = False, sending: bool = False) -> int | None:
+    found = retention.point(durable_index, disk_full=disk_full, sending=sending)
     return None if found is None else found.index
 
 
@@ -173,15 +173,23 @@ def test_the_log_is_kept_for_slow_followers_and_during_a_snapshot_transfer() -> 
     assert point(retention, 108) is None
     retention.logged(1 << 30)
     assert point(retention, 108) == 103
-    assert point(retention, 500, hold_bytes=1 << 40) is None
+    assert point(retention, 500, sending=True) is None
     retention.logged(1 << 30)
-    assert point(retention, 500, hold_bytes=1 << 40) == 495
-    # The disk has less room.
-    retention.logged(1000)
-    assert point(retention, 600, hold_bytes=1001) is None
-    assert point(retention, 600, hold_bytes=1000) == 595
+    assert point(retention, 500, sending=True) == 495
     # This flush belongs to a store that has been replaced by a snapshot.
     assert point(retention, 99) is None
+
+
+@pytest.mark.plain_python("replaces the Raft node")
+@pytest.mark.parametrize(("spare_mib", "kept_mib"), [(2, 4), (40, 10), (400, 32)])
+def test_the_log_takes_at_most_half_of_the_spare_space(spare_mib: int, kept_mib: int) -> None:
+    retention = retention_of(log := Log(100), 10)
+    retention.spare_bytes = lambda: spare_mib << 20
+    retention.logged((spare_mib << 20) - 1)
+    assert point(retention, 500, sending=True) is None
+    retention.logged(1)
+    assert point(retention, 500, sending=True) == 495
+    assert log.max_bytes == kept_mib << 20
 
 
 @pytest.mark.plain_python("replaces the Raft node")
@@ -198,7 +206,7 @@ def test_a_nearly_full_disk_keeps_only_the_entries_that_followers_need() -> None
     assert point(retention, 120) is None
     assert point(retention, 105, disk_full=True) is None
     assert point(retention, 120, disk_full=True) == 115
-    assert point(retention, 130, disk_full=True, hold_bytes=1 << 40) == 125
+    assert point(retention, 130, disk_full=True, sending=True) == 125
 
 
 @pytest.mark.plain_python("replaces the Raft node")
