@@ -79,11 +79,14 @@ def test_a_member_that_missed_the_clean_up_returns(tmp_path: Path, prefixes: int
         assert small.log().count(RAISED) == 1
 
 
-@pytest.mark.parametrize("prefixes", [6, pytest.param(10, marks=pytest.mark.soak)])
-def test_a_stalled_backup_is_named_and_ended_and_nothing_is_copied_for_it(tmp_path: Path, prefixes: int) -> None:
-    with mounted(tmp_path / "m0", 500) as disk, cluster(tmp_path, 1) as one, one.client() as client:
+@pytest.mark.parametrize(
+    ("mib", "prefixes"),
+    [(100, 6), pytest.param(100, 10, marks=pytest.mark.soak), pytest.param(260, 4, marks=pytest.mark.soak)],
+)
+def test_a_stalled_backup_is_named_and_ended_and_nothing_is_copied(tmp_path: Path, mib: int, prefixes: int) -> None:
+    with mounted(tmp_path / "m0", 400 + mib) as disk, cluster(tmp_path, 1) as one, one.client() as client:
         (member,) = one.members
-        write(client, 100)
+        write(client, mib)
         flush(member)
         everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
         # A RangeStream holds no file between two responses.
