@@ -75,8 +75,8 @@ def _compile(sources: Path, target: Path) -> Path:
     print(f"compiling into {target}; this takes a few minutes …", file=sys.stderr)
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
-        flags = "--no-deps", "--no-build-isolation", f"--wheel-dir={scratch}"
-        _run(sys.executable, "-m", "pip", "wheel", *flags, str(sources), RAFTKV_PURE="")
+        # The build is isolated, because each commit compiles only with the version of mypyc that it pins.
+        _run(sys.executable, "-m", "pip", "wheel", "--no-deps", f"--wheel-dir={scratch}", str(sources), RAFTKV_PURE="")
         (wheel,) = Path(scratch).glob("*.whl")
         unpacked = Path(scratch, "unpacked")
         shutil.unpack_archive(wheel, unpacked, "zip")
