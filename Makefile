@@ -184,7 +184,7 @@ build/compiled: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wheel) | 
 # A copy of raftkv in which the simulation is compiled too.
 build/simulator: $(SOURCES) | $(READY)
 	@rm -rf $@ $@.part && mkdir -p $@.part && cp -R raftkv $@.part
-	@nice $(BIN)/python scripts/compile.py --simulator $@.part
+	@$(BIN)/python scripts/compile.py --simulator $@.part
 	@mv $@.part $@
 
 ifdef COMPILED
