@@ -37,8 +37,6 @@ class Replica:
         # Measure before the first heartbeat response. An unmeasured disk counts as free, so the leader could promote a
         # learner whose disk is full.
         self.components.space.measure()
-        # The log may need a segment before the first tick.
-        self.components.wal.keep_free(self.components.space.needed_bytes())
         self.api.quota.report()
         self.node.report_disk(self.components.disk.tick())
         if self.node.conf_state.voters == (self.node.id,):

@@ -168,7 +168,7 @@ class LogWriter:
 
     def _write(self, groups: list[RecordGroup], move_into_place: Work | None) -> None:
         """Write to the log, and then replace the store if the log has recorded a snapshot. Runs in a thread."""
-        self.wal.write(groups)
+        self.wal.write(groups, self.retention.spare_bytes())
         if move_into_place is not None:
             move_into_place()
 

@@ -173,7 +173,6 @@ class RetiredLog:
 
     def tick(self) -> None:
         """Delete the segments that no member needs, that exceed the store's size, or whose space is needed."""
-        self.wal.keep_free(self.space.needed_bytes())
         if self._deleting or not (self._decided_by is None or self._retired_bytes):
             return
         store_bytes, needed = self.store.backend.size_bytes, self.node.log.replicated

@@ -7,6 +7,7 @@ from typing import Any
 from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.wal import Cursor, Wal, WalContents
 from raftkv.store.wal.log import EntryLike, RecordGroup
+from raftkv.system.resources import UNLIMITED
 
 
 class ObservedWal:
@@ -37,9 +38,9 @@ class ObservedWal:
         self._encoded.append((index, [(entry.index, entry.term) for entry in entries]))
         return self._wal.encode(hard_state, entries, **options)
 
-    def write(self, groups: Sequence[RecordGroup]) -> None:
+    def write(self, groups: Sequence[RecordGroup], spare_bytes: int = UNLIMITED) -> None:
         """Write groups durably. Their entries replace all entries with the same or a higher index."""
-        self._wal.write(groups)
+        self._wal.write(groups, spare_bytes)
         if any(group.recovered for group in groups):
             self._disk.torn_log = False
         for _ in groups:
@@ -57,10 +58,6 @@ class ObservedWal:
     def trim(self, keep_from: int, keep_bytes: int) -> int:
         """Forward to `Wal.trim`."""
         return self._wal.trim(keep_from, keep_bytes)
-
-    def keep_free(self, reserve_bytes: int) -> None:
-        """Forward to `Wal.keep_free`."""
-        self._wal.keep_free(reserve_bytes)
 
     def open_cursor(self, first: int) -> tuple[Cursor, int]:
         """Forward to `Wal.open_cursor`."""

@@ -40,6 +40,7 @@ from raftkv.store.wal.format import (
 from raftkv.store.wal.reader import Reader
 from raftkv.store.wal.retired import delete_retired, retire
 from raftkv.system.disk import FULL_ERRNOS, Disk, File
+from raftkv.system.resources import UNLIMITED
 
 SEGMENT_BYTES = 64 << 20
 FIRST_BYTES = 4 << 20
@@ -176,7 +177,7 @@ class Log(Protocol):
             identity_suffix: bytes to append to the log's identity.
         """
 
-    def write(self, groups: Sequence[RecordGroup]) -> None:
+    def write(self, groups: Sequence[RecordGroup], spare_bytes: int = UNLIMITED) -> None:
         """Make groups durable, in the order of encoding; see `Wal.write`."""
 
     def release(self, index: int) -> bool:
@@ -184,9 +185,6 @@ class Log(Protocol):
 
     def trim(self, keep_from: int, keep_bytes: int) -> int:
         """Delete retired segments; see `Wal.trim`."""
-
-    def keep_free(self, reserve_bytes: int) -> None:
-        """Set the space that is not for full segments; see `Wal.keep_free`."""
 
     def open_cursor(self, first: int) -> tuple[Cursor, int]:
         """Begin to read compacted entries; see `Wal.open_cursor`."""
@@ -214,7 +212,7 @@ class Wal:
         self._disk = disk
         self._directory = directory
         self._segment_bytes = segment_bytes
-        self._reserve_bytes = 0
+        self._spare_bytes = UNLIMITED
         self._boot_id = disk.boot_id()
         self._segments: list[_Segment] = []
         self._file: File | None = None
@@ -354,10 +352,11 @@ class Wal:
         )
         return self._encoded
 
-    def write(self, groups: Sequence[RecordGroup]) -> None:
+    def write(self, groups: Sequence[RecordGroup], spare_bytes: int = UNLIMITED) -> None:
         """Make groups durable with one write and one fdatasync. Blocks: call it in a thread, one call at a time.
 
-        A new term or vote costs two more writes and syncs, one for each vote file.
+        A new term or vote costs two more writes and syncs, one for each vote file. A new segment is short unless two
+        full ones fit into `spare_bytes`, the space beyond the disk's reserve. An empty file must not raise NOSPACE.
 
         Raises:
             WalError: this write or an earlier one failed. No later record can be acknowledged.
@@ -366,6 +365,7 @@ class Wal:
             raise WalError(f"the log failed earlier: {self._failed}")
         if self._unrepaired is not None:
             raise WalError("the log was opened and not repaired")
+        self._spare_bytes = spare_bytes
         try:
             self._write(groups)
         except OSError as error:
@@ -420,10 +420,6 @@ class Wal:
     def trim(self, keep_from: int, keep_bytes: int) -> int:
         """Delete retired segments as `delete_retired` does, and return the bytes that stay. Blocks, in any thread."""
         return delete_retired(self._disk, self._directory, keep_from=keep_from, keep_bytes=keep_bytes)
-
-    def keep_free(self, reserve_bytes: int) -> None:
-        """Let only short segments come near the disk's reserve. A full one would stop puts although it is empty."""
-        self._reserve_bytes = reserve_bytes
 
     def open_cursor(self, first: int) -> tuple[Cursor, int]:
         """Return a cursor at a compacted entry, and about how many bytes of the log follow it. Blocks, in any thread.
@@ -491,7 +487,7 @@ class Wal:
 
         The store must still be able to flush, because only that lets the log release a segment.
         """
-        return self._disk.free_bytes(self._directory) >= size + self._segment_bytes + self._reserve_bytes
+        return min(self._disk.free_bytes(self._directory), self._spare_bytes) >= size + self._segment_bytes
 
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         if not self._segments:

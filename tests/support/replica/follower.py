@@ -43,6 +43,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.store.watch import WatchHub
 from raftkv.system.disk import OsDisk
+from raftkv.system.resources import UNLIMITED
 from tests.support.budgets import unlimited_budget, unlimited_holding
 from tests.support.replica.alone import new_node, new_state
 from tests.support.replica.conditions import poll_until
@@ -136,7 +137,7 @@ def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
     return LogWriter(
         one.node,
         Wal.create(OsDisk(), str(directory / "wal"), b""),
-        LogRetention(one.node, 10, 5, unlimited_holding(), spare_bytes=lambda: 1 << 40),
+        LogRetention(one.node, 10, 5, unlimited_holding(), spare_bytes=lambda: UNLIMITED),
         send=lambda messages: None,
         jobs=one.jobs,
         thread=thread.run,

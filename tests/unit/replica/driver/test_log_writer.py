@@ -13,6 +13,7 @@ from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from raftkv.system.resources import UNLIMITED
 from tests.support.budgets import unlimited_holding
 from tests.support.builders.raft_messages import vote_request
 from tests.support.replica.alone import new_node, settle
@@ -29,7 +30,7 @@ class Voter:
         self.writer = LogWriter(
             self.node,
             Wal.create(OsDisk(), str(directory / "wal"), b""),
-            LogRetention(self.node, 10, 5, unlimited_holding(), spare_bytes=lambda: 1 << 40),
+            LogRetention(self.node, 10, 5, unlimited_holding(), spare_bytes=lambda: UNLIMITED),
             send=self.sent.extend,
             jobs=BackgroundJobs(self.fail_stop),
             thread=self.thread.run,

@@ -17,6 +17,7 @@ from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
 from raftkv.system import failpoints
 from raftkv.system.disk import OsDisk
+from raftkv.system.resources import UNLIMITED
 from tests.support.budgets import unlimited_holding
 from tests.support.builders.store_steps import apply_put, open_backend
 from tests.support.replica.stores import NEW, OLD, contents, copy_of, generations, make_store, receive
@@ -160,7 +161,7 @@ def point(retention: LogRetention, durable_index: int, *, disk_full: bool = Fals
 
 
 def retention_of(log: Log, snapshot_count: int) -> LogRetention:
-    return LogRetention(log, snapshot_count, 5, unlimited_holding(), spare_bytes=lambda: 1 << 40)  # type: ignore[arg-type]
+    return LogRetention(log, snapshot_count, 5, unlimited_holding(), spare_bytes=lambda: UNLIMITED)  # type: ignore[arg-type]
 
 
 @pytest.mark.plain_python("replaces the Raft node")

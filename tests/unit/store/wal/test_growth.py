@@ -13,6 +13,7 @@ from raftkv.simulation.limits import limited
 from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.wal import Wal, log
 from raftkv.system.disk import OsDisk
+from raftkv.system.resources import UNLIMITED
 
 FIRST_BYTES, SEGMENT_BYTES = 2 << 10, 64 << 10
 
@@ -23,8 +24,8 @@ def disk() -> Iterator[FaultyDisk]:
         yield FaultyDisk()
 
 
-def append(wal: Wal, index: int, size: int = 1200) -> None:
-    wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)])])
+def append(wal: Wal, index: int, size: int = 1200, spare_bytes: int = UNLIMITED) -> None:
+    wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)])], spare_bytes)
 
 
 def almost_grown(disk: FaultyDisk) -> Wal:
@@ -98,22 +99,18 @@ def test_on_a_nearly_full_disk_a_new_segment_follows_instead(disk: FaultyDisk, e
 
 @pytest.mark.parametrize("missing", [0, 1])
 def test_a_full_segment_leaves_as_much_beyond_the_reserve(disk: FaultyDisk, missing: int) -> None:
-    wal, reserve = almost_grown(disk), 3 * SEGMENT_BYTES
-    wal.keep_free(reserve)
-    disk.leave_free(reserve + 2 * SEGMENT_BYTES - missing)
-    append(wal, 2)
+    append(almost_grown(disk), 2, spare_bytes=2 * SEGMENT_BYTES - missing)
     assert sizes(disk) == ([FIRST_BYTES, SEGMENT_BYTES // log.SHORT_SEGMENT_FACTOR] if missing else [SEGMENT_BYTES])
 
 
 @pytest.mark.parametrize(("free", "retired"), [(3 * SEGMENT_BYTES, 1), (2 * SEGMENT_BYTES, 0)])
 def test_only_a_nearly_full_disk_costs_the_retired_segments(disk: FaultyDisk, free: int, retired: int) -> None:
     wal = almost_grown(disk)
-    wal.keep_free(SEGMENT_BYTES)
     append(wal, 2, SEGMENT_BYTES)
     wal.write([wal.encode(None, (), snapshot=(1, 1, b""))])
     assert wal.release(1)
     disk.leave_free(free)
-    append(wal, 3, SEGMENT_BYTES)
+    append(wal, 3, SEGMENT_BYTES, spare_bytes=free - SEGMENT_BYTES)
     assert sum(name.endswith(".retired") for name in disk.list("wal")) == retired
 
 
