@@ -356,6 +356,7 @@ class Components:
             disk=self.disk,
             max_bytes=environment.memory.limits.window_bytes,
             log_compaction_due=lambda index: retention.is_due(index, disk_full=self.space.refuses_puts),
+            log_fills_disk=retention.fills_disk,
             persist_commit=node.persist_commit,
             on_attempt=self.space.flush_ended,
         )

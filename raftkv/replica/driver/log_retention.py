@@ -50,6 +50,10 @@ class LogRetention:
     def _disk_share_bytes(self) -> int:
         return max(KEPT_ALONE_BYTES, self.spare_bytes() // 4)
 
+    def fills_disk(self) -> bool:
+        """Return whether the log has grown by more than the disk can spare. Only a flush lets it shrink."""
+        return self._grown_bytes > KEPT_ALONE_BYTES and self._grown_bytes > self.spare_bytes()
+
     def is_due(self, durable_index: int, *, disk_full: bool) -> bool:
         """Return whether the log is long enough for `point` to compact it."""
         entries, allowance = durable_index - self.node.log.snapshot_index, self._allowance

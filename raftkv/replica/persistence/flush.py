@@ -67,6 +67,7 @@ class Flusher:
     """The memory for records that wait for a flush. Those of the flush in progress are additional."""
     log_compaction_due: Callable[[int], bool]
     """Returns whether the log would be compacted after a flush at an index."""
+    log_fills_disk: Callable[[], bool]
     persist_commit: Callable[[int], None]
     """Makes the log record that an index is committed, which a flush would otherwise show."""
     on_attempt: Callable[[int, int], None]
@@ -117,16 +118,16 @@ class Flusher:
             self._postponed = False
 
     def falls_behind(self) -> bool:
-        """Return whether applying must pause for the flush in progress, to bound the memory of unflushed records.
+        """Return whether applying must pause for the flush in progress, to bound unflushed records and the log.
 
-        Applying never pauses for a full disk: the NOSPACE alarm, which stops the growth then, must itself be applied.
-        Above `max_bytes`, this starts a flush, because too much could be applied before the next tick.
+        It never pauses for a flush that found no room: the NOSPACE alarm, which stops the growth, must be applied.
+        At either limit, this starts a flush, because too much could be applied before the next tick.
         """
-        pending = self.state.store.backend.pending_bytes
-        if pending > self.max_bytes and not self._postponed:
+        backend, fills_disk = self.state.store.backend, self.log_fills_disk()
+        can_shrink = fills_disk and self.state.index > self._flushed_index
+        if (backend.pending_bytes > self.max_bytes or can_shrink) and not self._postponed:
             self.begin()
-            pending = self.state.store.backend.pending_bytes
-        return self._writing and (pending > MAX_PENDING_BYTES or pending > self.max_bytes)
+        return self._writing and (fills_disk or backend.pending_bytes > min(MAX_PENDING_BYTES, self.max_bytes))
 
     def after_write(self, wake: Callable[[], None]) -> None:
         """Call `wake` once, when the flush in progress ends or finds the disk full. It may only schedule work."""

@@ -1,9 +1,12 @@
-"""The log alone raises no NOSPACE on a disk that has room for puts.
+"""The log alone raises no NOSPACE on a disk that has room for puts, and does not stop a member whose disk is full.
 
 Guarantees: full-disks.
 """
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+import pytest
 
 from raftkv.testing import until
 from tests.integration.cluster.store_files import flush
@@ -47,3 +50,22 @@ def test_the_entries_for_followers_leave_room_for_puts(tmp_path: Path) -> None:
             until(lambda: first_index(small) > 60, "the log is compacted")
             client.put("after", "the deletions")
         assert RAISED not in small.log()
+
+
+@pytest.mark.parametrize("role", ["alone", "leader", "follower"])
+def test_a_flood_of_deletions_does_not_use_up_the_reserve(tmp_path: Path, role: str) -> None:
+    size = 1 if role == "alone" else 3
+    with mounted(tmp_path / "m0") as disk, cluster(tmp_path, size, *STABLE_LEADER) as members:
+        small = members.members[0]
+        leader = members.members[1] if role == "follower" else small
+        if (first := members.leader()) is not leader:
+            with first.client() as client:
+                client.admin.move_leader(leader.member_id)
+        with leader.client() as client, ThreadPoolExecutor(8) as threads:
+            client.put("key", bytes(MIB))
+            fill(disk, 63 * MIB)
+            until(client.admin.alarms, "the disk is full")
+            list(threads.map(client.delete, [bytes(MIB)] * 300))
+        with small.client() as own:
+            assert own.get("key").value == bytes(MIB)
+        assert "No space left" not in small.log()

@@ -34,6 +34,7 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
         disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
         max_bytes=UNLIMITED,
         log_compaction_due=lambda _: False,
+        log_fills_disk=lambda: False,
         persist_commit=lambda _: None,
         on_attempt=lambda *_: None,
     )
@@ -66,6 +67,7 @@ async def test_a_memory_limit_starts_a_flush_and_then_pauses_applying(tmp_path: 
         disk=disk,
         max_bytes=1000,
         log_compaction_due=lambda _: False,
+        log_fills_disk=lambda: False,
         persist_commit=lambda _: None,
         on_attempt=lambda *_: None,
     )
@@ -78,6 +80,21 @@ async def test_a_memory_limit_starts_a_flush_and_then_pauses_applying(tmp_path: 
     thread.resume()
     await settle()
     backend.close()
+
+
+@pytest.mark.loop("virtual")
+async def test_a_log_that_fills_the_disk_pauses_applying_for_one_flush(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        flusher = member.components.flusher
+        await member.apply(put(b"key"))
+        member.flushes.held = True
+        assert not flusher.falls_behind()
+        flusher.log_fills_disk = lambda: True
+        assert flusher.falls_behind()
+        member.flushes.resume()
+        await flusher.ended()
+        # Another flush would free nothing, and the member would never apply the entries that the log holds.
+        assert not flusher.falls_behind()
 
 
 @pytest.mark.loop("virtual")

@@ -34,6 +34,7 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
         disk=one.disk,
         max_bytes=UNLIMITED,
         log_compaction_due=lambda _: False,
+        log_fills_disk=lambda: False,
         persist_commit=lambda _: None,
         on_attempt=lambda *_: None,
     )
