@@ -343,6 +343,7 @@ class Components:
             on_compacted=state.membership.compact,
             on_retired=self.retired.grown,
             take_identity_suffix=self.founding.take_identity_suffix,
+            measure_spare=self.space.measure_spare,
         )
         self.flusher = Flusher(
             state,

@@ -33,7 +33,7 @@ class LogRetention:
     memory: Holding
     """Counts the log. A small allowance lowers this module's limits in bytes."""
     spare_bytes: Callable[[], int]
-    """Returns the disk space beyond the reserve, in any thread. The log must not take all of that space."""
+    """Returns the disk space beyond the reserve. The log must not take all of that space."""
 
     def __post_init__(self) -> None:
         self._allowance = self.memory.allowance()

@@ -19,6 +19,7 @@ from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import encode_conf_state
 from raftkv.store.wal import Log, RecordGroup
 from raftkv.system.failpoints import failpoint
+from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -66,6 +67,8 @@ class LogWriter:
     """Called when the log has retired segments."""
     take_identity_suffix: Callable[[], bytes] = bytes
     """Returns bytes to append to the log's identity with the next Ready, usually none."""
+    measure_spare: Callable[[], int] = lambda: UNLIMITED
+    """Measures the disk space beyond the reserve, in `thread`."""
 
     def __post_init__(self) -> None:
         self._unsynced: list[Unsynced] = []
@@ -168,7 +171,7 @@ class LogWriter:
 
     def _write(self, groups: list[RecordGroup], move_into_place: Work | None) -> None:
         """Write to the log, and then replace the store if the log has recorded a snapshot. Runs in a thread."""
-        self.wal.write(groups, self.retention.spare_bytes())
+        self.wal.write(groups, self.measure_spare)
         if move_into_place is not None:
             move_into_place()
 

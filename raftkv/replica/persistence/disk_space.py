@@ -187,6 +187,11 @@ class DiskSpace:
         # The next flush is the one that removes dead files, and the log may take a short segment before that.
         self.missing_bytes[FLUSH] = self._unwritten_bytes() + self._reserve_bytes // 8 - free if failed else 0
 
+    def measure_spare(self) -> int:
+        """Measure, and return `spare_bytes`. Blocks."""
+        self.measure()
+        return self.spare_bytes()
+
     def flush_ended(self, error: int, unwritten_bytes: int) -> None:
         """Measure the space after a flush. `error` is its errno if it has found no room, and otherwise 0. Blocks."""
         self._failed_flush = (error, unwritten_bytes) if error else None

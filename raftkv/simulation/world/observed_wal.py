@@ -1,7 +1,7 @@
 """A wrapper of the write-ahead log that tells the checks which entries are durable."""
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from raftkv.simulation.world.disk import FaultyDisk
@@ -38,7 +38,7 @@ class ObservedWal:
         self._encoded.append((index, [(entry.index, entry.term) for entry in entries]))
         return self._wal.encode(hard_state, entries, **options)
 
-    def write(self, groups: Sequence[RecordGroup], spare_bytes: int = UNLIMITED) -> None:
+    def write(self, groups: Sequence[RecordGroup], spare_bytes: Callable[[], int] = lambda: UNLIMITED) -> None:
         """Write groups durably. Their entries replace all entries with the same or a higher index."""
         self._wal.write(groups, spare_bytes)
         if any(group.recovered for group in groups):

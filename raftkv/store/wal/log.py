@@ -19,7 +19,7 @@ acknowledged, so it is removed without the mark.
 
 import errno
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -177,7 +177,7 @@ class Log(Protocol):
             identity_suffix: bytes to append to the log's identity.
         """
 
-    def write(self, groups: Sequence[RecordGroup], spare_bytes: int = UNLIMITED) -> None:
+    def write(self, groups: Sequence[RecordGroup], spare_bytes: Callable[[], int] = lambda: UNLIMITED) -> None:
         """Make groups durable, in the order of encoding; see `Wal.write`."""
 
     def release(self, index: int) -> bool:
@@ -212,7 +212,7 @@ class Wal:
         self._disk = disk
         self._directory = directory
         self._segment_bytes = segment_bytes
-        self._spare_bytes = UNLIMITED
+        self._spare_bytes: Callable[[], int] = lambda: UNLIMITED
         self._boot_id = disk.boot_id()
         self._segments: list[_Segment] = []
         self._file: File | None = None
@@ -352,11 +352,11 @@ class Wal:
         )
         return self._encoded
 
-    def write(self, groups: Sequence[RecordGroup], spare_bytes: int = UNLIMITED) -> None:
+    def write(self, groups: Sequence[RecordGroup], spare_bytes: Callable[[], int] = lambda: UNLIMITED) -> None:
         """Make groups durable with one write and one fdatasync. Blocks: call it in a thread, one call at a time.
 
         A new term or vote costs two more writes and syncs, one for each vote file. A new segment is short unless two
-        full ones fit into `spare_bytes`, the space beyond the disk's reserve. An empty file must not raise NOSPACE.
+        full ones fit beyond the disk's reserve, as `spare_bytes` measures then. An empty file must not raise NOSPACE.
 
         Raises:
             WalError: this write or an earlier one failed. No later record can be acknowledged.
@@ -487,7 +487,7 @@ class Wal:
 
         The store must still be able to flush, because only that lets the log release a segment.
         """
-        return min(self._disk.free_bytes(self._directory), self._spare_bytes) >= size + self._segment_bytes
+        return min(self._disk.free_bytes(self._directory), self._spare_bytes()) >= size + self._segment_bytes
 
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         if not self._segments:

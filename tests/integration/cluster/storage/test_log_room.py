@@ -34,6 +34,18 @@ def test_the_first_write_after_a_start_takes_no_full_segment(tmp_path: Path) -> 
             client.put("after", bytes(MIB))
 
 
+def test_a_disk_that_has_just_filled_up_gets_no_full_segment(tmp_path: Path) -> None:
+    # Ticks, which measure the disk, are a heartbeat interval apart.
+    flags = *STABLE_LEADER, "--heartbeat-interval", "5000"
+    with mounted(tmp_path / "m0", 400) as disk, cluster(tmp_path, 1, *flags) as one, one.client() as client:
+        for _ in range(63):
+            client.delete(bytes(MIB))
+        fill(disk, 129 * MIB)
+        client.delete(bytes(MIB))
+        assert free(disk) > 120 * MIB
+        client.put("after", bytes(MIB))
+
+
 def test_the_entries_for_followers_leave_room_for_puts(tmp_path: Path) -> None:
     with mounted(tmp_path / "m0") as disk, cluster(tmp_path, 3, *STABLE_LEADER) as three:
         small = three.members[0]

@@ -25,7 +25,7 @@ def disk() -> Iterator[FaultyDisk]:
 
 
 def append(wal: Wal, index: int, size: int = 1200, spare_bytes: int = UNLIMITED) -> None:
-    wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)])], spare_bytes)
+    wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)])], lambda: spare_bytes)
 
 
 def almost_grown(disk: FaultyDisk) -> Wal:
