@@ -168,6 +168,7 @@ class Components:
             max_delay_ticks=options.request_ticks,
             max_unapplied_bytes=environment.memory.limits.log_bytes,
             memory=environment.memory,
+            spare_bytes=lambda: self.space.spare_bytes(),
         )
 
     def _build_core(self) -> None:

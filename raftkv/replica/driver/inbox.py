@@ -17,6 +17,10 @@ from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.system.resources import UNLIMITED
+
+FULL_DISK_BYTES = 8 << 20
+"""Size of the entries that may wait to be applied, however full the disk is."""
 
 
 class _Delayed(NamedTuple):
@@ -38,11 +42,14 @@ class Inbox:
     """The time after which nobody waits for a forwarded proposal any more."""
     memory: MemoryBudget
     """Counts the forwarded proposals that wait for room in the log."""
+    spare_bytes: Callable[[], int] = lambda: UNLIMITED
+    """Returns the disk space beyond the reserve. Waiting entries cannot leave the log, so they may take only half."""
 
     def __post_init__(self) -> None:
         self._delayed: deque[_Delayed] = deque()
         """Forwarded proposals that wait for room in the log."""
         self._ticks = 0
+        self._limit_bytes = min(self.max_unapplied_bytes, FULL_DISK_BYTES)
         self._delayed_memory = Holding(self.memory)
         self._unchecked_bytes = 0
         """Size of the entries that have arrived since those that wait were last found to be below their limit."""
@@ -78,8 +85,9 @@ class Inbox:
         return oldest
 
     def tick(self) -> None:
-        """Drop the forwarded proposals whose calls have timed out. They would only delay those that can succeed."""
+        """Adapt to the free space. Drop forwarded proposals whose calls have timed out, or they would delay others."""
         self._ticks += 1
+        self._limit_bytes = min(self.max_unapplied_bytes, max(FULL_DISK_BYTES, self.spare_bytes() // 2))
         while self._delayed and self._delayed[0].dropped_at_tick <= self._ticks:
             self._take_delayed()
 
@@ -98,11 +106,11 @@ class Inbox:
             for data in message.data:
                 size += len(data)
         self._unchecked_bytes += size
-        if size and self._unchecked_bytes > self.max_unapplied_bytes // 8:
+        if size and self._unchecked_bytes > self._limit_bytes // 8:
             log = self.node.log
             last = log.last_index if isinstance(message, Propose) else log.commit
             unapplied = log.slice(log.applied + 1, last + 1)
-            if sum([len(entry.data) for entry in unapplied]) > self.max_unapplied_bytes:
+            if sum([len(entry.data) for entry in unapplied]) > self._limit_bytes:
                 return False
             self._unchecked_bytes = 0
         return True

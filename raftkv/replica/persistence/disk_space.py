@@ -14,6 +14,7 @@ The space that work may take, where D is the size of a deletion of everything:
 - A full segment of the log: all but the reserve and 64 MiB. Otherwise the log grows by short ones.
 - The log that is kept for a snapshot transfer: half of the space beyond the reserve. Otherwise the log keeps a quarter
   of that space for followers, and grows by another quarter until it is compacted. Both are at least 4 MiB.
+- Entries that wait to be applied: half of the space beyond the reserve, and at least 8 MiB. Raft repeats the others.
 
 Puts count all of a replaced store as free, and up to 16 MiB of copies. A put is not even logged during an alarm, and
 waits up to 2 s for the deletion of quarantined files. A defragmentation does what fits, and then fails with the amount

@@ -81,3 +81,20 @@ def test_a_flood_of_deletions_does_not_use_up_the_reserve(tmp_path: Path, role: 
         with small.client() as own:
             assert own.get("key").value == bytes(MIB)
         assert "No space left" not in small.log()
+
+
+def test_a_backlog_does_not_stop_a_follower_whose_disk_is_full(tmp_path: Path) -> None:
+    with mounted(tmp_path / "m0") as disk, cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        small, leader, _ = three.members
+        if (first := three.leader()) is not leader:
+            with first.client() as client:
+                client.admin.move_leader(leader.member_id)
+        with leader.client() as client, ThreadPoolExecutor(4) as threads:
+            client.put("key", bytes(MIB))
+            fill(disk, 63 * MIB)
+            until(client.admin.alarms, "the disk is full")
+            for _ in range(3):
+                with small.paused():
+                    list(threads.map(client.delete, [bytes(MIB)] * 60))
+                assert min([free(disk) for _ in threads.map(client.delete, [bytes(MIB)] * 80)]) > 16 * MIB
+        assert "No space left" not in small.log()
