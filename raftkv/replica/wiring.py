@@ -344,7 +344,7 @@ class Components:
             on_compacted=state.membership.compact,
             on_retired=self.retired.grown,
             take_identity_suffix=self.founding.take_identity_suffix,
-            measure_spare=self.space.measure_spare,
+            reserve_bytes=self.space.needed_bytes,
         )
         self.flusher = Flusher(
             state,

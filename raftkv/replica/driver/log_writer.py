@@ -19,7 +19,6 @@ from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import encode_conf_state
 from raftkv.store.wal import Log, RecordGroup
 from raftkv.system.failpoints import failpoint
-from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -67,8 +66,8 @@ class LogWriter:
     """Called when the log has retired segments."""
     take_identity_suffix: Callable[[], bytes] = bytes
     """Returns bytes to append to the log's identity with the next Ready, usually none."""
-    measure_spare: Callable[[], int] = lambda: UNLIMITED
-    """Measures the disk space beyond the reserve, in `thread`."""
+    reserve_bytes: Callable[[], int] = int
+    """Returns the disk space that must stay free for puts to be accepted. Called in `thread`."""
 
     def __post_init__(self) -> None:
         self._unsynced: list[Unsynced] = []
@@ -171,7 +170,7 @@ class LogWriter:
 
     def _write(self, groups: list[RecordGroup], move_into_place: Work | None) -> None:
         """Write to the log, and then replace the store if the log has recorded a snapshot. Runs in a thread."""
-        self.wal.write(groups, self.measure_spare)
+        self.wal.write(groups, self.reserve_bytes)
         if move_into_place is not None:
             move_into_place()
 

@@ -22,8 +22,7 @@ that is missing. A learner with a nearly full disk gets no entries, and is not p
 keys that the compacted revision has deleted, because only a compaction after another write removes them.
 
 Near the reserve, segments of which a tenth is dead are rewritten, and any dead record counts while puts are refused.
-The leader also rewrites at a tenth while a member refuses its snapshot. On a full disk, the log keeps 4 MiB for
-followers instead of 32, so a slow one may need another snapshot.
+The leader also rewrites at a tenth while a member refuses its snapshot.
 
 A reader's progress shows only when the member can send more. Sockets buffer up to 4 MiB and gRPC libraries 20 MiB, so a
 client that takes over 30 s to read that counts as stalled. A base backup progresses while its archive responds.
@@ -187,11 +186,6 @@ class DiskSpace:
         self._usable_bytes = free + (0 if failed else max(lent, self._lent_bytes()))
         # The next flush is the one that removes dead files, and the log may take a short segment before that.
         self.missing_bytes[FLUSH] = self._unwritten_bytes() + self._reserve_bytes // 8 - free if failed else 0
-
-    def measure_spare(self) -> int:
-        """Measure, and return `spare_bytes`. Blocks."""
-        self.measure()
-        return self.spare_bytes()
 
     def flush_ended(self, error: int, unwritten_bytes: int) -> None:
         """Measure the space after a flush. `error` is its errno if it has found no room, and otherwise 0. Blocks."""

@@ -7,7 +7,6 @@ from typing import Any
 from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.wal import Cursor, Wal, WalContents
 from raftkv.store.wal.log import EntryLike, RecordGroup
-from raftkv.system.resources import UNLIMITED
 
 
 class ObservedWal:
@@ -38,9 +37,9 @@ class ObservedWal:
         self._encoded.append((index, [(entry.index, entry.term) for entry in entries]))
         return self._wal.encode(hard_state, entries, **options)
 
-    def write(self, groups: Sequence[RecordGroup], spare_bytes: Callable[[], int] = lambda: UNLIMITED) -> None:
+    def write(self, groups: Sequence[RecordGroup], reserve_bytes: Callable[[], int] = int) -> None:
         """Write groups durably. Their entries replace all entries with the same or a higher index."""
-        self._wal.write(groups, spare_bytes)
+        self._wal.write(groups, reserve_bytes)
         if any(group.recovered for group in groups):
             self._disk.torn_log = False
         for _ in groups:

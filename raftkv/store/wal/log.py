@@ -40,7 +40,6 @@ from raftkv.store.wal.format import (
 from raftkv.store.wal.reader import Reader
 from raftkv.store.wal.retired import delete_retired, retire
 from raftkv.system.disk import FULL_ERRNOS, Disk, File
-from raftkv.system.resources import UNLIMITED
 
 SEGMENT_BYTES = 64 << 20
 FIRST_BYTES = 4 << 20
@@ -177,7 +176,7 @@ class Log(Protocol):
             identity_suffix: bytes to append to the log's identity.
         """
 
-    def write(self, groups: Sequence[RecordGroup], spare_bytes: Callable[[], int] = lambda: UNLIMITED) -> None:
+    def write(self, groups: Sequence[RecordGroup], reserve_bytes: Callable[[], int] = int) -> None:
         """Make groups durable, in the order of encoding; see `Wal.write`."""
 
     def release(self, index: int) -> bool:
@@ -212,7 +211,7 @@ class Wal:
         self._disk = disk
         self._directory = directory
         self._segment_bytes = segment_bytes
-        self._spare_bytes: Callable[[], int] = lambda: UNLIMITED
+        self._reserve_bytes: Callable[[], int] = int
         self._boot_id = disk.boot_id()
         self._segments: list[_Segment] = []
         self._file: File | None = None
@@ -352,11 +351,11 @@ class Wal:
         )
         return self._encoded
 
-    def write(self, groups: Sequence[RecordGroup], spare_bytes: Callable[[], int] = lambda: UNLIMITED) -> None:
+    def write(self, groups: Sequence[RecordGroup], reserve_bytes: Callable[[], int] = int) -> None:
         """Make groups durable with one write and one fdatasync. Blocks: call it in a thread, one call at a time.
 
         A new term or vote costs two more writes and syncs, one for each vote file. A new segment is short unless two
-        full ones fit beyond the disk's reserve, as `spare_bytes` measures then. An empty file must not raise NOSPACE.
+        full ones fit beyond `reserve_bytes`, which is only called then. An empty file must not raise NOSPACE.
 
         Raises:
             WalError: this write or an earlier one failed. No later record can be acknowledged.
@@ -365,7 +364,7 @@ class Wal:
             raise WalError(f"the log failed earlier: {self._failed}")
         if self._unrepaired is not None:
             raise WalError("the log was opened and not repaired")
-        self._spare_bytes = spare_bytes
+        self._reserve_bytes = reserve_bytes
         try:
             self._write(groups)
         except OSError as error:
@@ -487,7 +486,7 @@ class Wal:
 
         The store must still be able to flush, because only that lets the log release a segment.
         """
-        return min(self._disk.free_bytes(self._directory), self._spare_bytes()) >= size + self._segment_bytes
+        return self._disk.free_bytes(self._directory) >= size + self._segment_bytes + self._reserve_bytes()
 
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         if not self._segments:

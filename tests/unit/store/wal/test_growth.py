@@ -13,7 +13,6 @@ from raftkv.simulation.limits import limited
 from raftkv.simulation.world.disk import FaultyDisk, PowerCut
 from raftkv.store.wal import Wal, log
 from raftkv.system.disk import OsDisk
-from raftkv.system.resources import UNLIMITED
 
 FIRST_BYTES, SEGMENT_BYTES = 2 << 10, 64 << 10
 
@@ -24,8 +23,8 @@ def disk() -> Iterator[FaultyDisk]:
         yield FaultyDisk()
 
 
-def append(wal: Wal, index: int, size: int = 1200, spare_bytes: int = UNLIMITED) -> None:
-    wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)])], lambda: spare_bytes)
+def append(wal: Wal, index: int, size: int = 1200, reserve_bytes: int = 0) -> None:
+    wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)])], lambda: reserve_bytes)
 
 
 def almost_grown(disk: FaultyDisk) -> Wal:
@@ -99,7 +98,9 @@ def test_on_a_nearly_full_disk_a_new_segment_follows_instead(disk: FaultyDisk, e
 
 @pytest.mark.parametrize("missing", [0, 1])
 def test_a_full_segment_leaves_as_much_beyond_the_reserve(disk: FaultyDisk, missing: int) -> None:
-    append(almost_grown(disk), 2, spare_bytes=2 * SEGMENT_BYTES - missing)
+    wal, reserve = almost_grown(disk), 3 * SEGMENT_BYTES
+    disk.leave_free(reserve + 2 * SEGMENT_BYTES - missing)
+    append(wal, 2, reserve_bytes=reserve)
     assert sizes(disk) == ([FIRST_BYTES, SEGMENT_BYTES // log.SHORT_SEGMENT_FACTOR] if missing else [SEGMENT_BYTES])
 
 
@@ -110,7 +111,7 @@ def test_only_a_nearly_full_disk_costs_the_retired_segments(disk: FaultyDisk, fr
     wal.write([wal.encode(None, (), snapshot=(1, 1, b""))])
     assert wal.release(1)
     disk.leave_free(free)
-    append(wal, 3, SEGMENT_BYTES, spare_bytes=free - SEGMENT_BYTES)
+    append(wal, 3, SEGMENT_BYTES, reserve_bytes=SEGMENT_BYTES)
     assert sum(name.endswith(".retired") for name in disk.list("wal")) == retired
 
 
