@@ -366,7 +366,7 @@ class Components:
             state.store,
             self.flusher,
             space=self.space,
-            snapshot_refused=self.outgoing.pauses,
+            snapshot_refused=lambda: bool(self.outgoing.pausing),
             jobs=self.jobs,
             thread=environment.reclaim_thread,
             flush_thread=environment.flush_thread,

@@ -70,8 +70,8 @@ class OutgoingSnapshots:
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._sending: dict[NodeId, asyncio.Task[None]] = {}
-        self._pausing: set[NodeId] = set()
-        """The peers in `_sending` whose transfer has failed."""
+        self.pausing: set[NodeId] = set()
+        """The peers in `_sending` whose transfer has failed, and pauses."""
         self._backoffs: dict[NodeId, Backoff] = {}
         """The retry delays of each peer whose last transfer failed."""
         self._sent: dict[NodeId, tuple[float, float]] = {}
@@ -93,7 +93,7 @@ class OutgoingSnapshots:
             elif lacking < fewest:
                 self._sent[peer] = lacking, now + HOLD_SECONDS
         # Ignore failed transfers: a follower that keeps refusing its snapshot must not make the log grow here.
-        return bool(self._sending.keys() - self._pausing or self._sent)
+        return bool(self._sending.keys() - self.pausing or self._sent)
 
     async def close(self) -> None:
         """Cancel all transfers and wait for the thread."""
@@ -113,10 +113,6 @@ class OutgoingSnapshots:
     def is_sending(self, peer: NodeId) -> bool:
         """Return whether a transfer to a peer is in progress, or pauses after a failure."""
         return peer in self._sending
-
-    def pauses(self) -> bool:
-        """Return whether a transfer to any peer pauses after a failure."""
-        return bool(self._pausing)
 
     def just_installed(self, peer: NodeId) -> bool:
         """Return whether a peer has installed its snapshot, and `holding` still keeps the log for it."""
@@ -155,10 +151,10 @@ class OutgoingSnapshots:
                 self._backoffs.pop(peer, None)
                 self._sent[peer] = math.inf, self._loop.time() + HOLD_SECONDS
             else:
-                self._pausing.add(peer)
+                self.pausing.add(peer)
                 await asyncio.sleep(pause)
         finally:
-            self._pausing.discard(peer)
+            self.pausing.discard(peer)
             del self._sending[peer]
         self.report(peer, ok)
 
@@ -226,11 +222,11 @@ class IncomingSnapshots:
     """The time for which a partial snapshot is kept after its connection has broken."""
 
     def __post_init__(self) -> None:
-        self._idle = asyncio.Event()
-        """Set unless a snapshot is being received or installed."""
-        self._idle.set()
+        self.idle = asyncio.Event()
+        """Set unless a snapshot is being received or installed, which changes the store's directory."""
+        self.idle.set()
         self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
-        self.service = SnapshotService(self.begin, self.wait_idle, self.reconnect_seconds)
+        self.service = SnapshotService(self.begin, self.idle.wait, self.reconnect_seconds)
         """Serves the calls that bring snapshots."""
 
     def begin(self, message: InstallSnapshot) -> "IncomingSnapshot":
@@ -239,34 +235,29 @@ class IncomingSnapshots:
         Raises:
             StatusError: another one is being received, or this one is not wanted.
         """
-        if not self._idle.is_set():
+        if not self.idle.is_set():
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
         receiver = self.accept(message)
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
-        self._idle.clear()
-        return IncomingSnapshot(self, receiver, self._idle.set)
-
-    async def wait_idle(self) -> None:
-        """Wait until no transfer is changing the store's directory."""
-        await self._idle.wait()
+        self.idle.clear()
+        return IncomingSnapshot(self, receiver)
 
     async def close(self) -> None:
         """Discard a partial snapshot, and wait until that is done. The peer port must have been stopped."""
         self.service.abandon()
-        await self.wait_idle()
+        await self.idle.wait()
 
 
 class IncomingSnapshot:
     """A snapshot that is being received."""
 
-    def __init__(self, owner: IncomingSnapshots, receiver: SnapshotReceiver, on_end: Callable[[], None]) -> None:
-        """Record the start of the transfer. `on_end` is called once the snapshot has been installed or discarded."""
+    def __init__(self, owner: IncomingSnapshots, receiver: SnapshotReceiver) -> None:
+        """Record the start of the transfer. The owner is idle again once the snapshot is installed or discarded."""
         self._owner = owner
         self._receiver = receiver
         self._times = owner.received[receiver.message.sender]
         self._size_bytes = 0
         self._filled_disk = False
-        self._on_end = on_end
         self._index = Holding(owner.memory)
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
@@ -340,7 +331,7 @@ class IncomingSnapshot:
         finally:
             self._owner.space.transfer_ended()
             self._index.resize(0)
-            self._on_end()
+            self._owner.idle.set()
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         try:

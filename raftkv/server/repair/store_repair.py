@@ -240,7 +240,7 @@ class StoreRepair:
             logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
             async with asyncio.timeout(SILENCE_SECONDS):
                 await request.began.wait()
-            await self._incoming.wait_idle()
+            await self._incoming.idle.wait()
             # The peer port closes after a repair, but the sender keeps its log for us only if it learns of its success.
             await self._incoming.service.settle()
         except errors.NotLeader:

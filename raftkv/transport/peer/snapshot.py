@@ -338,7 +338,7 @@ class SnapshotService:
     def __init__(
         self,
         begin: Callable[[InstallSnapshot], Sink],
-        wait_idle: Callable[[], Awaitable[None]],
+        wait_idle: Callable[[], Awaitable[object]],
         reconnect_seconds: float = SILENCE_SECONDS,
     ) -> None:
         """Start without a transfer.

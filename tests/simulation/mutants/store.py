@@ -328,7 +328,7 @@ def accepts_concurrent_snapshots(original: Any) -> Any:
     """A member accepts a snapshot while it receives another one (etcd #18055)."""
 
     def begin(self: IncomingSnapshots, message: Any) -> Any:
-        self._idle.set()
+        self.idle.set()
         return original(self, message)
 
     return begin
