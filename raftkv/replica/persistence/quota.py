@@ -86,8 +86,8 @@ class Quota:
         self._loop = asyncio.get_running_loop()
         self._absent_ticks = ABSENT_ELECTIONS * self.node.config.election_ticks
         self._last_index = self.node.log.last_index
-        self._doubted_at = self.node.log.last_index
-        """End of the log when this member last had a reason to think that it needs a snapshot."""
+        self._doubted_at = self.node.log.last_index, self.node.log.last_term
+        """Index and term of the last entry when this member last had a reason to think that it needs a snapshot."""
         self._measured_at = float("-inf")
         self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
@@ -230,12 +230,12 @@ class Quota:
         if node.log.last_index < node.catch_up_index:
             # Its entries come from the leader's disk, so the leader would clear each alarm again.
             return False
-        follows = node.log.last_index != self._doubted_at and node.disk.ticks < self._absent_ticks
+        follows = (node.log.last_index, node.log.last_term) != self._doubted_at and node.disk.ticks < self._absent_ticks
         return follows and node.id in node.conf_state.voters and not self.space.delays_alarm
 
     def doubt(self) -> None:
         """Keep this member from raising NOSPACE until it accepts another entry, because it may need a snapshot."""
-        self._doubted_at = self.node.log.last_index
+        self._doubted_at = self.node.log.last_index, self.node.log.last_term
 
     def _obstacle(self, member: NodeId, progress: Progress) -> str:
         """Return why a follower may not keep its alarm; empty if it may."""

@@ -12,7 +12,7 @@ import pytest
 from raftkv import errors
 from raftkv.load.tasks import finish
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import ConfState, Entry, EntryKind, HardState, RaftConfig, RaftNode
+from raftkv.raft import AppendEntries, ConfState, Entry, EntryKind, HardState, RaftConfig, RaftNode
 from raftkv.replica.persistence.disk_space import DiskSpace
 from raftkv.replica.persistence.quota import MEASURE_SECONDS, Quota
 from raftkv.replica.runtime.background import BackgroundJobs
@@ -375,3 +375,12 @@ async def test_clearing_is_proposed_again_only_after_the_previous_proposal_has_f
     member.delayed = False
     member.future.set_exception(errors.Timeout())
     assert not await member.alarmed()
+
+
+async def test_an_entry_that_replaces_the_last_one_shows_that_a_member_follows() -> None:
+    member, config = Member(free_bytes=MIB), RaftConfig(id=1, random=random.Random(1))
+    old, new = (Entry(term, 1, EntryKind.NORMAL, b"") for term in (1, 2))
+    member.quota.node = node = RaftNode(config, ConfState(voters=(1, 2, 3)), HardState(term=1), [old])
+    assert not await member.alarmed()
+    node.step(AppendEntries(sender=2, to=1, term=2, prev_log_index=0, prev_log_term=0, entries=(new,), commit=0))
+    assert await member.alarmed()
