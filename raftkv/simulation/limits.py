@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from types import ModuleType
 
 from raftkv.load.policy import SHARED_RANGES
-from raftkv.replica.driver import reads, watches
+from raftkv.replica.driver import inbox, log_retention, reads, watches
 from raftkv.replica.persistence import flush
 from raftkv.replica.reads import shared_ranges
 from raftkv.store.engine import compression, deltas, grouping, history, reclaim, segment_file
@@ -42,8 +42,10 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "INLINE_BYTES": (deltas, (0, 100)),
     "MAX_READ_BYTES": (snapshot, (4000,)),
     "FIRST_BYTES": (log, (2048,)),
+    "KEPT_ALONE_BYTES": (log_retention, ()),
+    "FULL_DISK_BYTES": (inbox, ()),
 }
-"""The module of each constant, and the values that a seed may choose instead of the real one.
+"""The module of each constant, and the values that a seed may choose instead of the real one. Only trials set the rest.
 
 These constants must not be `Final`, or compiled modules would ignore the replacement.
 """

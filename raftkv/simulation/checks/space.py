@@ -85,8 +85,9 @@ class SpaceTrial(StallTrial):
         self._expect(lambda: not self._alarmed(), "NOSPACE stays although every disk has room")
         if len(self.voters()) >= 3:
             self._shrink_follower(rng)
-        # In proportion to the reserve, members flush as often as real ones.
-        with limited({"FLUSH_BYTES": self._reserve_bytes // 8}):
+        # In proportion to the reserve, members flush as often as real ones, and let their log grow as far.
+        eighth = self._reserve_bytes // 8
+        with limited({"FLUSH_BYTES": eighth, "FULL_DISK_BYTES": eighth, "KEPT_ALONE_BYTES": eighth // 2}):
             if rng.random() < 0.4:
                 self.defragment(rng)
             self.fill_and_free(rng, rng.choice(CLEAN_UPS))
