@@ -10,7 +10,6 @@ import shutil
 import signal
 import threading
 import time
-import urllib.request
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -22,6 +21,7 @@ from raftkv.testing.damage import FILES, Copy
 from raftkv.testing.workload import Recorder
 from raftkv.testing.workload.verdict import WorkloadSummary, check, count, settle
 from tests.integration.damage.archive import Archive
+from tests.support.pages import page_if_served
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process
 
 FLAGS = (
@@ -108,11 +108,7 @@ class DamagedCluster(Cluster):
 
 def metrics(member: Process) -> dict[str, float]:
     """Return the metrics without labels, or none if the member does not respond."""
-    try:
-        with urllib.request.urlopen(f"http://{member.endpoint}/metrics", timeout=CALL_SECONDS) as response:
-            text = response.read().decode()
-    except OSError:
-        return {}
+    text = (page_if_served(f"http://{member.endpoint}/metrics", CALL_SECONDS) or b"").decode()
     return {name: float(value) for name, value in re.findall(r"^(raftkv_\w+) (\S+)$", text, re.MULTILINE)}
 
 

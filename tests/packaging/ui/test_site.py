@@ -185,8 +185,10 @@ async def test_the_console_of_the_lab_follows_its_members(endpoint: str, tmp_pat
                 await asyncio.sleep(0.05)
 
         def read() -> object:
-            with contextlib.suppress(urllib.error.HTTPError):
+            try:
                 return call(url, "value", key="where")["text"]
+            except urllib.error.HTTPError as error:
+                error.close()
             return None
 
         site, listener = console_pages(), bind("0")
