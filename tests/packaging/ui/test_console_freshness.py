@@ -30,7 +30,8 @@ PAGES = {
 }
 """A text that each page shows once it has read the cluster."""
 AGE = re.compile(r"This page shows the state of \d+ (s|min) ago")
-VERDICT = re.compile("healthy|No problem|leader|1 of 1|No lock is held|Authentication is", re.IGNORECASE)
+VERDICT = re.compile("healthy|No problem|leader|(?<!quorum is )1 of 1|No lock is held|Authentication is", re.IGNORECASE)
+"""Claims about a running cluster. A diagnosis that has seen the outage begin may say how large a quorum is."""
 
 
 @pytest.fixture(scope="module")
