@@ -1,8 +1,9 @@
 """raftctl check: its results, and that it removes its keys."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -76,25 +77,25 @@ def test_an_unknown_load_is_an_error() -> None:
             assert theirs.status == done.status
 
 
-def test_datascale_prints_the_same_as_etcdctl(tmp_path: Path) -> None:
+@pytest.mark.parametrize("tool", [raftctl, etcdctl], ids=["raftctl", "etcdctl"])
+def test_datascale_prints_the_same_as_etcdctl(tmp_path: Path, tool: Callable[..., Any]) -> None:
+    if tool is etcdctl and (reason := missing()):
+        pytest.skip(reason)
+    # Each tool needs a new member. One that has run the check reuses its memory, and may even shrink.
     with serve("raftkv", tmp_path) as endpoint:
-        command = ("--endpoints", endpoint, "check", "datascale", "--auto-compact", "--auto-defrag")
-        results = [raftctl(*command), *([etcdctl(*command)] if not missing() else [])]
-        for done in results:
-            assert done.status == 0, done.stderr
-            # etcdctl always prints its progress to stdout.
-            lines = [
-                line for line in done.stdout.decode().splitlines() if not line.lstrip().partition(" /")[0].isdigit()
-            ]
-            assert [re.sub(r"\d+(\.\d+)? MB|revision \d+", "N", line).strip() for line in lines if line.strip()] == [
-                "Start data scale check for work load [10000 key-value pairs, 1024 bytes per key-value, 50 concurrent "
-                "clients].",
-                "Compacting with N",
-                "Compacted with N",
-                f'Defragmenting "{endpoint}"',
-                f'Defragmented "{endpoint}"',
-                "PASS: Approximate system memory used : N.",
-            ]
+        done = tool("--endpoints", endpoint, "check", "datascale", "--auto-compact", "--auto-defrag")
+        assert done.status == 0, done.stderr
+        # etcdctl always prints its progress to stdout.
+        lines = [line for line in done.stdout.decode().splitlines() if not line.lstrip().partition(" /")[0].isdigit()]
+        assert [re.sub(r"\d+(\.\d+)? MB|revision \d+", "N", line).strip() for line in lines if line.strip()] == [
+            "Start data scale check for work load [10000 key-value pairs, 1024 bytes per key-value, 50 concurrent "
+            "clients].",
+            "Compacting with N",
+            "Compacted with N",
+            f'Defragmenting "{endpoint}"',
+            f'Defragmented "{endpoint}"',
+            "PASS: Approximate system memory used : N.",
+        ]
         assert keys(endpoint) == 0
 
 
