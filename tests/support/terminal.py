@@ -28,16 +28,18 @@ class Shown(NamedTuple):
     stdout: str
 
 
-def run_on_terminal(*arguments: str, python: tuple[str, ...] = ("-m", "raftctl"), with_stdout: bool = False) -> Shown:
+def run_on_terminal(
+    *arguments: str, python: tuple[str, ...] = ("-m", "raftctl"), with_stdout: bool = False, **variables: str
+) -> Shown:
     """Run raftctl, or the program that the arguments `python` of the interpreter name.
 
-    `with_stdout` connects standard output to the terminal too.
+    `with_stdout` connects standard output to the terminal too. `variables` override those of `TERMINAL`.
     """
     ours, theirs = pty.openpty()
     command, shown = [sys.executable, *python, *arguments], b""
     with tempfile.TemporaryFile("w+") as stdout:
         output = theirs if with_stdout else stdout
-        with subprocess.Popen(command, stdout=output, stderr=theirs, env=environment(**TERMINAL)) as run:
+        with subprocess.Popen(command, stdout=output, stderr=theirs, env=environment(**TERMINAL | variables)) as run:
             os.close(theirs)
             # Reading from a terminal whose other end is closed is an error.
             with contextlib.suppress(OSError):

@@ -39,7 +39,8 @@ def test_a_killed_command_leaves_the_cursor_visible() -> None:
 
 def test_the_simulation_shows_its_progress() -> None:
     flags = ("--seeds", "2", "--jobs", "1", "--nodes", "1", "--seconds", "0.1", "--faults", "none")
-    status, shown, stdout = run_on_terminal("sim", *flags, python=("-m", "raftkv"))
+    # The line grows with the speed that it reports, and the bar shrinks if it does not fit.
+    status, shown, stdout = run_on_terminal("sim", *flags, python=("-m", "raftkv"), COLUMNS="120")
     assert (status, json.loads(stdout)["seeds"]) == (0, 2)
     assert f"seeds {FULL_BAR} 2 done, 0 failed" in shown
     assert shown.endswith(ERASE_LINE)
