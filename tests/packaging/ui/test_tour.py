@@ -6,8 +6,6 @@ messages and the clients' operations.
 Guarantees: working-examples.
 """
 
-import os
-import signal
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby, permutations
@@ -19,7 +17,8 @@ from raftkv.lab.stage import Scene
 from raftkv.lab.tour import SCENES, term_at
 from raftkv.testing import until
 from tests.packaging.ui.browser import figure, named, serving
-from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, play
+from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, play, press
+from tests.packaging.ui.small_lab import ENDLESS
 
 
 class Claims:
@@ -227,22 +226,17 @@ def cancel(url: str, scene: Scene, begun: Callable[[], object]) -> None:
     assert having(fetch_events(url), track="traffic")[-1]["on"]
 
 
-def test_a_scene_is_cancelled(page: Page, url: str) -> None:
-    """This scene cannot end while its member is frozen, so it waits for the click however slow the browser is."""
-    page.goto(url)
-    expect(page.get_by_text("No faults.")).to_be_visible()
-    named(page, "navigation", "Scenes").get_by_role("button", name=SCENES[0].title).click()
-    states = {event["track"]: event for event in fetch_events(url)}
-    follower = having(list(states.values()), role="follower")[0]
-    os.kill(follower["pid"], signal.SIGSTOP)
-    try:
-        named(page, "button", SCENES[0].action).click()
-        with page.expect_response("**/api/cancel"):
-            named(page, "button", "Cancel").click()
-    finally:
-        os.kill(follower["pid"], signal.SIGCONT)
-    expect(page.get_by_text("(cancelled)")).to_be_visible()
-    expect(named(page, "button", "Stop traffic")).to_have_attribute("aria-disabled", "false")
+def test_a_scene_is_cancelled(page: Page) -> None:
+    """A scene of the tour may end before the click arrives, so this lab has an endless one."""
+    with serving("tests.packaging.ui.small_lab") as url:
+        page.goto(url)
+        named(page, "navigation", "Scenes").get_by_role("button", name=ENDLESS.title).click()
+        press(page, "Stop traffic")
+        named(page, "button", ENDLESS.action).click()
+        expect(named(page, "button", "Stop traffic")).to_have_attribute("aria-disabled", "true")
+        named(page, "button", "Cancel").click()
+        expect(page.get_by_text("(cancelled)")).to_be_visible()
+        expect(named(page, "button", "Start traffic")).to_have_attribute("aria-disabled", "false")
 
 
 @pytest.mark.parametrize(
