@@ -82,8 +82,10 @@ class LogRetention:
         kept_bytes = min(KEPT_ALONE_BYTES if keeps_few else KEPT_BYTES, quarter, self._disk_share_bytes())
         point = node.snapshot_point(durable_index, max_entries=self.catch_up_entries, max_bytes=kept_bytes)
         # More entries may stay than last time, but an earlier point would leave a gap in the log on disk.
-        if point.index <= max(node.log.snapshot_index, self._latest_index):
-            return None
-        self._grown_bytes, self._latest_index = 0, point.index
-        self.memory.resize(sum(len(entry.data) for entry in node.log.slice(point.index + 1, node.log.last_index + 1)))
-        return point
+        advances = point.index > max(node.log.snapshot_index, self._latest_index)
+        self._latest_index = max(node.log.snapshot_index, self._latest_index, point.index)
+        size_bytes = sum(len(entry.data) for entry in node.log.slice(self._latest_index + 1, node.log.last_index + 1))
+        self.memory.resize(size_bytes)
+        # The leader's snapshot or a conflict may have removed entries. No flush frees those, so they must cause none.
+        self._grown_bytes = 0 if advances else min(self._grown_bytes, size_bytes)
+        return point if advances else None

@@ -194,6 +194,19 @@ def test_the_log_takes_at_most_half_of_the_spare_space(spare_mib: int, kept_mib:
 
 
 @pytest.mark.plain_python("replaces the Raft node")
+@pytest.mark.parametrize("left_mib", [0, 1, 8])
+def test_entries_that_a_snapshot_or_a_conflict_has_removed_cause_no_further_flushes(left_mib: int) -> None:
+    retention = retention_of(log := Log(100), 10)
+    retention.spare_bytes = lambda: 2 << 20
+    retention.logged(8 << 20)
+    log.log.slice = lambda first, end: [SimpleNamespace(data=bytes(1 << 20))] * left_mib
+    assert retention.fills_disk()
+    assert point(retention, 101) is None
+    assert retention.fills_disk() == (left_mib == 8)
+    assert retention.memory.size_bytes == left_mib << 20
+
+
+@pytest.mark.plain_python("replaces the Raft node")
 def test_a_point_never_precedes_one_that_is_still_being_written() -> None:
     retention = retention_of(Log(100), 10)
     assert point(retention, 120) == 115
