@@ -97,4 +97,6 @@ def test_a_backlog_does_not_stop_a_follower_whose_disk_is_full(tmp_path: Path) -
                 with small.paused():
                     list(threads.map(client.delete, [bytes(MIB)] * 60))
                 assert min([free(disk) for _ in threads.map(client.delete, [bytes(MIB)] * 80)]) > 16 * MIB
+        with small.client() as own:
+            assert own.get("key").value == bytes(MIB)
         assert "No space left" not in small.log()
