@@ -66,9 +66,16 @@ def select(page: Page, member: str) -> None:
 
 
 def overflowing(page: Page, parts: str = "html, .card, .card header, .side") -> list[str]:
-    """Return those of these parts of the page that would have to be scrolled."""
-    cut = "one => one.scrollHeight > one.clientHeight || one.scrollWidth > one.clientWidth"
-    return list(page.locator(parts).evaluate_all(f"all => all.filter({cut}).map(one => one.ariaLabel ?? one.tagName)"))
+    """Return those of these parts of the page that would have to be scrolled.
+
+    Wait until the page is current, because a stall of the lab adds a banner that takes room.
+    """
+    measure = """all => document.querySelector(".stale") ? null : {
+      cut: all
+        .filter(one => one.scrollHeight > one.clientHeight || one.scrollWidth > one.clientWidth)
+        .map(one => one.ariaLabel ?? one.tagName),
+    }"""
+    return list(until(lambda: page.locator(parts).evaluate_all(measure), "the page is current")["cut"])
 
 
 def press(page: Page, label: str, status: int = 200, key: str = "") -> None:
