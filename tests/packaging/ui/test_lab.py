@@ -1,5 +1,6 @@
 """The controls, the checks and the export of `raftkv lab`. The tests share one cluster."""
 
+import math
 import os
 import re
 import signal
@@ -97,7 +98,15 @@ def test_one_write_is_sent_and_inspected(page: Page, url: str) -> None:
     until(lambda: having(fetch_events(url), track="checks")[-1]["audited"] > stopped + 2, pause=0.3)
     [write] = [one for one in having(fetch_events(url), track="operation") if one["began"] > stopped]
     assert (write["member"], write["kind"], write["outcome"]) == ("m0", "put", "ok")
-    named(page, "group", "Messages").get_by_role("button", name="AppendEntries entry").first.click()
+    # The page has received the write once it accepts the next action.
+    expect(named(page, "button", "Send one write")).to_be_enabled()
+    messages = named(page, "group", "Messages")
+    messages.get_by_role("button", name=" → ").first.click()
+    expect(page.get_by_role("status")).to_contain_text("Replay")
+    # Look for its entry at the end of the write, because a later election would fill the list with other messages.
+    page.get_by_role("slider").fill(f"{math.floor(write['time'] * 10) / 10:g}")
+    named(page, "button", "Back").click()
+    messages.get_by_role("button", name="AppendEntries entry").first.click()
     expect(named(page, "group", "Message")).to_contain_text(re.compile(r"prev_log_index\d+.*\d+: put /lab/registers/"))
     check_usable(page)
     named(page, "button", "Back").click()
