@@ -140,10 +140,11 @@ def test_the_first_moment_shows_members_that_are_starting(page: Page) -> None:
 
 
 def test_an_accepted_response_has_no_commit_index(page: Page, url: str) -> None:
-    press(page, "Send one write")
+    response = page.get_by_role("button", name=re.compile(r"AppendEntriesResponse \d")).first
     named(page, "button", "Inspect messages").click()
+    expect(response).to_be_visible()
     named(page, "button", "Stop").click()
-    page.get_by_role("button", name=re.compile(r"AppendEntriesResponse \d")).first.click()
+    response.click()
     expect(named(page, "group", "Message").locator("dt")).to_have_text(["term", "rejected", "index", "fate"])
     accepted = [one for one in having(fetch_events(url), track="message") if not one.get("rejected")]
     assert {one["kind"] for one in accepted if "commit" in one} == {"AppendEntries", "Heartbeat"}
