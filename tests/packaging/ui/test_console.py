@@ -214,12 +214,14 @@ def test_the_doctor_shows_a_problem_with_its_remedy(page: Page, client: Client, 
     try:
         page.goto(url + "#doctor")
         expect(figure(page, "Diagnosis")).to_have_text("Critical")
+        expect(figure(page, "Working voters")).to_have_text("1 of 1")
+        # On a busy machine, a finding about a slow disk may follow, with commands of its own.
+        finding = page.get_by_role("article").first
+        expect(finding).to_contain_text("the whole cluster refuses puts")
+        expect(finding.get_by_role("code").last).to_have_text(re.compile(r"^raftctl --endpoints=\S+ alarm disarm$"))
+        check_usable(page)
     finally:
         client.admin.disarm()
-    expect(figure(page, "Working voters")).to_have_text("1 of 1")
-    expect(page.get_by_role("article").first).to_contain_text("the whole cluster refuses puts")
-    expect(page.get_by_role("code").last).to_have_text(re.compile(r"^raftctl --endpoints=\S+ alarm disarm$"))
-    check_usable(page)
 
 
 @one_server
