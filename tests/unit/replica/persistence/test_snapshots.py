@@ -150,6 +150,11 @@ class Log:
         self.log = SimpleNamespace(snapshot_index=snapshot_index, last_index=0, slice=lambda first, end: [])
         self.conf_state = ConfState(voters=(1, 2))
 
+    def append(self, mib: int) -> None:
+        """Let entries of 1 MiB follow the snapshot."""
+        self.log.last_index = self.log.snapshot_index + mib
+        self.log.slice = lambda first, end: [SimpleNamespace(data=bytes(1 << 20))] * (end - first)
+
     def snapshot_point(self, index: int, *, max_entries: int, max_bytes: int) -> snapshots.SnapshotMetadata:
         self.max_bytes = max_bytes
         return snapshots.SnapshotMetadata(index=index - max_entries, term=1, conf_state=ConfState(voters=(1,)))
@@ -199,11 +204,21 @@ def test_entries_that_a_snapshot_or_a_conflict_has_removed_cause_no_further_flus
     retention = retention_of(log := Log(100), 10)
     retention.spare_bytes = lambda: 2 << 20
     retention.logged(8 << 20)
-    log.log.slice = lambda first, end: [SimpleNamespace(data=bytes(1 << 20))] * left_mib
+    log.append(left_mib)
     assert retention.fills_disk()
     assert point(retention, 101) is None
     assert retention.fills_disk() == (left_mib == 8)
     assert retention.memory.size_bytes == left_mib << 20
+
+
+@pytest.mark.plain_python("replaces the Raft node")
+def test_the_entries_that_a_compaction_has_kept_are_no_growth() -> None:
+    retention = retention_of(log := Log(100), 10)
+    log.append(20)
+    retention.spare_bytes = lambda: 2 << 20
+    assert point(retention, 120) == 115
+    assert point(retention, 120) is None
+    assert not retention.fills_disk()
 
 
 @pytest.mark.plain_python("replaces the Raft node")
