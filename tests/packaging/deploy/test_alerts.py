@@ -5,6 +5,7 @@ Guarantees: safe-rollouts.
 
 import contextlib
 import json
+import os
 import re
 import subprocess
 import urllib.parse
@@ -48,8 +49,10 @@ def test_the_runbook_and_the_unit_tests_cover_exactly_these_alerts() -> None:
 @needs_prometheus
 @pytest.mark.parametrize("command", ["check config prometheus.yml", "test rules alerts_test.yml"])
 def test_promtool(command: str) -> None:
+    # Fewer garbage collections save a third of its processor time.
+    env = os.environ | {"GOGC": "400"}
     done = subprocess.run(
-        [PROMTOOL, *command.split()], cwd=DIRECTORY, capture_output=True, text=True, timeout=START_SECONDS
+        [PROMTOOL, *command.split()], cwd=DIRECTORY, env=env, capture_output=True, text=True, timeout=START_SECONDS
     )
     assert done.returncode == 0, done.stdout + done.stderr
 
