@@ -3,13 +3,17 @@
 import base64
 import contextlib
 import json
+import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 from playwright.sync_api import Browser, Error, Locator, Page, Route, expect, sync_playwright
@@ -43,6 +47,20 @@ DISABLED_FEATURES = (
 
 
 @contextlib.contextmanager
+def _at_normal_priority(program: str | None) -> Iterator[str | None]:
+    """Yield a program that runs this one. As root on Linux, Chromium raises its priority, and starves the members."""
+    if program is None or sys.platform != "linux" or os.geteuid() != 0:
+        yield program
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        command = shlex.join(["setpriv", "--bounding-set=-sys_nice", "--inh-caps=-sys_nice", program])
+        script = Path(directory, "chromium")
+        script.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        script.chmod(0o700)
+        yield str(script)
+
+
+@contextlib.contextmanager
 def chromium() -> Iterator[Browser]:
     """Run a browser that resolves no names. Meanwhile, this thread cannot run another event loop."""
     expect.set_options(timeout=BOUND_MS)
@@ -51,7 +69,11 @@ def chromium() -> Iterator[Browser]:
     flags.append("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
     # A page from `relay_requests` has no address, so Chromium would refuse its WebSockets to a local one.
     flags.append("--ip-address-space-overrides=127.0.0.1:0=public")
-    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=CHROMIUM, args=flags) as browser:
+    with (
+        _at_normal_priority(CHROMIUM) as program,
+        sync_playwright() as playwright,
+        playwright.chromium.launch(executable_path=program, args=flags) as browser,
+    ):
         yield browser
 
 
