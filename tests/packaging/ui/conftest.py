@@ -14,6 +14,15 @@ from tests.support.programs.servers import serve
 Start = Callable[[str], tuple[Client, str]]
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Spread the files that need a browser over the run, because three labs at once overload two cores."""
+    files = dict.fromkeys(item.path for item in items)
+    # In reverse, so that the long files of the lab do not delay the end.
+    heavy = dict.fromkeys(item.path for item in reversed(items) if "browser" in getattr(item, "fixturenames", ()))
+    places = {path: index / len(paths) for paths in (files, heavy) for index, path in enumerate(paths)}
+    items.sort(key=lambda item: (places[item.path], item.path))
+
+
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     """It ends with the module, because other modules run event loops of their own."""
