@@ -17,8 +17,8 @@ from raftkv.lab.stage import Scene
 from raftkv.lab.tour import SCENES, term_at
 from raftkv.testing import until
 from tests.packaging.ui.browser import figure, named, serving
-from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, play, press
-from tests.packaging.ui.small_lab import ENDLESS
+from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, latest, overflowing, play, press
+from tests.packaging.ui.small_lab import HELD
 
 
 class Claims:
@@ -227,24 +227,27 @@ def cancel(url: str, scene: Scene, begun: Callable[[], object]) -> None:
 
 
 def test_a_scene_is_cancelled(page: Page) -> None:
-    """A scene of the tour may end before the click arrives, so this lab has an endless one."""
+    """A scene of the tour may end before the click arrives, so this lab has one that waits for it."""
     with serving("tests.packaging.ui.small_lab") as url:
         page.goto(url)
-        named(page, "navigation", "Scenes").get_by_role("button", name=ENDLESS.title).click()
+        named(page, "navigation", "Scenes").get_by_role("button", name=HELD.title).click()
         press(page, "Stop traffic")
-        named(page, "button", ENDLESS.action).click()
+        named(page, "button", HELD.action).click()
+        expect(page.locator(".steps .seen")).to_have_count(1)
+        assert latest(url, "cluster")["faults"]
         expect(named(page, "button", "Stop traffic")).to_have_attribute("aria-disabled", "true")
         named(page, "button", "Cancel").click()
         expect(page.get_by_text("(cancelled)")).to_be_visible()
         expect(named(page, "button", "Start traffic")).to_have_attribute("aria-disabled", "false")
+        assert len(latest(url, "scene")["observed"]) == 1
+        until(lambda: not latest(url, "cluster")["faults"], "the scene has ended its faults")
 
 
-@pytest.mark.parametrize(
-    "scene",
-    [pytest.param(one, marks=() if one.script.__name__ == "minority" else pytest.mark.soak) for one in SCENES[1:]],
-    ids=lambda scene: scene.script.__name__,
-)
+@pytest.mark.soak
+@pytest.mark.parametrize("scene", SCENES[1:], ids=lambda scene: scene.script.__name__)
 def test_a_cancelled_scene_ends_its_faults(url: str, scene: Scene) -> None:
+    """These scenes do not wait for the cancellation, so they need an idle machine."""
+
     def begun() -> bool:
         states = {event["track"]: event for event in fetch_events(url)}
         running = states.get("scene", {}).get("running")
