@@ -152,8 +152,8 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     has_died = report.when not in ("setup", "call", "teardown")
     if report.failed and (has_died or os.environ.get("CI") == "true") and "PYTEST_XDIST_WORKER" not in os.environ:
         crash = getattr(report.longrepr, "reprcrash", None)
-        reason = (crash.message if crash else report.longreprtext).partition("\n")[0]
-        print(f"\nFAILED {report.nodeid} ({report.when}): {reason[:300]}", flush=True)
+        reason = crash.message if crash else report.longreprtext
+        print(f"\nFAILED {report.nodeid} ({report.when}): {reason[:2000]}", flush=True)
 
 
 @pytest.hookimpl(trylast=True)
