@@ -46,7 +46,7 @@ def commits_old_terms_by_counting(original: Any) -> Any:
     return maybe_commit
 
 
-@searched("I17", "I23", seeds=30, faults="overload,isolation,crash")
+@searched("I17", "I23", seeds=30, faults="overload,isolation,crash", first=8)
 @replaces(Leader, "_maybe_commit")
 def leaks_uncommitted_bytes(original: Any) -> Any:
     """Committed entries still count as uncommitted, until the leader accepts no proposals (raft a370b6f)."""
@@ -267,7 +267,7 @@ def campaigns_with_unapplied_members(original: Any) -> Any:
     return lambda self: self.id in self.conf_state.voters
 
 
-@searched("I10", seeds=200, faults="defragmentation,isolation,crash", first=18)
+@searched("I10", seeds=200, faults="defragmentation,isolation,crash", first=25)
 @replaces(RaftNode, "_promotable")
 def campaigns_before_installing_snapshot(original: Any) -> Any:
     """A member campaigns although the snapshot it received is not durable (raft f1f74e0)."""

@@ -165,7 +165,7 @@ def forgets_that_it_is_superseded(original: Any) -> Any:
     return lambda disk, data_dir, history: None
 
 
-@searched("I50", "I51", "I52", "I53", "I24", seeds=20, seconds=1, faults="deployment/repeated-restore")
+@searched("I50", "I51", "I52", "I53", "I24", seeds=20, seconds=1, faults="deployment/repeated-restore", first=5)
 @replaces(Founding, "took_part")
 def adopts_an_earlier_restore(original: Any) -> Any:
     """A member that was restored again accepts the ID of the restore in which it has taken part before."""
@@ -179,7 +179,7 @@ def forces_beside_a_leader(original: Any) -> Any:
     return lambda config, directory, asked: original(config, directory, asked and replace(asked, clusters=()))
 
 
-@searched("I51", seeds=40, seconds=1, faults="deployment/restore-from", first=8)
+@searched("I51", seeds=40, seconds=1, faults="deployment/restore-from", first=13)
 @replaces(RestoreHistory, "check_not_repeated")
 def repeats_restores(original: Any) -> Any:
     """A forgotten --restore-from restores again when all volumes are missing."""

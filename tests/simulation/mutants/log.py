@@ -53,7 +53,7 @@ def sends_votes_before_fsync(original: Any) -> Any:
     return handle
 
 
-@searched("I6", seeds=40, faults="crash-after-vote", first=8)
+@searched("I6", seeds=40, faults="crash-after-vote", first=18)
 @replaces(LogWriter, "_encode")
 def does_not_persist_votes(original: Any) -> Any:
     """The vote is missing from the hard state that is written."""

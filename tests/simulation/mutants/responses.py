@@ -70,7 +70,7 @@ def range_stream_ignores_its_revision(original: Any) -> Any:
     return create
 
 
-@searched("I11", seeds=100, first=RECORDED_SEEDS + 1064)
+@searched("I11", seeds=100, first=RECORDED_SEEDS + 1094)
 @replaces(kv, "range_stream")
 def range_stream_names_a_later_revision(original: Any) -> Any:
     """The header of a streamed range has the revision at its end, instead of the one that was read."""
