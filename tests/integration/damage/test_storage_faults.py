@@ -64,6 +64,7 @@ def inject(directory: Path, seed: str, number: int, *, parallel: int) -> set[str
     return {one.outcome for one in results}
 
 
+@pytest.mark.soak
 def test_20_faults(tmp_path: Path) -> None:
     assert inject(tmp_path, os.environ.get("TEST_SEED", "0"), 20, parallel=2) >= {"rewritten", "repaired", "rejoined"}
 

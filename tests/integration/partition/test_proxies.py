@@ -16,8 +16,8 @@ from tests.integration.partition.runs import check_scenario
 from tests.integration.partition.scenarios import SCENARIOS
 from tests.integration.partition.second_fault import LOST
 
-ALWAYS_RUN = {("snapshot installed", 5), ("paused leader", 3), ("one-way links", 3)}
-"""Scenarios that CI runs: one with broken connections, one with a pause and one with cuts. Soak tests run the rest."""
+ALWAYS_RUN = {("paused leader", 3), ("one-way links", 3)}
+"""Scenarios that CI runs: one with a pause and one with cuts. Soak tests run the rest."""
 CASES = [
     pytest.param(
         *(name, size),

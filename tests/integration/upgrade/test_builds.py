@@ -42,7 +42,7 @@ def locked_cluster(directory: Path, program: Program) -> Cluster:
     return running
 
 
-@pytest.mark.parametrize("locked", [False, True], ids=["plain", "locked"])
+@pytest.mark.parametrize("locked", [pytest.param(False, marks=pytest.mark.soak), True], ids=["plain", "locked"])
 def test_an_upgrade_from_the_release_loses_no_write(release: Build, tmp_path: Path, locked: bool) -> None:
     old = release.program
     with locked_cluster(tmp_path, old) if locked else Cluster(tmp_path, 3, program=old) as running:

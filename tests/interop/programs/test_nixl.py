@@ -11,9 +11,9 @@ from raftkv.client import Client
 from raftkv.testing import MemberProcess, until
 from tests.interop.programs.harness import RARE_ELECTIONS, Driver, Site, install, urls, watchers
 from tests.support.programs.installation import Installation
-from tests.support.programs.servers import KINDS
+from tests.support.programs.servers import SLOW_KINDS
 
-pytestmark = pytest.mark.parametrize("kind", KINDS)
+pytestmark = pytest.mark.parametrize("kind", SLOW_KINDS)
 
 METADATA = "/nixl/agents//owner/metadata"
 

@@ -26,7 +26,7 @@ from tests.support.programs.etcd_programs import ETCD, required
 from tests.support.programs.processes import Process
 
 RUNS = 3
-IN_CI = ("lost quorum", "cannot catch up", "one disk stalls")
+IN_CI = ("lost quorum", "one disk stalls")
 
 pytestmark = [required, balancers.needs("nginx"), balancers.needs("haproxy")]
 

@@ -50,6 +50,7 @@ def test_an_unknown_row_is_refused(capfd):
     assert "no row begins with ctl/wacth: --list" in capfd.readouterr().err
 
 
+@pytest.mark.soak
 @needs_h2load
 @pytest.mark.etcd
 def test_rows_are_measured_at_each_size_and_printed_worst_first(tmp_path, capfd):

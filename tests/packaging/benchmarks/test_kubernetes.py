@@ -46,6 +46,7 @@ def update(at: float, key: bytes, expected: int, revision: int, *, succeeded: bo
     return entry(at, TXN, request, Revision=revision, Succeeded=succeeded)
 
 
+@pytest.mark.soak
 def test_a_replay_has_the_recorded_outcomes_although_its_revisions_differ(tmp_path: Path) -> None:
     lines = [
         entry(1.0, WATCH, pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")), Stream=1),

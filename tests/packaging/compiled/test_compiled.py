@@ -66,11 +66,12 @@ def test_users_get_the_compiler_that_is_tested(lock: str) -> None:
         assert f"{name}=={version}" in (ROOT / lock).read_text().split()
 
 
-@pytest.mark.parametrize("seeds", ["4", pytest.param("200", marks=[pytest.mark.soak, pytest.mark.timeout(3600)])])
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
 @needs_compiler
-def test_the_compiled_simulation_has_the_same_results(seeds: str) -> None:
+def test_the_compiled_simulation_has_the_same_results() -> None:
     subprocess.run(["make", "-C", ROOT, "build/simulator"], check=True)
-    command = [sys.executable, "-m", "raftkv", "sim", "--seeds", seeds, "--first", "20000", "--seconds", "8"]
+    command = [sys.executable, "-m", "raftkv", "sim", "--seeds", "200", "--first", "20000", "--seconds", "8"]
     output = []
     for tree in (ROOT, ROOT / "build" / "simulator"):
         environment = {**os.environ, "PYTHONPATH": str(tree)}

@@ -14,7 +14,8 @@ from tests.support.remedies import advised, quoted, wait_gone
 EXTENSIONS = {fallbacks.PROTOBUF: "google/_upb/*.so", fallbacks.UVLOOP: "uvloop/*.so"}
 
 
-@pytest.mark.parametrize("cause", ["variable", pytest.param("extension", marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("cause", ["variable", "extension"])
 def test_slow_libraries_are_reported_until_they_are_repaired(cause: str, pure_wheel: Path, tmp_path: Path) -> None:
     """`cause` says why protobuf is slow. A missing extension, as on musl, has to be built."""
     installation = install(tmp_path / "venv", pure_wheel)

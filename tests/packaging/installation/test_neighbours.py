@@ -33,7 +33,7 @@ NEIGHBOURS = [
         "async with etcd3aio.Etcd3Client([f'{host}:{port}']) as c: await c.kv.put('key', 'value')",
     ),
 ]
-"""CI runs the first two, one for each implementation of protobuf."""
+"""CI runs the first, and soak tests the rest."""
 RAFTKV = "raftkv.client, raftkv.testing, raftkv.server.member.member, raftctl.commands.kv"
 CONFTEST = """
 import {imports}
@@ -56,7 +56,7 @@ def installation(pure_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> 
 
 @pytest.mark.parametrize(
     "neighbour",
-    [*NEIGHBOURS[:2], *(pytest.param(one, marks=pytest.mark.soak) for one in NEIGHBOURS[2:])],
+    [NEIGHBOURS[0], *(pytest.param(one, marks=pytest.mark.soak) for one in NEIGHBOURS[1:])],
     ids=lambda one: one.requirement,
 )
 def test_a_project_uses_both(neighbour: Neighbour, installation: Installation, tmp_path: Path) -> None:

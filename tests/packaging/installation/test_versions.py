@@ -119,9 +119,10 @@ def test_the_lowest_versions_pass_the_tests_of_their_callers(lowest: Installatio
     lowest.run("pytest", "-q", "-p", "no:cacheprovider", "--basetemp", tmp_path / "tests", *tests)
 
 
-@pytest.mark.parametrize("version", [pytest.param(OLDEST_PYTHON, marks=pytest.mark.soak), NEWEST_PYTHON])
+@pytest.mark.soak
+@pytest.mark.parametrize("version", [OLDEST_PYTHON, NEWEST_PYTHON])
 def test_a_version_of_python_runs_a_cluster(version: str, pure_wheel: Path, tmp_path: Path) -> None:
-    """The oldest Python runs only in `make test SUITE=soak`, because the tests of the lowest versions also use it."""
+    """In CI, the test of the lowest versions uses the oldest Python, and those of the wheels the newest."""
     check(install(tmp_path / "venv", pure_wheel, python=interpreter(version)), tmp_path)
 
 

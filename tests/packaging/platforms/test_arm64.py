@@ -54,6 +54,7 @@ def state(member: Process, values: dict[str, bytes]) -> tuple[object, ...]:
         return client.admin.hash_keys(), client.admin.hash_store(), sorted(client.lease_ids())
 
 
+@pytest.mark.soak
 def test_data_moves_from_arm64_to_x86_64_and_back(arm64: Program, tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, *STABLE_LEADER, program=arm64) as running:
         running.start()

@@ -44,9 +44,7 @@ def native(packages: dict[str, list[str]]) -> set[str]:
 
 
 @pytest.mark.parametrize("command", REQUIREMENTS)
-@pytest.mark.parametrize(
-    "python", [PYTHONS[0], PYTHONS[-1], *(pytest.param(one, marks=pytest.mark.soak) for one in PYTHONS[1:-1])]
-)
+@pytest.mark.parametrize("python", [*(pytest.param(one, marks=pytest.mark.soak) for one in PYTHONS[:-1]), PYTHONS[-1]])
 def test_nothing_is_built_from_source_or_silently_slow(python: str, command: str) -> None:
     found = {platform: wheels(REQUIREMENTS[command], platform, python) for platform in PLATFORMS}
     built = [f"{name} on {platform}" for platform in PLATFORMS for name, urls in found[platform].items() if not urls]

@@ -133,6 +133,7 @@ def test_values_are_read_from_the_disk_without_knowing_what_is_cached(tmp_path: 
             assert [event.previous and event.previous.value for event in events] == [None, b"old", b"new"]
 
 
+@pytest.mark.soak
 def test_both_fixtures_work(tmp_path: Path) -> None:
     (tmp_path / "test_project.py").write_text(PROJECT)
     result = run_on("darwin", "-m", "pytest", "-q", "-W", "error", "--rootdir", str(tmp_path), str(tmp_path))
@@ -189,9 +190,9 @@ def test_the_console_works(raftkv: HostedMember) -> None:
         assert console.wait(BOUND_SECONDS) == -signal.SIGINT
 
 
-@pytest.mark.parametrize("seeds", ["1", pytest.param("2", marks=pytest.mark.soak)])
-def test_the_simulation_has_the_same_results_as_on_linux(seeds: str) -> None:
-    arguments = ("-m", "raftkv", "sim", "--seeds", seeds, "--jobs", "1", "--seconds", "3", "--faults", "all")
+@pytest.mark.soak
+def test_the_simulation_has_the_same_results_as_on_linux() -> None:
+    arguments = ("-m", "raftkv", "sim", "--seeds", "2", "--jobs", "1", "--seconds", "3", "--faults", "all")
     emulated, real = run_on("darwin", *arguments), run([sys.executable, *arguments])
     assert emulated.status == 0, emulated.stderr
     assert json.loads(emulated.stdout)["digest"] == json.loads(real.stdout)["digest"]

@@ -10,6 +10,7 @@ from tests.support.programs import wine
 from tests.support.programs.raftctl import BOUND_SECONDS
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_raftkv_works_under_wine_and_its_data_opens_on_linux(tmp_path: Path) -> None:
     try:

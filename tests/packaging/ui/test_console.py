@@ -17,11 +17,11 @@ from tests.support.certificates import Authority
 from tests.support.folders import sole_member
 from tests.support.programs.processes import cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
-from tests.support.programs.servers import KINDS, serve_tls
+from tests.support.programs.servers import SLOW_KINDS, serve_tls
 
 # For tests of the page's own logic, one kind of server is enough.
 one_server = pytest.mark.parametrize("kind", ["raftkv"])
-both_servers = pytest.mark.parametrize("kind", KINDS)
+both_servers = pytest.mark.parametrize("kind", SLOW_KINDS)
 
 
 @both_servers

@@ -13,7 +13,7 @@ from tests.packaging.ui.browser import check_usable, console, figure, named, put
 from tests.packaging.ui.keys_page import edit, save, search
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS
-from tests.support.programs.servers import KINDS, serve
+from tests.support.programs.servers import SLOW_KINDS, serve
 from tests.support.programs.zygote import raftctl
 
 
@@ -24,7 +24,7 @@ class Secured(NamedTuple):
     """The URL of a console of ann, who may read /app/ and /flag, and use /locks/."""
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(scope="module", params=SLOW_KINDS)
 def secured(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     with serve(request.param, tmp_path_factory.mktemp("server"), flags=["--bcrypt-cost=4"]) as endpoint:
         with Client(endpoint, timeout=CALL_SECONDS, dial_timeout=30) as client:

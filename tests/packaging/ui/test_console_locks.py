@@ -12,9 +12,9 @@ from raftkv.client import Client, Put, codecs, rpcs
 from raftkv.pb.v3lock_pb2 import LockRequest, LockResponse
 from raftkv.testing import until
 from tests.packaging.ui.browser import check_usable, named
-from tests.support.programs.servers import KINDS
+from tests.support.programs.servers import SLOW_KINDS
 
-pytestmark = pytest.mark.parametrize("kind", KINDS)
+pytestmark = pytest.mark.parametrize("kind", SLOW_KINDS)
 LOCK = rpcs.Rpc("/v3lockpb.Lock/Lock", LockRequest, LockResponse)
 
 

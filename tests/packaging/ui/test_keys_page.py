@@ -19,11 +19,11 @@ from tests.packaging.ui.keys_page import changed_lines, discard, edit, open_last
 from tests.support.builders import registry
 from tests.support.programs.processes import cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
-from tests.support.programs.servers import KINDS, serve
+from tests.support.programs.servers import SLOW_KINDS, serve
 
 # For tests of the page's own logic, one kind of server is enough.
 one_server = pytest.mark.parametrize("kind", ["raftkv"])
-both_servers = pytest.mark.parametrize("kind", KINDS)
+both_servers = pytest.mark.parametrize("kind", SLOW_KINDS)
 
 
 @both_servers

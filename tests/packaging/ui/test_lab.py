@@ -141,6 +141,7 @@ def test_an_alarm_is_shown_until_it_ends(page: Page, url: str) -> None:
     until(lambda: having(fetch_events(url), kind="put")[-1]["outcome"] == "ok", "writes succeed again", pause=0.3)
 
 
+@pytest.mark.soak
 def test_writes_that_fail_for_another_reason_are_shown(page: Page, url: str) -> None:
     page.goto(url)
     faults = named(page, "group", "Faults")
@@ -203,6 +204,7 @@ def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, u
     expect(faults).to_contain_text("No faults.")
 
 
+@pytest.mark.soak
 def test_a_member_is_restarted_wiped_and_replaced(page: Page, url: str) -> None:
     page.goto(url)
     old = state(url, "m0")
@@ -220,6 +222,7 @@ def test_a_member_is_restarted_wiped_and_replaced(page: Page, url: str) -> None:
     until(lambda: state(url, "m0")["id"] != old["id"], "m0 has a new ID", pause=0.3)
 
 
+@pytest.mark.soak
 def test_a_damaged_member_waits_for_a_majority_and_is_repaired(page: Page, url: str) -> None:
     page.goto(url)
     select(page, "m2")
@@ -240,6 +243,7 @@ def test_a_damaged_member_waits_for_a_majority_and_is_repaired(page: Page, url: 
     expect(figure(page, "Lost writes")).to_have_text("0")
 
 
+@pytest.mark.soak
 def test_faults_and_changes_of_the_cluster(page: Page, url: str) -> None:
     page.set_viewport_size(SMALL_LAPTOP)
     page.goto(url)

@@ -194,7 +194,7 @@ def inspected(page: Page, message: Event) -> str:
 
 
 every_scene = pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.script.__name__)
-ALWAYS_RUN = {"one_write", "election", "lost_leader", "minority", "snapshot"}
+ALWAYS_RUN = {"lost_leader", "minority", "snapshot"}
 """Scenes that CI plays. Soak tests play the rest."""
 
 

@@ -11,7 +11,7 @@ from raftkv.testing import Loopback, MemberGroup
 from raftkv.testing.proxies import Proxies
 
 
-@pytest.mark.parametrize(("size", "proxied"), [(3, False), (5, True)])
+@pytest.mark.parametrize(("size", "proxied"), [(3, False), pytest.param(5, True, marks=pytest.mark.soak)])
 def test_each_killed_leader_is_replaced_in_the_next_term(tmp_path: Path, size: int, proxied: bool) -> None:
     """A proxy accepts the connection to a dead member, and then closes it."""
     flags = ["--heartbeat-interval", "500", "--election-timeout", "50000"]

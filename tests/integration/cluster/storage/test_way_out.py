@@ -90,7 +90,9 @@ def check_way_out(directory: Path, seed: int, size: int, disks: int, large_from:
             assert "cannot write" not in member.log()
 
 
-@pytest.mark.parametrize(("size", "disks", "seed"), [(1, 1, 64), (1, 0, 146), (3, 1, 741), (3, 3, 1101)])
+@pytest.mark.parametrize(
+    ("size", "disks", "seed"), [(1, 1, 64), (1, 0, 146), pytest.param(3, 1, 741, marks=pytest.mark.soak), (3, 3, 1101)]
+)
 def test_the_runbook_ends_nospace(tmp_path: Path, size: int, disks: int, seed: int) -> None:
     """All seeds but the third draw large keys with small values. The third draws many leases and updates."""
     check_way_out(tmp_path, seed, size, disks)
