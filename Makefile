@@ -17,7 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 COG := $(BIN)/python -m cogapp --verbosity=1 --markers='<!--cog --> <!--end-->' -P -p 'from scripts import api_reference as api, metrics'
 
 # The folders of each test suite. Those with the longest files come first, so that all workers finish together.
-# The packages are listed for their doctests. Each test that is not marked soak is in one of fast, slow and real.
+# The packages are listed for their doctests. Each test that is not marked soak is in one of fast, slow, real and browser.
 SUITE := fast
 FAST_CLUSTER := tests/integration/partition/test_majority.py
 TESTS.fast := $(FAST_CLUSTER) tests/simulation tests/unit raftkv cli/raftctl
@@ -25,6 +25,7 @@ TESTS.slow := tests/simulation tests/unit
 # Of the slow unit tests, only those of gRPC are repeated on the compiled wheel.
 REAL := tests/interop tests/packaging tests/integration
 TESTS.real := $(REAL) $(if $(COMPILED),tests/unit/transport/grpc)
+TESTS.browser := tests/packaging/ui
 TESTS.all := tests raftkv cli/raftctl
 TESTS.soak := tests
 TESTS.portable := $(addprefix tests/unit/,raft store/mvcc store/lease store/watch store/auth client) \
@@ -34,7 +35,9 @@ WATCHDOG := -o faulthandler_timeout=90 -o faulthandler_exit_on_timeout=true --ma
 # Tests of real processes often wait, so it takes five workers to keep two cores busy. Soak tests measure, and run alone.
 OPTIONS.fast := -n 2 -m 'not slow and not soak' $(if $(filter $(REAL:=%),$(ARGS)),,$(WATCHDOG))
 OPTIONS.slow := -n 2 -m 'slow and not soak'
-OPTIONS.real := -n 5 --ignore=$(FAST_CLUSTER)
+OPTIONS.real := -n 5 --ignore=$(FAST_CLUSTER) --ignore=$(TESTS.browser)
+# A lab and its tab need most of a core all the time. With less, the page falls behind and accepts no click.
+OPTIONS.browser := -n 2
 OPTIONS.all := -n 4
 OPTIONS.soak := -n 0 -q -s -m soak
 OPTIONS.portable := -n 2
@@ -55,8 +58,8 @@ lab: $(RUNS) ## watch and break a cluster in the browser (ARGS='--members 5')
 	@exec $(BIN)/raftkv lab $(ARGS)
 
 # The tests of a file run in order on one worker. Paths in ARGS replace the folders of the suite.
-test: $(READY) ## run the fast tests, which need only Python (SUITE=slow|real|all|soak|portable, ARGS=PATH)
-	$(if $(TESTS.$(SUITE)),,$(error unknown SUITE '$(SUITE)': use fast, slow, real, all, soak or portable))
+test: $(READY) ## run the fast tests, which need only Python (SUITE=slow|real|browser|all|soak|portable, ARGS=PATH)
+	$(if $(TESTS.$(SUITE)),,$(error unknown SUITE '$(SUITE)': use fast, slow, real, browser, all, soak or portable))
 	@$(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder -o testpaths='$(TESTS.$(SUITE))' \
 		--junit-xml=build/junit/$(SUITE)$(if $(COMPILED),-compiled).xml $(OPTIONS.$(SUITE)) $(ARGS)
 

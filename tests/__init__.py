@@ -10,10 +10,11 @@
 
 A test of `make test` that takes 90 s counts as hung. pytest prints the stacks of its worker and stops, and its summary
 names the test: `worker 'gw0' crashed while running …`. In the other suites, a test fails after 15 minutes, or after the
-time in its marker `timeout`. CI runs `real` on the compiled wheel, and the fast tests in both forms.
+time in its marker `timeout`. CI runs `real` and `browser` on the compiled wheel, and the fast tests plain on
+Python 3.11 and compiled on 3.15.
 
-Slow variants, such as `AsyncClient` on etcd and most backup faults on S3, are soak tests. So are these long runs, for
-`make test SUITE=soak ARGS=PATH`:
+CI must end within 90 minutes even on two slow cores. So slow variants, such as `AsyncClient` and the console on etcd,
+and most backup faults on S3, are soak tests. So are these long runs, for `make test SUITE=soak ARGS=PATH`:
 
 - tests/interop/robustness: the long form of etcd's robustness checks.
 - tests/interop/survival: what clients see in the faults that CI leaves out, with all differences from etcd.
@@ -24,8 +25,10 @@ Slow variants, such as `AsyncClient` on etcd and most backup faults on S3, are s
   minutes. It needs 45 GB of disk.
 - tests/interop/scale/test_fleet*.py, with `COMPILED=1`: 2,500 clients for each core (up to 10,000) through failures,
   and 3,000 through storms.
-- tests/integration/damage: 500 random storage faults.
+- tests/integration/damage: random storage faults, 20 with a fixed seed and 500 with a new one.
 - tests/simulation/model: the model of elections.
+- tests/packaging/compiled: the compiled simulator.
+- tests/packaging/platforms: Windows under Wine, which needs root, and arm64 under qemu.
 - tests/packaging/deploy/nodes: the chart on three Kubernetes nodes in Linux namespaces. It needs root and cgroup v1.
 
 Other commands, in the environment that `make test` creates:

@@ -49,13 +49,14 @@ jobs:
         env:
           ARGS: ${{ matrix.tests }}
 
-  # .ci/run checks the oldest and the newest Python. 3.14.2 is here for its incremental garbage collector.
+  # 3.14.2 is here for its incremental garbage collector.
   versions:
     runs-on: ubuntu-24.04
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.12", "3.13", "3.14.2", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14.2", "3.14", "3.15"]
+        form: [plain, compiled]
     # Hiding /proc needs privileges.
     container:
       image: python:${{ matrix.python }}-bookworm
@@ -64,7 +65,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - run: .ci/newcomer "$(echo ${{ matrix.python }} | cut -d . -f 1,2)"
+      - run: .ci/newcomer "$(echo ${{ matrix.python }} | cut -d . -f 1,2)" ${{ matrix.form }}
       - run: make test SUITE=slow ARGS=tests/unit/system/test_garbage.py
 
   seeds:
