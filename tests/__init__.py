@@ -10,11 +10,12 @@
 
 A test of `make test` that takes 90 s counts as hung. pytest prints the stacks of its worker and stops, and its summary
 names the test: `worker 'gw0' crashed while running …`. In the other suites, a test fails after 15 minutes, or after the
-time in its marker `timeout`. CI runs `real` and `browser` on the compiled wheel, and the fast tests plain on
-Python 3.11 and compiled on 3.15.
+time in its marker `timeout`. CI runs `real` and `browser` on the compiled wheel, and the fast tests compiled on
+Python 3.11 and plain on 3.15.
 
 CI must end within 90 minutes even on two slow cores. So slow variants, such as `AsyncClient` and the console on etcd,
-and most backup faults on S3, are soak tests. So are these long runs, for `make test SUITE=soak ARGS=PATH`:
+and most backup faults on S3, are soak tests. So are the slowest tests of the lab, the chart, the benchmarks and
+installations, and these long runs, for `make test SUITE=soak ARGS=PATH`:
 
 - tests/interop/robustness: the long form of etcd's robustness checks.
 - tests/interop/survival: what clients see in the faults that CI leaves out, with all differences from etcd.
