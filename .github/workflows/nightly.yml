@@ -27,6 +27,10 @@ jobs:
           - tests/interop --ignore=tests/interop/robustness
           - tests/integration/damage tests/integration/partition tests/interop/robustness
           - --ignore=tests/integration/cluster --ignore=tests/interop --ignore=tests/integration/damage --ignore=tests/integration/partition
+        # Users run the compiled wheel, so it meets the faults too.
+        include:
+          - tests: tests/integration/damage tests/integration/upgrade tests/integration/partition/test_proxies.py
+            compiled: 1
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false, fetch-depth: 0} # The upgrade tests build earlier commits.
@@ -48,6 +52,7 @@ jobs:
       - run: .ci/run soak
         env:
           ARGS: ${{ matrix.tests }}
+          COMPILED: ${{ matrix.compiled }}
 
   # 3.14.2 is here for its incremental garbage collector.
   versions:
