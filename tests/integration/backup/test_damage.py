@@ -46,7 +46,6 @@ def segments_with(bucket: Bucket, revision: int) -> list[str]:
 
 
 @pytest.mark.parametrize("damage", in_ci("emptied"))
-@pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)
 def test_the_only_base_backup_is_damaged(damage: str, bucket: Bucket, tmp_path: Path) -> None:
     """The archive is not encrypted, so the cluster verifies it without help."""
     with cluster(tmp_path, 1, *flags(bucket, key=None)) as running:

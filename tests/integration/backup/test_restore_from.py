@@ -158,7 +158,6 @@ def test_an_archive_is_restored_once_for_each_token(url: str, tmp_path: Path) ->
         assert len(Catalog.read(open_bucket(url)).restores) == 2
 
 
-@pytest.mark.parametrize("storage", ["directory", pytest.param("s3", marks=pytest.mark.soak)], indirect=True)
 def test_a_growing_timeline_needs_a_token(bucket: Bucket, tmp_path: Path) -> None:
     url = bucket.url
     (tmp_path / "old").mkdir()

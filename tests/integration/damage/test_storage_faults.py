@@ -1,6 +1,6 @@
 """Random storage faults in one member of three, on real processes with --auto-rejoin (docs/guarantees.md).
 
-`TEST_SEED` repeats the choice of faults, and `TEST_FAULTS` changes their number in the soak test.
+`TEST_SEED` repeats the choice of faults, and `TEST_FAULTS` changes their number in `test_500_faults`.
 
 Guarantees: self-repair.
 """
