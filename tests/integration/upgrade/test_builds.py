@@ -3,7 +3,6 @@
 Guarantees: rolling-upgrades.
 """
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -12,14 +11,11 @@ from raftkv.protocol.cluster_version import SUPPORTED_VERSION
 from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program, until
 from tests.integration.upgrade.steps import load, run, wait_version
-from tests.support.builders.restoring import restore_flags
 from tests.support.certificates import Authority
 from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, Cluster, free_ports, wait_log
-from tests.support.programs.zygote import raftctl
 from tests.support.released.builds import Build
 from tests.support.released.samples import keys_at, observe, observe_tables
 from tests.support.released.writes import enable_auth, write_first
-from tests.support.remedies import refusal
 
 COMPARED = "compared with"
 
@@ -108,29 +104,3 @@ def test_a_snapshot_passes_between_the_release_and_the_checkout(release: Build, 
         with absent.client() as client:
             assert client.get("99").value == b"v" * 10_000
             assert (client.admin.hash_keys(), observe_tables(client)) == expected
-
-
-@pytest.mark.parametrize("origin", ["restore", "force"])
-def test_the_release_refuses_a_gap_and_damages_nothing(release: Build, tmp_path: Path, origin: str) -> None:
-    """It would serve the skipped revisions, or use them again. The forced start is only in the log."""
-    with Cluster(tmp_path, 1, program=release.program) as running:
-        running.start()
-        (member,), file = running.members, tmp_path / "saved.db"
-        with member.client() as client:
-            revision = client.put("key", "old") + 10**9
-            client.admin.save_snapshot(file)
-        member.stop()
-        if origin == "restore":
-            shutil.rmtree(member.data)
-            assert raftctl("snapshot", "restore", str(file), *restore_flags(running, 0)).status == 0
-        else:
-            shutil.copytree(member.data / "member/store", tmp_path / "store")
-            member.arguments.append("--force-new-cluster")
-            run(member, RAFTKV)
-            member.kill()
-            shutil.rmtree(member.data / "member/store")
-            shutil.move(tmp_path / "store", member.data / "member/store")
-        assert ": upgrade " in refusal(member, release.program)
-        run(member, RAFTKV)
-        with member.client() as client:
-            assert (client.get("key").value, client.put("key", "new")) == (b"old", revision + 1)

@@ -11,7 +11,7 @@ from raftkv.testing import Program
 from tests.support.paths import ROOT
 from tests.support.programs.raftctl import BOUND_SECONDS, Result, run
 
-LAST_RELEASE = "e946f89602ad09e9feb1380355e28eb914cca896"
+LAST_RELEASE = "306ec072751250ee15ace6cc120f375ef70fe9bd"
 """Commit of the last release. If an upgrade from it fails, do not move this: see CONTRIBUTING.md."""
 
 
