@@ -25,7 +25,7 @@ for applications. The packages follow in layer order: each imports only packages
 import os
 import sys
 
-__version__ = "1.0.0rc2"
+__version__ = "1.0.0rc3"
 ETCD_API_VERSION = "3.7.0"
 """Version of the etcd API that raftkv implements, as reported in `Status.version`."""
 
