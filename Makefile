@@ -1,4 +1,4 @@
-# `make help` lists the targets, from the comments that begin with ##. They need Python 3.11 or later, and install
+# `make help` lists the targets, from the comments that begin with ##. They need Python 3.15, and install
 # everything else in .venv. tests/__init__.py has the commands for rarer tasks.
 
 SHELL := /bin/sh
@@ -6,7 +6,6 @@ VENV := .venv
 BIN := $(VENV)/bin
 RUNS := $(VENV)/runs
 READY := $(VENV)/ready
-PROTOC := $(VENV)/protoc
 SPHINX := $(VENV)/sphinx
 SOURCES := pyproject.toml setup.py scripts/compile.py $(shell find raftkv cli/raftctl -type f ! -path '*/__pycache__/*')
 CODE := raftkv cli benchmarks scripts tests --include='*.py'
@@ -68,11 +67,12 @@ check: lint ## lint, then run the core's unit tests and 20 simulations: do this 
 	@$(BIN)/raftkv sim --seeds 20
 
 # grep finds what ruff and mypy cannot: paths, and methods that only some event loops have.
-lint: $(READY) $(PROTOC)/ready ## check style, types, layers of imports and generated files
+lint: $(READY) ## check style, types, layers of imports and generated files
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/python scripts/async_tests.py
 	@$(BIN)/python scripts/references.py
+	@$(BIN)/python scripts/lower_bounds.py --check
 	@$(BIN)/deptry raftkv cli
 	@$(BIN)/lint-imports --no-cache
 	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|memory_files|process_tree|processes|resources|short_paths|signals|sockets)\.py:' || \
@@ -103,7 +103,7 @@ format: $(READY) ## format the code and sort its imports
 	@$(BIN)/ruff check --fix .
 	@$(BIN)/ruff format .
 
-generate: $(READY) $(PROTOC)/ready ## regenerate raftkv/pb, the synchronous client, parts of the docs and Kubernetes' types
+generate: $(READY) ## regenerate raftkv/pb, the synchronous client, parts of the docs and Kubernetes' types
 	@$(BIN)/python scripts/proto.py
 	@$(BIN)/python scripts/sync_client.py
 	@$(COG) -r docs/reference/*.md
@@ -135,11 +135,11 @@ clean: ## delete the virtual environment and all build results
 
 # Use $(PYTHON) if set, otherwise the first of these that runs: a pyenv shim may exist without working.
 $(VENV)/bin/python:
-	@for python in $(or $(PYTHON),python3.15 python3.14 python3.13 python3.12 python3.11 python3); do \
-		$$python -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && break; python=; \
+	@for python in $(or $(PYTHON),python3.15 python3); do \
+		$$python -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && break; python=; \
 	done; \
-	test -n "$$python" || { echo "raftkv needs Python 3.11 or later with venv, and $(or $(PYTHON:%=% is not),none was found). Install it," \
-		"or run make PYTHON=/path/to/python" >&2; exit 1; }; \
+	test -n "$$python" || { echo "raftkv needs Python 3.15 with venv, and $(or $(PYTHON:%=% is not),none was found): get it with" \
+		"'uv python install 3.15' or from python.org, or run make PYTHON=/path/to/python3.15" >&2; exit 1; }; \
 	$$python -m venv $(VENV)
 
 # The packages that raftkv needs at run time. This takes a few seconds.
@@ -153,17 +153,6 @@ $(RUNS): requirements/run.lock pyproject.toml | $(VENV)/bin/python
 $(READY): requirements/dev.lock pyproject.toml $(RUNS)
 	@echo "installing the development tools into $(VENV) …"
 	@$(PIP) --require-hashes -r requirements/dev.lock
-	@touch $@
-
-# The oldest supported protoc. It needs an older protobuf than the other tools, and has no wheels after Python 3.13.
-$(PROTOC)/ready: requirements/protoc.lock | $(RUNS)
-	@echo "installing protoc into $(PROTOC) …"
-	@for python in $(BIN)/python python3.13 python3.12 python3.11 python3; do \
-		$$python -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))' 2>/dev/null && break; python=; \
-	done; \
-	test -n "$$python" || { echo "protoc needs Python 3.11, 3.12 or 3.13, and none was found. Install one of them" >&2; exit 1; }; \
-	$$python -m venv --clear --without-pip $(PROTOC)
-	@$(BIN)/python -m pip --python $(PROTOC) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	@touch $@
 
 # Sphinx has a directory of its own, because no other target needs it. It imports raftkv from $(VENV).

@@ -1,12 +1,10 @@
 #!/bin/sh
-# Updates the lock files in requirements/ from pyproject.toml.
+# Pins the latest release of each package in requirements/, and makes it the lower bound in pyproject.toml.
 #
 #   run       the packages for run time, with the extra s3: `make run` and the Docker image
 #   age       the extra age: the Docker image
 #   dev       the same versions, and the development tools: `make test` and the other targets
 #   build     the same versions of those that compile a wheel: the Docker image's build stage
-#   lowest    the lower bounds of those for run time: tests/packaging/installation
-#   protoc    the protoc of the oldest supported protobuf: `make generate` and `make lint`
 #   site      Sphinx (BSD-2-Clause), MyST-Parser and Furo (MIT): `make docs`
 #   wheels    cibuildwheel: scripts/release_wheels.sh
 #   fuzz      atheris (Apache-2.0): scripts/fuzz.sh
@@ -15,24 +13,14 @@ set -eu
 cd "$(dirname "$0")/.."
 
 make -s .venv/bin/python
-.venv/bin/python -m pip install --quiet --disable-pip-version-check uv
+.venv/bin/python -m pip install --quiet --disable-pip-version-check packaging uv
 
 # lock NAME ARGUMENT... writes requirements/NAME.lock.
 lock() {
   name=$1
   shift
-  .venv/bin/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header \
+  .venv/bin/uv pip compile --quiet --universal --generate-hashes --upgrade --python-version 3.15 --no-annotate --no-header \
     -o "requirements/$name.lock" "$@"
-}
-
-lower_bounds() {
-  .venv/bin/python -c '
-import sys, tomllib
-project = tomllib.load(sys.stdin.buffer)["project"]
-extras = project["optional-dependencies"]
-for requirement in project["dependencies"] + extras["age"] + extras["s3"] + extras["secretbox"]:
-    print(requirement.replace(">=", "==", 1))
-' <pyproject.toml
 }
 
 lock dev --extra dev --extra build pyproject.toml
@@ -40,9 +28,8 @@ lock run --extra s3 --extra build -c requirements/dev.lock pyproject.toml
 # pyrage has no wheels for musl, so `make run` does without it.
 echo pyrage | lock age -c requirements/dev.lock -
 printf '%s\n' setuptools mypy types-protobuf | lock build -c requirements/dev.lock -
-lower_bounds | lock lowest -
-lock protoc --group protoc
 lock site --group site -c requirements/dev.lock
+.venv/bin/python scripts/lower_bounds.py
 echo 'cibuildwheel>=4.4' | lock wheels -
 echo atheris==3.0.0 | lock fuzz -
 

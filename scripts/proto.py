@@ -1,10 +1,7 @@
 """Generate raftkv/pb from proto/, or check that it is up to date (--check).
 
 protoc writes the descriptors and the type stubs. Its Python modules would register every message in protobuf's default
-pool, so this script writes the modules itself, for the pool in raftkv/pb/descriptors.py. The protoc is that of the
-oldest supported protobuf, which `make generate` installs from requirements/protoc.lock.
-
-Generated code refuses a runtime that is older than its protoc, and users install raftkv beside their own packages.
+pool, so this script writes the modules itself, for the pool in raftkv/pb/descriptors.py.
 Editing protoc's modules is not enough: with protobuf in plain Python, they still use the default pool.
 """
 
@@ -19,7 +16,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 ROOT = Path(__file__).resolve().parent.parent
 SOURCES = ROOT / "proto"
 TARGET = ROOT / "raftkv" / "pb"
-PROTOC = (ROOT / ".venv" / "protoc" / "bin" / "python", "-I", "-m", "grpc_tools.protoc")
+PROTOC = (sys.executable, "-m", "grpc_tools.protoc")
 
 
 def generate() -> dict[str, str]:

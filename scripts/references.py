@@ -1,4 +1,4 @@
-"""Check that the repository refers only to things that exist, and that the lock files have the lower bounds.
+"""Check that the repository refers only to things that exist.
 
 Prose and strings name files, tests and methods, and nothing else notices when one of those is renamed.
 """
@@ -6,14 +6,9 @@ Prose and strings name files, tests and methods, and nothing else notices when o
 import ast
 import re
 import sys
-import tomllib
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-
-from packaging.requirements import Requirement
-from packaging.utils import canonicalize_name
-from packaging.version import Version
 
 ROOT = Path(__file__).parent.parent
 TREES = ("raftkv", "cli", "benchmarks", "deploy", "docs", "examples", "proto", "scripts", "tests", ".ci", ".github")
@@ -31,7 +26,7 @@ def main() -> int:
     }
     shipped = (ast.parse(text) for name, text in texts.items() if re.fullmatch(r"(raftkv|cli)/.*\.py", name))
     nodes = [node for module in shipped for node in _statements(module)]
-    problems = [*missing_paths(texts), *missing_code(texts, nodes), *wrong_lower_bounds()]
+    problems = [*missing_paths(texts), *missing_code(texts, nodes)]
     problems += untested_guarantees(texts)
     problems += empty_parts(texts)
     for problem in dict.fromkeys(problems):
@@ -103,30 +98,6 @@ def _defined_names(owner: ast.ClassDef) -> Iterator[str]:
                 yield name
             case ast.Attribute(attr=name, ctx=ast.Store()) | ast.AnnAssign(target=ast.Name(id=name)):
                 yield name
-
-
-def wrong_lower_bounds() -> Iterator[str]:
-    """Report where the lock files disagree with the lower bounds in pyproject.toml."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    extras = project["optional-dependencies"]
-    requirements = project["dependencies"] + extras["age"] + extras["s3"] + extras["secretbox"]
-    yield from (f"pyproject.toml: {one} needs a lower bound" for one in requirements if not _versions([one]))
-    declared = _versions(requirements)
-    for name, version in sorted(declared.items() - _pins("lowest").items()):
-        yield f"requirements/lowest.lock: {name} is not pinned to its lower bound, {version}"
-    # Generated code needs a protobuf that is at least as new as its protoc.
-    if _pins("protoc")["protobuf"].release[:2] != declared["protobuf"].release[:2]:
-        yield "requirements/protoc.lock: protobuf is not the oldest supported version"
-
-
-def _pins(lock: str) -> dict[str, Version]:
-    return _versions(re.findall(r"^\w\S*==\S+", (ROOT / f"requirements/{lock}.lock").read_text(), re.MULTILINE))
-
-
-def _versions(requirements: Iterable[str]) -> dict[str, Version]:
-    """Return the lowest version that each requirement allows, by the normalised name of its package."""
-    bounds = ((one.name, bound) for one in map(Requirement, requirements) for bound in one.specifier)
-    return {canonicalize_name(name): Version(bound.version) for name, bound in bounds if bound.operator != "<"}
 
 
 if __name__ == "__main__":

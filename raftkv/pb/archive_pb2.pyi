@@ -3,7 +3,8 @@ from raftkv.pb import log_pb2 as _log_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -58,7 +59,7 @@ class ArchivedEntry(_message.Message):
     time_us: int
     items: _containers.RepeatedCompositeFieldContainer[ArchivedItem]
     hashed: bool
-    def __init__(self, index: _Optional[int] = ..., kvs: _Optional[_Iterable[_Union[_kv_pb2.KeyValue, _Mapping]]] = ..., term: _Optional[int] = ..., time_us: _Optional[int] = ..., items: _Optional[_Iterable[_Union[ArchivedItem, _Mapping]]] = ..., hashed: bool = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., kvs: _Optional[_Iterable[_Union[_kv_pb2.KeyValue, _Mapping]]] = ..., term: _Optional[int] = ..., time_us: _Optional[int] = ..., items: _Optional[_Iterable[_Union[ArchivedItem, _Mapping]]] = ..., hashed: _Optional[bool] = ...) -> None: ...
 
 class ArchivedItem(_message.Message):
     __slots__ = ("table", "key", "value", "place")

@@ -2,7 +2,8 @@ from raftkv.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -100,7 +101,7 @@ class Ancestry(_message.Message):
     revision: int
     restored: bool
     forced: bool
-    def __init__(self, root: _Optional[str] = ..., parent: _Optional[str] = ..., revision: _Optional[int] = ..., restored: bool = ..., forced: bool = ...) -> None: ...
+    def __init__(self, root: _Optional[str] = ..., parent: _Optional[str] = ..., revision: _Optional[int] = ..., restored: _Optional[bool] = ..., forced: _Optional[bool] = ...) -> None: ...
 
 class Caller(_message.Message):
     __slots__ = ("user", "revision", "member", "needs_auth")
@@ -112,7 +113,7 @@ class Caller(_message.Message):
     revision: int
     member: bool
     needs_auth: bool
-    def __init__(self, user: _Optional[str] = ..., revision: _Optional[int] = ..., member: bool = ..., needs_auth: bool = ...) -> None: ...
+    def __init__(self, user: _Optional[str] = ..., revision: _Optional[int] = ..., member: _Optional[bool] = ..., needs_auth: _Optional[bool] = ...) -> None: ...
 
 class LogIn(_message.Message):
     __slots__ = ("name", "token_prefix", "revision")
@@ -204,7 +205,7 @@ class Lineage(_message.Message):
     predecessors: _containers.RepeatedScalarFieldContainer[int]
     promote: bool
     attempts: int
-    def __init__(self, member: _Optional[int] = ..., predecessors: _Optional[_Iterable[int]] = ..., promote: bool = ..., attempts: _Optional[int] = ...) -> None: ...
+    def __init__(self, member: _Optional[int] = ..., predecessors: _Optional[_Iterable[int]] = ..., promote: _Optional[bool] = ..., attempts: _Optional[int] = ...) -> None: ...
 
 class MemberHistory(_message.Message):
     __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages", "history", "listed")

@@ -3,7 +3,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -67,7 +68,7 @@ class ReconcileRequest(_message.Message):
     dry_run: bool
     expected: _containers.RepeatedCompositeFieldContainer[ReconcileStep]
     remove_only: bool
-    def __init__(self, members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., allow_removal: bool = ..., dry_run: bool = ..., expected: _Optional[_Iterable[_Union[ReconcileStep, _Mapping]]] = ..., remove_only: bool = ...) -> None: ...
+    def __init__(self, members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., allow_removal: _Optional[bool] = ..., dry_run: _Optional[bool] = ..., expected: _Optional[_Iterable[_Union[ReconcileStep, _Mapping]]] = ..., remove_only: _Optional[bool] = ...) -> None: ...
 
 class ReconcileResponse(_message.Message):
     __slots__ = ("header", "done", "remaining", "obstacle", "lost")

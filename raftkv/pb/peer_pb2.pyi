@@ -5,7 +5,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -58,7 +59,7 @@ class RestoreOffer(_message.Message):
     start_revision: int
     growing: bool
     cluster_token: str
-    def __init__(self, name: _Optional[str] = ..., flags: _Optional[_Mapping[str, str]] = ..., stage: _Optional[_Union[RestoreOffer.Stage, str]] = ..., nonce: _Optional[str] = ..., state: _Optional[_Union[RestoredState, _Mapping]] = ..., start_revision: _Optional[int] = ..., growing: bool = ..., cluster_token: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., flags: _Optional[_Mapping[str, str]] = ..., stage: _Optional[_Union[RestoreOffer.Stage, str]] = ..., nonce: _Optional[str] = ..., state: _Optional[_Union[RestoredState, _Mapping]] = ..., start_revision: _Optional[int] = ..., growing: _Optional[bool] = ..., cluster_token: _Optional[str] = ...) -> None: ...
 
 class RestoredState(_message.Message):
     __slots__ = ("timeline", "index", "revision", "hash")
@@ -98,13 +99,13 @@ class StateHash(_message.Message):
     version: int
     digest: bytes
     damaged: bool
-    def __init__(self, version: _Optional[int] = ..., digest: _Optional[bytes] = ..., damaged: bool = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., digest: _Optional[bytes] = ..., damaged: _Optional[bool] = ...) -> None: ...
 
 class StoreRequest(_message.Message):
     __slots__ = ("only_as_leader",)
     ONLY_AS_LEADER_FIELD_NUMBER: _ClassVar[int]
     only_as_leader: bool
-    def __init__(self, only_as_leader: bool = ...) -> None: ...
+    def __init__(self, only_as_leader: _Optional[bool] = ...) -> None: ...
 
 class ValueRequest(_message.Message):
     __slots__ = ("revision", "sub_revision")
@@ -154,7 +155,7 @@ class SnapshotProgress(_message.Message):
     ACCEPTS_FRAMES_FIELD_NUMBER: _ClassVar[int]
     offset: int
     accepts_frames: bool
-    def __init__(self, offset: _Optional[int] = ..., accepts_frames: bool = ...) -> None: ...
+    def __init__(self, offset: _Optional[int] = ..., accepts_frames: _Optional[bool] = ...) -> None: ...
 
 class DescribeRequest(_message.Message):
     __slots__ = ("caller", "leading", "listed", "superseded")
@@ -166,7 +167,7 @@ class DescribeRequest(_message.Message):
     leading: bool
     listed: _rpc_pb2.Member
     superseded: bool
-    def __init__(self, caller: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., leading: bool = ..., listed: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., superseded: bool = ...) -> None: ...
+    def __init__(self, caller: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., leading: _Optional[bool] = ..., listed: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., superseded: _Optional[bool] = ...) -> None: ...
 
 class Successor(_message.Message):
     __slots__ = ("history", "url", "listed_at")
@@ -206,7 +207,7 @@ class Description(_message.Message):
     successor: Successor
     rejects_caller: bool
     archive: Description.Archive
-    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: bool = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: bool = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., successor: _Optional[_Union[Successor, _Mapping]] = ..., rejects_caller: bool = ..., archive: _Optional[_Union[Description.Archive, str]] = ...) -> None: ...
+    def __init__(self, identity: _Optional[_Union[_log_pb2.Identity, _Mapping]] = ..., empty: _Optional[bool] = ..., known_peers: _Optional[_Iterable[int]] = ..., unsure: _Optional[bool] = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ..., restore: _Optional[_Union[RestoreOffer, _Mapping]] = ..., successor: _Optional[_Union[Successor, _Mapping]] = ..., rejects_caller: _Optional[bool] = ..., archive: _Optional[_Union[Description.Archive, str]] = ...) -> None: ...
 
 class KnownMembers(_message.Message):
     __slots__ = ("changed_at", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited", "removed")
@@ -228,7 +229,7 @@ class KnownMembers(_message.Message):
     healthy_majority: bool
     awaited: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, changed_at: _Optional[int] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, changed_at: _Optional[int] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: _Optional[bool] = ..., cluster_version: _Optional[int] = ..., healthy_majority: _Optional[bool] = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_urls", "former_id", "history")
@@ -318,7 +319,7 @@ class ProbeResponse(_message.Message):
     last_index: int
     last_term: int
     losses: int
-    def __init__(self, connected: bool = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
+    def __init__(self, connected: _Optional[bool] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
 class RelayedCall(_message.Message):
     __slots__ = ("call", "metadata", "certificate_user", "identity")
@@ -355,7 +356,7 @@ class RestartState(_message.Message):
     RESTARTING_FIELD_NUMBER: _ClassVar[int]
     serving: bool
     restarting: bool
-    def __init__(self, serving: bool = ..., restarting: bool = ...) -> None: ...
+    def __init__(self, serving: _Optional[bool] = ..., restarting: _Optional[bool] = ...) -> None: ...
 
 class LeaseRenewRequest(_message.Message):
     __slots__ = ("ids", "wait_for_log")
@@ -363,7 +364,7 @@ class LeaseRenewRequest(_message.Message):
     WAIT_FOR_LOG_FIELD_NUMBER: _ClassVar[int]
     ids: _containers.RepeatedScalarFieldContainer[int]
     wait_for_log: bool
-    def __init__(self, ids: _Optional[_Iterable[int]] = ..., wait_for_log: bool = ...) -> None: ...
+    def __init__(self, ids: _Optional[_Iterable[int]] = ..., wait_for_log: _Optional[bool] = ...) -> None: ...
 
 class LeaseRenewResponse(_message.Message):
     __slots__ = ("ttls",)
@@ -480,7 +481,7 @@ class RequestVote(_message.Message):
     transfer: bool
     commit: int
     commit_term: int
-    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., transfer: bool = ..., commit: _Optional[int] = ..., commit_term: _Optional[int] = ...) -> None: ...
+    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: _Optional[bool] = ..., transfer: _Optional[bool] = ..., commit: _Optional[int] = ..., commit_term: _Optional[int] = ...) -> None: ...
 
 class RequestVoteResponse(_message.Message):
     __slots__ = ("granted", "pre_vote", "recovering")
@@ -490,7 +491,7 @@ class RequestVoteResponse(_message.Message):
     granted: bool
     pre_vote: bool
     recovering: bool
-    def __init__(self, granted: bool = ..., pre_vote: bool = ..., recovering: bool = ...) -> None: ...
+    def __init__(self, granted: _Optional[bool] = ..., pre_vote: _Optional[bool] = ..., recovering: _Optional[bool] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_log_index", "prev_log_term", "entries", "commit", "silent")
@@ -504,7 +505,7 @@ class AppendEntries(_message.Message):
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     commit: int
     silent: bool
-    def __init__(self, prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., commit: _Optional[int] = ..., silent: bool = ...) -> None: ...
+    def __init__(self, prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., commit: _Optional[int] = ..., silent: _Optional[bool] = ...) -> None: ...
 
 class AppendEntriesResponse(_message.Message):
     __slots__ = ("rejected", "index", "hint_index", "hint_term", "losses", "commit")
@@ -520,7 +521,7 @@ class AppendEntriesResponse(_message.Message):
     hint_term: int
     losses: int
     commit: int
-    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
+    def __init__(self, rejected: _Optional[bool] = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("commit", "context", "losses", "recovered", "commit_term", "replicated", "leader_commit")
@@ -538,7 +539,7 @@ class Heartbeat(_message.Message):
     commit_term: int
     replicated: int
     leader_commit: int
-    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ..., commit_term: _Optional[int] = ..., replicated: _Optional[int] = ..., leader_commit: _Optional[int] = ...) -> None: ...
+    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: _Optional[bool] = ..., commit_term: _Optional[int] = ..., replicated: _Optional[int] = ..., leader_commit: _Optional[int] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged", "max_index_bytes", "has_capacity", "room_bytes")
@@ -560,7 +561,7 @@ class HeartbeatResponse(_message.Message):
     max_index_bytes: int
     has_capacity: bool
     room_bytes: int
-    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ..., disk_full: bool = ..., damaged: bool = ..., max_index_bytes: _Optional[int] = ..., has_capacity: bool = ..., room_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: _Optional[bool] = ..., losses: _Optional[int] = ..., disk_full: _Optional[bool] = ..., damaged: _Optional[bool] = ..., max_index_bytes: _Optional[int] = ..., has_capacity: _Optional[bool] = ..., room_bytes: _Optional[int] = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

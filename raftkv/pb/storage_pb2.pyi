@@ -1,7 +1,8 @@
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -45,7 +46,7 @@ class SegmentEntry(_message.Message):
     dead: bytes
     first: int
     removed: bool
-    def __init__(self, serial: _Optional[int] = ..., values_bytes: _Optional[int] = ..., index_bytes: _Optional[int] = ..., index_checksum: _Optional[int] = ..., dead: _Optional[bytes] = ..., first: _Optional[int] = ..., removed: bool = ...) -> None: ...
+    def __init__(self, serial: _Optional[int] = ..., values_bytes: _Optional[int] = ..., index_bytes: _Optional[int] = ..., index_checksum: _Optional[int] = ..., dead: _Optional[bytes] = ..., first: _Optional[int] = ..., removed: _Optional[bool] = ...) -> None: ...
 
 class SegmentIndex(_message.Message):
     __slots__ = ("keys", "columns")
