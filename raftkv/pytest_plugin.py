@@ -13,8 +13,8 @@ import pytest
 if TYPE_CHECKING:
     from raftkv.testing import Cluster, HostedMember
 
-_CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
-_MEMBER: "pytest.StashKey[HostedMember]" = pytest.StashKey()
+_CLUSTER: pytest.StashKey[Cluster] = pytest.StashKey()
+_MEMBER: pytest.StashKey[HostedMember] = pytest.StashKey()
 _LOG_LINES = 20
 
 
@@ -49,7 +49,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.fixture
-def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[HostedMember]":
+def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[HostedMember]:
     """An empty etcd v3 server in a child process. Use `.client()`, `.endpoints` or $ETCD_ENDPOINTS."""
     from raftkv.testing import HostedMember
 
@@ -60,7 +60,7 @@ def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "
 
 
 @pytest.fixture
-def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[Cluster]":
+def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """An empty etcd v3 cluster of three processes, with faults such as `.kill_leader()` and `.partition(a, b)`."""
     from raftkv.testing import Cluster
 
@@ -90,7 +90,7 @@ def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_makereport(item: pytest.Item, call: "pytest.CallInfo[None]") -> None:
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
     """Add the faults and the end of each member's log to the report of a failed test."""
     if call.excinfo is None:
         return

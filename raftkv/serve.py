@@ -91,7 +91,7 @@ async def _run(config: Config, bound: dict[str, socket.socket]) -> int:
             return await _start_and_serve(member, config, asked)
 
 
-async def _start_and_serve(member: MemberServer, config: Config, asked: "asyncio.Future[None]") -> int:
+async def _start_and_serve(member: MemberServer, config: Config, asked: asyncio.Future[None]) -> int:
     starting = asyncio.ensure_future(member.start())
     await _first(starting, asked)
     if not starting.done():
@@ -120,7 +120,7 @@ async def _start_and_serve(member: MemberServer, config: Config, asked: "asyncio
     return await _until_stopped(member, asked)
 
 
-async def _until_stopped(member: MemberServer, asked: "asyncio.Future[None]") -> int:
+async def _until_stopped(member: MemberServer, asked: asyncio.Future[None]) -> int:
     died = asyncio.ensure_future(member.wait_failed())
     removed = asyncio.ensure_future(member.wait_removed())
     await _first(died, asked, removed)
@@ -142,7 +142,7 @@ async def _until_stopped(member: MemberServer, asked: "asyncio.Future[None]") ->
 
 
 @contextlib.contextmanager
-def _stop_event(member: MemberServer) -> Iterator["asyncio.Future[None]"]:
+def _stop_event(member: MemberServer) -> Iterator[asyncio.Future[None]]:
     """Provide a future that completes on SIGTERM or SIGINT; a second signal ends the process.
 
     It also completes when the terminal closes, because the member would otherwise keep its ports and data unnoticed.
@@ -175,7 +175,7 @@ def _stop_event(member: MemberServer) -> Iterator["asyncio.Future[None]"]:
         yield asked
 
 
-async def _first(*futures: "asyncio.Future[None] | asyncio.Future[BaseException]") -> None:
+async def _first(*futures: asyncio.Future[None] | asyncio.Future[BaseException]) -> None:
     await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
 
 

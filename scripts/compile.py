@@ -245,7 +245,7 @@ def modernize_throw(runtime: Path) -> None:
     runtime.write_text(code.replace(arguments, "(_m, value, NULL)"), encoding="utf-8")
 
 
-def build(library: "Extension", shims: Sequence["Extension"], target: Path) -> None:
+def build(library: Extension, shims: Sequence[Extension], target: Path) -> None:
     """Compile the library with all the code, and the shims: one small extension for each module, which loads it."""
     from setuptools import Extension, setup
     from setuptools.command.build_ext import build_ext
@@ -296,7 +296,7 @@ def unoptimized_top_levels() -> str:
     return "".join(f'char {name}(void) __attribute__((optimize("O0")));\n' for name in names)
 
 
-def shim_groups(shims: Sequence["Extension"]) -> list[list["Extension"]]:
+def shim_groups(shims: Sequence[Extension]) -> list[list[Extension]]:
     """Return the fewest groups with distinct entry points, which are named after the last part of a module's name."""
     namesakes: dict[str, list[Extension]] = {}
     for shim in shims:
@@ -304,7 +304,7 @@ def shim_groups(shims: Sequence["Extension"]) -> list[list["Extension"]]:
     return [list(filter(None, group)) for group in zip_longest(*namesakes.values())]
 
 
-def shim_unit(shims: Sequence["Extension"]) -> str:
+def shim_unit(shims: Sequence[Extension]) -> str:
     """Combine a group of shims, and return the path. Python chooses the entry point by the module's name."""
     # Every shim also defines this function, which only a compiled `__init__.py` would need.
     parts = (

@@ -29,7 +29,7 @@ class Channel:
         response: bytes = self._channel.unary_unary(path, bytes, bytes)(request, timeout=timeout, metadata=metadata)
         return response
 
-    def stream(self, path: str, request: bytes, timeout: float) -> Generator[bytes, None, None]:
+    def stream(self, path: str, request: bytes, timeout: float) -> Generator[bytes]:
         """Yield the encoded responses of a streaming call."""
         yield from self._channel.unary_stream(path, bytes, bytes)(request, timeout=timeout)
 

@@ -28,7 +28,7 @@ class BadResponse(Exception):
     """A response or an event is missing or incorrect."""
 
 
-def generate(module: str, plan: "DataclassInstance") -> dict[str, Any]:
+def generate(module: str, plan: DataclassInstance) -> dict[str, Any]:
     """Run a module with a plan and return its results.
 
     Raises:
@@ -61,7 +61,7 @@ def timed(action: Callable[[], T]) -> tuple[T, float, float]:
     return result, wall, processor / wall
 
 
-def serve_plan(text: str, plan: Callable[..., P], run: "Callable[[P], DataclassInstance]") -> int:
+def serve_plan(text: str, plan: Callable[..., P], run: Callable[[P], DataclassInstance]) -> int:
     """Run a plan given as JSON, as the main function of a generator.
 
     Print the results to stdout, or the error to stderr. Return the exit status.

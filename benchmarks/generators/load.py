@@ -12,7 +12,7 @@ class Load:
     streams: int
 
     @classmethod
-    def parse(cls, text: str) -> "Load":
+    def parse(cls, text: str) -> Load:
         """Parse a load such as `10x10`.
 
         Raises:

@@ -232,7 +232,7 @@ def drive(plan: Watching, writer: Writer, listeners: list[Listener], selector: s
     return (plan.puts - 1) / max(ended - begin, 1e-9)
 
 
-def judge(plan: Watching, listeners: list[Listener]) -> tuple[int, int, "array.array[int]"]:
+def judge(plan: Watching, listeners: list[Listener]) -> tuple[int, int, array.array[int]]:
     """Return when the first put was sent, when the last event arrived, and the sorted latencies, all in ns.
 
     Concurrent puts are applied in any order, which their revisions reveal.

@@ -78,7 +78,7 @@ class Cell:
         """Record that a run was discarded because other processes disturbed it."""
         self.repeated += 1
 
-    def extend(self, later: "Cell") -> None:
+    def extend(self, later: Cell) -> None:
         """Append the rounds of the same scenario on other clusters."""
         for kind in self.kinds:
             self.figures[kind] += later.figures[kind]

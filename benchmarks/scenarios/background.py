@@ -86,7 +86,7 @@ class Repeated:
         except Exception as error:
             self.failure = error
 
-    def __enter__(self) -> "Repeated":
+    def __enter__(self) -> Repeated:
         self._thread.start()
         return self
 

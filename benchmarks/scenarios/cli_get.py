@@ -21,7 +21,7 @@ class CommandJob:
     contender: Contender
 
     @classmethod
-    def prepare(cls, engine: Engine) -> "CommandJob":
+    def prepare(cls, engine: Engine) -> CommandJob:
         """Store the key and return the job."""
         engine.leader().channel.call(PUT, pb.PutRequest(key=HOT, value=SMALL).SerializeToString())
         return cls(engine.contender)

@@ -24,7 +24,7 @@ class Contender:
     client: tuple[str, ...]
     directory: Path
 
-    def run(self, command: Sequence[str]) -> "subprocess.CompletedProcess[bytes]":
+    def run(self, command: Sequence[str]) -> subprocess.CompletedProcess[bytes]:
         """Run a command in the environment of the server, and capture its output."""
         return subprocess.run(command, env={**os.environ, **self.server.environment}, capture_output=True, check=False)
 

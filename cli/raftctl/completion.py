@@ -128,7 +128,7 @@ def keys(context: click.Context, typed: str) -> list[CompletionItem]:
             return []
         seconds = session["command-timeout"] if session.is_set("command-timeout") else SECONDS
         names = asyncio.run(read(session.async_client(), seconds))
-    except (Failure, ClientError, TimeoutError):
+    except Failure, ClientError, TimeoutError:
         return []
     texts = (name.decode(errors="surrogateescape") for name in dict.fromkeys(names))
     # Control characters would reach the terminal, and break the lines that the scripts read.

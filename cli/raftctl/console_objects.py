@@ -32,7 +32,7 @@ class Objects(ObjectFormat):
             note = f"# {UNKNOWN_FIELDS}\n" if has_unknown_fields(plain) else ""
             managed = found["metadata"].pop("managedFields", None)
             return Shown("yaml", note + dump(found), dump(managed) if managed else "")
-        except (NotAnObject, RecursionError, Failure):
+        except NotAnObject, RecursionError, Failure:
             return None
 
     def from_yaml(self, key: bytes, text: str, stored: bytes) -> bytes:

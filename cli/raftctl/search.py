@@ -86,7 +86,7 @@ class Search:
                 return True
             # The bytes between known fields are tags and lengths, which would match by chance.
             return self._bytes in decompress(value) and has_unknown_fields(value)
-        except (NotAnObject, RecursionError):
+        except NotAnObject, RecursionError:
             if self._bytes in value:
                 return True
             self.undecoded[_DAMAGED] += 1

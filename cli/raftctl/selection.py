@@ -15,7 +15,7 @@ from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 @contextlib.contextmanager
 def select(
     request: RangeRequest, fetch: Callable[[RangeRequest], Range], globs: Sequence[bytes], text: bytes | None
-) -> Iterator["Selection"]:
+) -> Iterator[Selection]:
     """Answer a request with only some of its keys. After the block, warn about values that could not be searched.
 
     Args:

@@ -129,7 +129,7 @@ class Session:
         self._prefix = prefix
         self._is_confined = False
 
-    def other(self, prefix: str, given: Mapping[str, str]) -> "Session":
+    def other(self, prefix: str, given: Mapping[str, str]) -> Session:
         """Return a session for a second cluster, whose flags begin with `prefix`.
 
         It inherits the timeouts but ignores the environment, so that the second cluster does not receive the password
@@ -310,7 +310,7 @@ class Session:
             raise Failure(f"{source} contains credentials (USER:PASSWORD@): {remedy}", BAD_ARGUMENTS)
         return written
 
-    def client(self, endpoints: list[str] | None = None) -> "Client":
+    def client(self, endpoints: list[str] | None = None) -> Client:
         """Create a client. It connects on first use.
 
         Raises:
@@ -321,7 +321,7 @@ class Session:
         return self._make(Client, endpoints)
 
     @contextlib.contextmanager
-    def connections(self) -> "Iterator[Connections]":
+    def connections(self) -> Iterator[Connections]:
         """Open only the part of a client that sends raw calls. That spares a short command the import of the rest.
 
         Raises:
@@ -333,7 +333,7 @@ class Session:
         with contextlib.closing(Connections(settings)) as connections:
             yield connections
 
-    def async_client(self, endpoints: list[str] | None = None) -> "AsyncClient":
+    def async_client(self, endpoints: list[str] | None = None) -> AsyncClient:
         """Create a client for asyncio.
 
         Raises:
@@ -419,7 +419,7 @@ class Session:
             raise Failure(f"{source}: cannot read {text}", BAD_ARGUMENTS)
         return Path(text)
 
-    def tls(self) -> "ClientTls | None":
+    def tls(self) -> ClientTls | None:
         """Return the TLS settings. None: use TLS only for https:// endpoints, with the system's CAs.
 
         Raises:
@@ -451,7 +451,7 @@ class Session:
             raise Failure(f"--write-out {form}: expected one of {', '.join(FORMATS)}", BAD_FEATURE)
         return form
 
-    def printer(self, *formats: str, value_only: bool = False) -> "Printer":
+    def printer(self, *formats: str, value_only: bool = False) -> Printer:
         """Return the printer for --write-out. Without that flag, a terminal gets a readable form of `simple`.
 
         `formats` are those that the command supports, by default `MESSAGE_FORMATS`. Call this before changing the
@@ -472,7 +472,7 @@ class Session:
         return make_printer(form, hexadecimal=hexadecimal, value_only=value_only, **viewing)
 
     @cached_property
-    def view(self) -> "View":
+    def view(self) -> View:
         """How values are shown to people, with the keys of --encryption-config.
 
         Raises:

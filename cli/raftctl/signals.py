@@ -30,7 +30,7 @@ def signal_behind(error: BaseException | None) -> int:
 def interruptible() -> Iterator[None]:
     """Raise `KeyboardInterrupt` in the block at a SIGINT that would otherwise kill the process."""
 
-    def unraisable(failure: "sys.UnraisableHookArgs") -> None:
+    def unraisable(failure: sys.UnraisableHookArgs) -> None:
         # Python would print and then ignore an interrupt that arrives during a finalizer.
         if number := signal_behind(failure.exc_value):
             signals.exit_now(-number)

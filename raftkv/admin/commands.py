@@ -34,7 +34,7 @@ def check(flags: tuple[str, ...]) -> None:
     """
     try:
         asyncio.run(_check(parse(flags, os.environ)))
-    except (HelpRequested, VersionRequested):
+    except HelpRequested, VersionRequested:
         print(click.get_current_context().get_help())
     except (StartError, ValueError, OSError) as error:
         raise click.ClickException(terminal.joined(str(error))) from error

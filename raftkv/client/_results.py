@@ -19,7 +19,7 @@ class Header:
     raft_term: int
 
     @classmethod
-    def of(cls, header: rpc_pb2.ResponseHeader) -> "Header":
+    def of(cls, header: rpc_pb2.ResponseHeader) -> Header:
         """Convert the header of a message."""
         return cls(header.cluster_id, header.member_id, header.revision, header.raft_term)
 

@@ -62,7 +62,7 @@ class Refused(ClientError):
 class Conflict(Refused):
     """A key does not have the expected revision. `current` is the key as it is now; None: it does not exist."""
 
-    def __init__(self, key: str, current: "Item[Any] | None") -> None:
+    def __init__(self, key: str, current: Item[Any] | None) -> None:
         now = "does not exist" if current is None else f"was changed at revision {current.revision}"
         super().__init__(Code.ABORTED, f"conflict: {key!r} {now}; read it again")
         self.key: str = key
@@ -75,7 +75,7 @@ class WatchCompacted(Refused, errors.Compacted):
     `compact_revision` is the oldest revision that can still be watched.
     """
 
-    def __init__(self, compact_revision: int, header: "Header") -> None:
+    def __init__(self, compact_revision: int, header: Header) -> None:
         Refused.__init__(self, self.CODE, self.TEXT)
         self.compact_revision = compact_revision
         self.header = header

@@ -100,7 +100,7 @@ def to_record(line: str) -> logging.LogRecord:
         created = datetime.fromisoformat(fields.pop("ts")).timestamp()
         file, _, number = fields.pop("caller").partition(":")
         message, traceback = fields.pop("msg"), fields.pop("stacktrace", None)
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return logger.makeRecord(logger.name, logging.ERROR, "", 0, line, (), None)
     message += "".join(f" {name}={value!r}" for name, value in fields.items())
     record = logger.makeRecord(logger.name, level, file, int(number), message, (), None)

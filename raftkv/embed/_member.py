@@ -186,7 +186,7 @@ class EmbeddedMember:
                 raise EmbedError("the member uses TLS, but peers would not: pass the application's `tls` or folder")
             apply_peers(client, urls, remove, timeout)
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         """Attach to the member, wait until it is ready, and return a client of it."""
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._using())
@@ -194,7 +194,7 @@ class EmbeddedMember:
             self._exit = stack.pop_all()
         return client
 
-    def _connect(self, stack: contextlib.ExitStack) -> "Client":
+    def _connect(self, stack: contextlib.ExitStack) -> Client:
         socket = self._prepare()
         client = raftkv.client.Client(_endpoint(stack.enter_context(socket)), **self._client_options)
         attachment = self._attach(socket)
@@ -206,7 +206,7 @@ class EmbeddedMember:
     def __exit__(self, *_: object) -> None:
         self._exit.close()
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> AsyncClient:
         """Attach to the member, wait until it is ready without blocking the event loop, and return a client of it."""
         async with contextlib.AsyncExitStack() as stack:
             stack.enter_context(self._using())

@@ -217,7 +217,7 @@ def _parse(arguments: Sequence[str]) -> Config:
         check_first_start(config)
     except ConfigError as error:
         raise ValueError(str(error)) from None
-    except (HelpRequested, VersionRequested):
+    except HelpRequested, VersionRequested:
         raise ValueError("flags must be settings of a member: remove --help and --version") from None
     return config
 

@@ -16,7 +16,7 @@ ATTEMPTS = 3
 """Maximum runs of a scene. On an overloaded machine, an unplanned election can prevent the expected events."""
 
 T = TypeVar("T")
-Observations = Generator[str | tuple[str, float], None, None]
+Observations = Generator[str | tuple[str, float]]
 """A running script. It yields a text for each observed event, optionally with its time in the log (default: now)."""
 
 
@@ -35,7 +35,7 @@ class Scene(NamedTuple):
     action: str
     look_for: tuple[str, ...]
     source: str
-    script: Callable[["Stage"], Observations]
+    script: Callable[[Stage], Observations]
     slow_motion: bool = False
     """Whether the scene is too quick to follow, so that the page replays it afterwards."""
 

@@ -209,7 +209,7 @@ class ResponseAllocation(Allocation):
         self.account.response_bytes -= size
         self.account = Account(self.account.memory)
 
-    def join(self, shared: "ResponseAllocation") -> None:
+    def join(self, shared: ResponseAllocation) -> None:
         """Become a user of a shared body. It counts once in the budget, but for each call in its connection's share."""
         if self._users:
             shared.retain()

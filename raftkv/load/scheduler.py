@@ -29,7 +29,7 @@ Step = Callable[[], int]
 class Group:
     """One kind of work: its queue, and its room in this iteration."""
 
-    def __init__(self, share: policy.Share, scheduler: "Scheduler") -> None:
+    def __init__(self, share: policy.Share, scheduler: Scheduler) -> None:
         self.share = share
         self.left = share.cost
         """Cost that may still be spent in this iteration. The last step may exceed it."""

@@ -44,7 +44,7 @@ class ChunkedMessage:
                 return
         parts.append((chunks, size))
 
-    def extend(self, other: "ChunkedMessage") -> None:
+    def extend(self, other: ChunkedMessage) -> None:
         """Append another message, which must not be used afterwards."""
         for chunks, size in other.parts:
             self.add(chunks, size)

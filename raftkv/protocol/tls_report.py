@@ -44,7 +44,7 @@ class CertificateInfo:
     """The validity, in Unix time."""
 
     @classmethod
-    def of(cls, certificate: "x509.Certificate") -> Self:
+    def of(cls, certificate: x509.Certificate) -> Self:
         """Describe a certificate."""
         from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -68,7 +68,7 @@ class CertificateInfo:
         return found["cluster"] if (found := _GENERATED_CA.fullmatch(self.issuer)) else ""
 
 
-def _common_name(name: "x509.Name") -> str:
+def _common_name(name: x509.Name) -> str:
     from cryptography.x509 import NameOID
 
     return next((str(one.value) for one in reversed(name.get_attributes_for_oid(NameOID.COMMON_NAME))), "")

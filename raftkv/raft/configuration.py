@@ -50,19 +50,19 @@ class ConfState:
 
     # Changes
 
-    def add_voter(self, member: NodeId) -> "ConfState":
+    def add_voter(self, member: NodeId) -> ConfState:
         """Add a voter, or promote a learner."""
         if member in self.voters:
             raise ChangeRefused(f"{member:x} is a voter")
         return _sorted({*self.voters, member}, {*self.learners} - {member})
 
-    def add_learner(self, member: NodeId) -> "ConfState":
+    def add_learner(self, member: NodeId) -> ConfState:
         """Add a member that receives the log but does not vote."""
         if member in self.members():
             raise ChangeRefused(f"{member:x} is a member")
         return _sorted(self.voters, {*self.learners, member})
 
-    def remove(self, member: NodeId) -> "ConfState":
+    def remove(self, member: NodeId) -> ConfState:
         """Remove a member, unless it is the last voter."""
         if member not in self.members():
             raise ChangeRefused(f"{member:x} is not a member")

@@ -64,7 +64,7 @@ def _guarded(method: Method) -> Method:
     """
 
     @wraps(method)
-    def guarded(self: "RaftNode", *args: Any, **options: Any) -> Any:
+    def guarded(self: RaftNode, *args: Any, **options: Any) -> Any:
         if self._poison is not None:
             raise self._poison
         try:

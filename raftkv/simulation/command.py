@@ -266,7 +266,7 @@ def _hexadecimal(digest: int) -> str:
     return f"{digest & (1 << 64) - 1:016x}"
 
 
-def _results(options: DrawOptions, seeds: range, jobs: int) -> Generator[Result, None, None]:
+def _results(options: DrawOptions, seeds: range, jobs: int) -> Generator[Result]:
     """Yield the results in the order of the seeds, so that those so far are always consecutive."""
     # Workers inherit the imported modules, and end before their garbage is worth collecting.
     gc.collect()
@@ -307,7 +307,7 @@ def _tell(line: str) -> None:
 def _ignore_killed_tasks() -> None:
     """Print nothing when the tasks of killed processes are freed. They fail, because they have no event loop."""
 
-    def report(failure: "sys.UnraisableHookArgs") -> None:
+    def report(failure: sys.UnraisableHookArgs) -> None:
         # Since Python 3.14, only the message names the object.
         named = re.search("<(coroutine|async_generator) object ", failure.err_msg or "")
         if not (named or isinstance(failure.object, Coroutine | AsyncGenerator)):

@@ -66,7 +66,7 @@ class Subscribers:
     def _accept(self) -> None:
         try:
             connection, _ = self._listener.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         connection.setblocking(False)
         self._connections.add(connection)

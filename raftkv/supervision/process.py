@@ -79,7 +79,7 @@ class ServerProcess:
         with self.log_file.open("ab") as log:
             self._process = self._spawn(command, {**program.environment, **self._environment}, log)
 
-    def _spawn(self, command: list[str], variables: dict[str, str], log: IO[bytes]) -> "subprocess.Popen[bytes]":
+    def _spawn(self, command: list[str], variables: dict[str, str], log: IO[bytes]) -> subprocess.Popen[bytes]:
         """Create the process. Subclasses may do that in another way."""
         return spawn(command, variables, log)
 

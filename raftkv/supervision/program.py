@@ -26,7 +26,7 @@ class Program:
     """Additional environment variables."""
 
     @classmethod
-    def python(cls, module: str, **environment: str) -> "Program":
+    def python(cls, module: str, **environment: str) -> Program:
         """Return a program that runs a module with this interpreter, without searching the working directory."""
         return cls((processes.interpreter(), "-P", "-m", module), environment)
 
@@ -42,7 +42,7 @@ def member_environment(variables: Mapping[str, str]) -> dict[str, str]:
     return env | {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **variables}
 
 
-def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes]) -> "subprocess.Popen[bytes]":
+def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
     """Start a member with additional environment variables. It is killed when this process ends.
 
     The member has its own process group, so that Ctrl-C reaches only this process.

@@ -54,7 +54,7 @@ class Launch:
         """Return the program that runs a module of this launch's installation."""
         return Program((self.python, "-P", "-m", module), {"PYTHONPATH": self.python_path})
 
-    def differences(self, other: "Launch", names: Iterable[str] | None = None) -> list[str]:
+    def differences(self, other: Launch, names: Iterable[str] | None = None) -> list[str]:
         """Describe how the settings of a later launch differ: all of them, or those with these names."""
         # A setting that only one side knows is from another release.
         known = [name for name in names or self.settings if name in other.settings]
@@ -62,12 +62,12 @@ class Launch:
         return [f"{name} changes from {old} to {new}" for name, old, new in pairs if old != new]
 
     @classmethod
-    def read(cls, path: Path) -> "Launch | None":
+    def read(cls, path: Path) -> Launch | None:
         """Return a recorded launch. None: there is none, or a power failure has damaged it."""
         try:
             recorded = json.loads(path.read_bytes())
             return cls(**{one.name: recorded[one.name] for one in dataclasses.fields(cls) if one.name in recorded})
-        except (FileNotFoundError, ValueError, TypeError):
+        except FileNotFoundError, ValueError, TypeError:
             return None
 
     def write(self, path: Path) -> None:
@@ -108,7 +108,7 @@ class RunDirectory:
         self._gate: int | None = None
 
     @classmethod
-    def of(cls, data_dir: Path) -> "RunDirectory":
+    def of(cls, data_dir: Path) -> RunDirectory:
         """Return the run directory of a data directory."""
         return cls(data_dir / "embed")
 
@@ -179,7 +179,7 @@ class RunDirectory:
                     text = response.read().decode(errors="replace")
         except TimeoutError:
             return self.TIMEOUT
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return self.NOT_STARTED
         if response.status == http.HTTPStatus.OK:
             return ""

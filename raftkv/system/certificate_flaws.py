@@ -69,7 +69,7 @@ def _load(path: pem.File | None) -> Sequence[x509.Certificate]:
         # The library parses names only when they are used.
         with warnings.catch_warnings(action="ignore"):
             return [one for one in loaded if (one.subject, one.issuer)]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

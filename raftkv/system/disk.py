@@ -109,7 +109,7 @@ class OsFile:
 
     __slots__ = ("_fd", "_purpose", "_refuses_cached_reads", "_times")
 
-    def __init__(self, fd: int, times: "DiskTimes", purpose: str) -> None:
+    def __init__(self, fd: int, times: DiskTimes, purpose: str) -> None:
         self._fd = fd
         self._times = times
         self._purpose = purpose

@@ -32,7 +32,7 @@ _CACHED_READ_BYTES = 2 << 20
 _this_thread = threading.local()
 
 
-def open_file(path: "str | os.PathLike[str]", flags: int, mode: int = 0o600) -> int:
+def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o600) -> int:
     """Like `os.open`, but also on Windows the file keeps its line ends, and can be renamed or removed while open.
 
     Windows ignores `mode`: a new file gets the access list of its directory.
@@ -48,7 +48,7 @@ def open_to_sync(path: str) -> int:
     return open_file(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
 
 
-def rename(source: str, target: "str | os.PathLike[str]") -> None:
+def rename(source: str, target: str | os.PathLike[str]) -> None:
     """Like `os.replace`. On Windows, it waits up to 2 s for a program that has a file open, such as a virus scanner."""
     for _ in range(40 if sys.platform == "win32" else 0):
         with contextlib.suppress(PermissionError):
@@ -57,7 +57,7 @@ def rename(source: str, target: "str | os.PathLike[str]") -> None:
     return os.replace(source, target)
 
 
-def _rename_to_new(source: str, target: "str | os.PathLike[str]") -> None:
+def _rename_to_new(source: str, target: str | os.PathLike[str]) -> None:
     """Rename a file, or raise FileExistsError if `target` exists, even as a symbolic link to nothing."""
     try:
         os.link(source, target)
@@ -97,7 +97,7 @@ def sync(fd: int) -> None:
         os.fsync(fd)
 
 
-def sync_name(path: "str | os.PathLike[str]") -> None:
+def sync_name(path: str | os.PathLike[str]) -> None:
     """Sync the directory of a new or renamed output file, such as a saved snapshot, so that its name is durable.
 
     As in PostgreSQL, it is no error if the directory cannot be synced at all: a user may lack the permission to open
@@ -117,7 +117,7 @@ def sync_name(path: "str | os.PathLike[str]") -> None:
 
 @contextlib.contextmanager
 def replacing(
-    path: "str | os.PathLike[str]",
+    path: str | os.PathLike[str],
     prefix: str = "",
     *,
     keep_access: bool = False,
@@ -359,7 +359,7 @@ def boot_id() -> bytes | None:
             with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
                 text = file.read()
         found = bytes.fromhex(text.replace("-", ""))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return found if len(found) == 16 and any(found) else None
 

@@ -54,7 +54,7 @@ def tune_interpreter() -> None:
     bytes(4 << 20)
 
 
-def limit_young_objects(loop: "AbstractEventLoop", cpu_seconds: float) -> None:
+def limit_young_objects(loop: AbstractEventLoop, cpu_seconds: float) -> None:
     """Collect the young generation if it is large, and repeat that. `cpu_seconds` is the CPU time at the last call.
 
     Python's threshold counts only the net growth. While clients replace their streams, each new object follows a frozen

@@ -148,7 +148,7 @@ def parse(data: bytes, path: str, kind: Kind, *, anywhere: bool = False) -> Pem:
     return Pem(path, blocks)
 
 
-def certificates(data: bytes) -> "list[x509.Certificate]":
+def certificates(data: bytes) -> list[x509.Certificate]:
     """Return the certificates in a PEM file; none if it is invalid, or only OpenSSL can parse it."""
     from cryptography import x509
 
@@ -156,7 +156,7 @@ def certificates(data: bytes) -> "list[x509.Certificate]":
         # Older CAs of kubeadm have the serial number 0, of which the library warns.
         with warnings.catch_warnings(action="ignore"):
             return x509.load_pem_x509_certificates(parse(data, "", "certificate").text)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return []
 
 

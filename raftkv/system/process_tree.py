@@ -189,5 +189,5 @@ def _read_process(pid: int) -> _Process | None:
         with open(f"/proc/{pid}/stat", "rb") as stat:
             fields = stat.read().rpartition(b")")[2].split()
         return _Process(pid, int(fields[1]), (int(fields[19]), pid))
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None

@@ -16,7 +16,7 @@ _BAR_COLUMNS = 20
 class ProgressBars:
     """One line for each activity, from its first update on. `progress_bars` creates it. Any thread may print."""
 
-    def __init__(self, display: "Progress | None") -> None:
+    def __init__(self, display: Progress | None) -> None:
         self._display = display
         self._tasks: dict[str, TaskID] = {}
 

@@ -94,7 +94,7 @@ def accept_stop() -> None:
 
 
 @contextlib.contextmanager
-def surviving_hang_up(loop: "asyncio.AbstractEventLoop", on_close: Callable[[], object]) -> Iterator[None]:
+def surviving_hang_up(loop: asyncio.AbstractEventLoop, on_close: Callable[[], object]) -> Iterator[None]:
     """Ignore SIGHUP during the block, but call `on_close` if it means that this process's terminal has closed.
 
     Under nohup, `on_close` is never called. It may be called twice, because both the shell and the kernel send SIGHUP.
@@ -115,7 +115,7 @@ def surviving_hang_up(loop: "asyncio.AbstractEventLoop", on_close: Callable[[], 
         signal.signal(_HANG_UP, previous)
 
 
-def on_signal(loop: "asyncio.AbstractEventLoop", number: signal.Signals, callback: Callable[[], object]) -> None:
+def on_signal(loop: asyncio.AbstractEventLoop, number: signal.Signals, callback: Callable[[], object]) -> None:
     """Call `callback` in the main thread's event loop whenever a signal arrives, until the loop is closed."""
     if sys.platform == "win32":
 

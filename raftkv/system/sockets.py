@@ -35,7 +35,7 @@ def unix_family() -> socket.AddressFamily:
         return socket.AF_UNIX
 
 
-async def open_unix_connection(path: str) -> "tuple[asyncio.StreamReader, asyncio.StreamWriter]":
+async def open_unix_connection(path: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a Unix socket, like `asyncio.open_unix_connection`."""
     if sys.platform == "win32":
         raise OSError(errno.EAFNOSUPPORT, _NO_UNIX_SOCKETS)

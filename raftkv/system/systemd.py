@@ -41,7 +41,7 @@ def is_journal(stream: TextIO) -> bool:
     """
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 

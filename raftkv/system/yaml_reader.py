@@ -169,7 +169,7 @@ def _parse_json(data: bytes) -> Node | None:
             raise _Refusal(_TOO_MANY)
         found, end = decoder.raw_decode(text, start.end())
         node = _json_node(found, 1)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     # Comments and empty documents may follow. The line breaks keep the numbers of their lines.
     if rest := text[end:].rstrip():

@@ -53,7 +53,7 @@ class InProcessMember(Endpoints):
         return f"{self.host}:{self.port}"
 
 
-async def _start(member: "MemberServer") -> None:
+async def _start(member: MemberServer) -> None:
     async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
         await member.start()
         # Wait until the member has published its client URLs, because some clients take their endpoints from the member

@@ -70,7 +70,7 @@ class Captured(NamedTuple):
         """The type of the message, as in `Envelope`."""
         return self.wire.WhichOneof("kind") or ""
 
-    def pack(self) -> "_Packed":
+    def pack(self) -> _Packed:
         """Return the message as JSON values."""
         return self.sender, self.receiver, base64.b64encode(self.wire.SerializeToString()).decode(), self.serial
 

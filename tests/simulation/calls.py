@@ -10,7 +10,7 @@ PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
 
 
-def begin(cluster: SimulatedCluster, member: int, path: str, request: bytes, timeout: float) -> "asyncio.Task[bytes]":
+def begin(cluster: SimulatedCluster, member: int, path: str, request: bytes, timeout: float) -> asyncio.Task[bytes]:
     """Send a request to a member, as a client that waits up to `timeout` virtual seconds."""
     tasks: list[asyncio.Task[bytes]] = []
 

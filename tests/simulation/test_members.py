@@ -234,7 +234,7 @@ def grow(cluster: SimulatedCluster) -> None:
 def served(cluster: SimulatedCluster, machine: int, request: rpc_pb2.RangeRequest) -> bool:
     try:
         response = call(cluster, machine, RANGE, request.SerializeToString())
-    except (StatusError, ConnectionError):
+    except StatusError, ConnectionError:
         return False
     return len(rpc_pb2.RangeResponse.FromString(response).kvs) == 1
 

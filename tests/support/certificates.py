@@ -22,7 +22,7 @@ class Authority:
     """Issues certificates as pairs of files, NAME.pem and NAME.key."""
 
     def __init__(
-        self, directory: Path, name: str = "ca", parent: "Authority | None" = None, *, identifiers: bool = False
+        self, directory: Path, name: str = "ca", parent: Authority | None = None, *, identifiers: bool = False
     ) -> None:
         """Create a root, or an intermediate authority of `parent`. `identifiers` adds key identifiers."""
         directory.mkdir(parents=True, exist_ok=True)

@@ -13,6 +13,6 @@ def page_if_served(url: str, seconds: float) -> bytes | None:
     except urllib.error.HTTPError as error:
         # It holds the connection, and its ResourceWarning would fail a later test.
         error.close()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         pass
     return None

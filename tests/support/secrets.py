@@ -90,7 +90,7 @@ class Listener(logging.Handler):
         """Search a record with its fields and its traceback."""
         try:
             text = f"{self._format.format(record)} {getattr(record, 'fields', '')}"
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             # Other handlers report the format error.
             return
         search(f"a log line of {record.name}", text)

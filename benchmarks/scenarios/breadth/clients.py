@@ -16,7 +16,7 @@ LIMITS = {"range": 2.0, "keys": 2.0, "watch": 1.4}
 
 
 @cache
-def _process(store: Store, library: str) -> "subprocess.Popen[str]":
+def _process(store: Store, library: str) -> subprocess.Popen[str]:
     """Return the process of a client, which ends with the store."""
     command = [sys.executable, "-P", client_calls.__file__, library, store.member.endpoint]
     environment = {**os.environ, **store.engine.contender.server.environment}

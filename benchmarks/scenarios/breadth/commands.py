@@ -65,7 +65,7 @@ def _run(store: Store, job: Job, output: str = "output") -> float:
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def _await_result(process: "subprocess.Popen[bytes]", output: Path, job: Job) -> None:
+def _await_result(process: subprocess.Popen[bytes], output: Path, job: Job) -> None:
     deadline, size = time.monotonic() + TIMEOUT_SECONDS, -1
     while process.poll() is None and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)

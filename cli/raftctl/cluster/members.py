@@ -57,7 +57,7 @@ class Address:
         return self._url(self.port + 1)
 
     @property
-    def bound(self) -> "Address":
+    def bound(self) -> Address:
         """The address to listen on. A member cannot bind a host name, so that means all addresses."""
         return self if self.host == "localhost" or _is_address(self.host) else Address("0.0.0.0", self.port)
 

@@ -236,7 +236,7 @@ def export_snapshot(
         raise Failure(f"{path} was written, but may be wrong: run `raftctl backup verify` first", INCOMPLETE)
 
 
-def _restore_command(path: str, done: "Exported") -> str:
+def _restore_command(path: str, done: Exported) -> str:
     file = os.path.join(os.curdir, path) if path.startswith("-") else path
     # A fresh token keeps this restore apart from an earlier one of the same data.
     flags = ["--initial-cluster-token", f"restored-{secrets.token_hex(8)}"]
@@ -288,7 +288,7 @@ def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: boo
     _print_pruned(plan, dry_run=dry_run)
 
 
-def _print_pruned(plan: "PrunePlan", *, dry_run: bool) -> None:
+def _print_pruned(plan: PrunePlan, *, dry_run: bool) -> None:
     from raftkv.backup.archive.targets import describe_timeline
 
     lines = []

@@ -62,7 +62,7 @@ def _file(path: str, prefix: bytes, revision: int, skip_hash_check: bool) -> Abs
 
 async def _entries(
     reader: AbstractAsyncContextManager[Caller], prefix: bytes, revision: int
-) -> AsyncGenerator[list[tuple[bytes, int]], None]:
+) -> AsyncGenerator[list[tuple[bytes, int]]]:
     """Yield pages of whole names with their numbers of keys."""
     async with reader as client:
         folder, is_key = await _resolve(client, prefix, revision)

@@ -110,7 +110,7 @@ def make_mirror(
 
 
 @unwinding_on_signals()
-def _run(mirror: "Mirror", rev: int) -> None:
+def _run(mirror: Mirror, rev: int) -> None:
     ended = threading.Event()
     try:
         with progress_bars(transient=True) as bars:
@@ -123,7 +123,7 @@ def _run(mirror: "Mirror", rev: int) -> None:
         mirror.print_position()
 
 
-def _report(mirror: "Mirror", ended: threading.Event) -> None:
+def _report(mirror: Mirror, ended: threading.Event) -> None:
     # If stdout cannot be written, stop reporting but keep mirroring.
     with contextlib.suppress(StreamError):
         while not ended.wait(REPORT_SECONDS):

@@ -147,7 +147,7 @@ def revert(
         options.exit_if(different=bool(writes.keys or plan.leased))
 
 
-def _plan(file: "Snapshot | None", target: Deletion, spool: Spool, options: Options) -> tuple[Plan, int, int]:
+def _plan(file: Snapshot | None, target: Deletion, spool: Spool, options: Options) -> tuple[Plan, int, int]:
     """Compare the keys of the file, or of the cluster's history, with the current ones. Also return both revisions."""
     view, selection = session().view, target.selection
     with contextlib.ExitStack() as stack:

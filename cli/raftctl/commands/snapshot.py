@@ -79,7 +79,7 @@ def save(path: str) -> None:
         )
 
 
-def _save_from_best(path: str) -> tuple[str, "Snapshot"]:
+def _save_from_best(path: str) -> tuple[str, Snapshot]:
     """Save the snapshot of the best member that sends one, and return its endpoint too."""
     endpoints = session().endpoints
     if len(endpoints) == 1:
@@ -96,7 +96,7 @@ def _save_from_best(path: str) -> tuple[str, "Snapshot"]:
             warn(f"{name} sent no snapshot: {text(error)}")
 
 
-def _save(endpoint: str, path: str) -> "Snapshot":
+def _save(endpoint: str, path: str) -> Snapshot:
     try:
         with session().client([endpoint]) as client, progress_bars() as bars:
             receiving = bars.counter("receiving", golang.humanize)
@@ -107,7 +107,7 @@ def _save(endpoint: str, path: str) -> "Snapshot":
         raise Failure(f"could not write {path}: {(error.strerror or str(error)).lower()}") from error
 
 
-def _receive(client: "Client", path: str, progress: Callable[[int, int], None]) -> "Snapshot":
+def _receive(client: Client, path: str, progress: Callable[[int, int], None]) -> Snapshot:
     if path != "-":
         return client.admin.save_snapshot(path, progress=progress)
     written = 0
@@ -261,7 +261,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
     print(f"Salvaged {saved}. Nothing is missing from what this member had.", file=sys.stderr)
 
 
-def _findings(report: "SalvageReport") -> Iterator[tuple[str, str, str]]:
+def _findings(report: SalvageReport) -> Iterator[tuple[str, str, str]]:
     for key, revision in report.recovered:
         yield "recovered value", golang.quote(key), f"the log had an intact copy of revision {revision}"
     for problem in report.lost:
@@ -275,7 +275,7 @@ def _findings(report: "SalvageReport") -> Iterator[tuple[str, str, str]]:
         yield f"undecided {one.operation}", f"entry {one.entry}", one.reason + keys
 
 
-def _salvage_record(report: "SalvageReport") -> dict[str, object]:
+def _salvage_record(report: SalvageReport) -> dict[str, object]:
     return {
         "complete": report.complete,
         "totalKey": report.keys,

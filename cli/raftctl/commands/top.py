@@ -114,7 +114,7 @@ async def _refresh(found: Top, ask: Callable[[], Awaitable[Top]]) -> None:
                 problems = [f"This table is out of date: {cause(error)}."]
 
 
-def _screen(console: "Console", found: Top, problems: list[str]) -> "Group":
+def _screen(console: Console, found: Top, problems: list[str]) -> Group:
     """Return the table with as many rows as fit on the screen. Long keys and user names wrap in their columns."""
     from rich.console import Group
     from rich.table import Table

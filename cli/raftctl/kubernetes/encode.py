@@ -84,11 +84,11 @@ class _Path:
     def __str__(self) -> str:
         return self.text
 
-    def field(self, name: str) -> "_Path":
+    def field(self, name: str) -> _Path:
         name = name if name.isprintable() else repr(name)
         return _Path((f"{self.text}.{name}" if self.text else name)[-_PATH_CHARACTERS:], self.unknown)
 
-    def item(self, number: int) -> "_Path":
+    def item(self, number: int) -> _Path:
         return _Path(f"{self.text}[{number}]", self.unknown)
 
 
@@ -261,7 +261,7 @@ def _set_micro_time(message: Any, value: Any, path: _Path) -> None:
     try:
         moment = datetime.fromisoformat(_expect(str, value, path))
         since = moment - EPOCH.replace(tzinfo=UTC)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError(f"{path}: {value!r:.200} is not a time such as 2026-01-31T12:00:00Z") from None
     message.seconds = since // timedelta(seconds=1)
     message.nanos = since.microseconds * 1000

@@ -188,7 +188,7 @@ def _cipher(kind: str, key: Any, where: str) -> Provider:
         secret = base64.b64decode(re.sub("[\r\n]", "", key["secret"]), validate=True)
         if len(secret) in _SECRET_BYTES[kind]:
             return Provider(kind, ENCRYPTED + f"{kind}:v1:".encode() + key["name"].encode() + b":", secret)
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         pass
     sizes = " or ".join(map(str, _SECRET_BYTES[kind]))
     raise ValueError(f"{where} needs a name, and a secret of {sizes} bytes in base64")

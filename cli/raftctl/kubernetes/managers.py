@@ -28,7 +28,7 @@ class _Entry(NamedTuple):
     fields: Any
     """Its fieldsV1."""
 
-    def follows(self, earlier: "_Entry | None") -> bool:
+    def follows(self, earlier: _Entry | None) -> bool:
         """Return whether it is new, has another time, or has gained fields."""
         if earlier is None or self.time != earlier.time:
             return True
@@ -80,7 +80,7 @@ def _untimed_writers(entries: dict[_Owner, _Entry], before: bytes, after: bytes)
     try:
         old, new = decode(before), decode(after)
         return [manager for manager, fields in untimed if list(_values(fields, old)) != list(_values(fields, new))]
-    except (NotAnObject, ValueError, RecursionError):
+    except NotAnObject, ValueError, RecursionError:
         return []
 
 

@@ -43,7 +43,7 @@ def manifest(shown: Any, *, keep_namespace: bool = False) -> Json:
     if (clean := _CLEANERS.get((shown["apiVersion"], shown["kind"]))) and isinstance(shown.get("spec"), dict):
         try:
             clean(shown, shown["spec"])
-        except (AttributeError, KeyError, TypeError):
+        except AttributeError, KeyError, TypeError:
             raise Skipped("a damaged Kubernetes object") from None
     _drop(metadata, *(name for name, value in metadata.items() if not value))
     return dict(shown)

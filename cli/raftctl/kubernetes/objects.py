@@ -95,7 +95,7 @@ def outline(value: bytes) -> Json | None:
         metadata: Any = message_class(META, "ObjectMeta").FromString(first.raw)
         kind = {"apiVersion": valid_text(wrapper.typeMeta.apiVersion), "kind": valid_text(wrapper.typeMeta.kind)}
         return kind | {"metadata": _converter(metadata.DESCRIPTOR)(metadata)}
-    except (NotAnObject, ValueError, OverflowError, RecursionError, DecodeError):
+    except NotAnObject, ValueError, OverflowError, RecursionError, DecodeError:
         return None
 
 

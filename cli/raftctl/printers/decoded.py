@@ -50,7 +50,7 @@ def _line(record: Record) -> bytes:
 def _safe_line(describe: Callable[[T, bool], Record], item: T) -> bytes:
     try:
         return _line(describe(item, True))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # JSON can hold what Python reads but does not write, such as 1e999. It is then printed as text.
         return _line(describe(item, False))
 

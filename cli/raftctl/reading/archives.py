@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 @contextlib.contextmanager
-def opened_archive(url: str) -> Iterator["Bucket"]:
+def opened_archive(url: str) -> Iterator[Bucket]:
     """Open an archive, and turn its errors into a Failure until the block ends."""
     from raftkv.backup.archive import ArchiveError, open_bucket
 
@@ -25,7 +25,7 @@ def opened_archive(url: str) -> Iterator["Bucket"]:
         raise Failure(str(error)) from error
 
 
-def make_decoder(identity: str | None) -> "BlockDecoder":
+def make_decoder(identity: str | None) -> BlockDecoder:
     """Return a decoder with the keys in the file of --identity.
 
     Raises:

@@ -96,19 +96,19 @@ class ClusterChanges(contextlib.ExitStack):
     def replay(self, key: bytes, *, prefix: bool, puts: bool = True) -> Iterator[Event]:
         """See `Changes`. Without `puts`, yield only deletions."""
 
-        async def read(client: AsyncClient, found: History) -> AsyncGenerator[WatchResponse, None]:
+        async def read(client: AsyncClient, found: History) -> AsyncGenerator[WatchResponse]:
             now = await client.call(RANGE, RangeRequest(key=key_range(None, prefix=key)[0], count_only=True))
             async for response in found.replay(now.header.revision, prefix=prefix, puts=puts, previous=puts):
                 yield response
 
         return chain.from_iterable(response.events for response in self._results(key, read))
 
-    def _results(self, key: bytes, read: Callable[[AsyncClient, History], AsyncGenerator[T, None]]) -> Iterator[T]:
+    def _results(self, key: bytes, read: Callable[[AsyncClient, History], AsyncGenerator[T]]) -> Iterator[T]:
         """Yield the results of `read` for the `History` of a key, and take over its attributes."""
         client = session().async_client()
         found = History(client, key, session()["command-timeout"])
 
-        async def results() -> AsyncGenerator[T, None]:
+        async def results() -> AsyncGenerator[T]:
             async with client, contextlib.aclosing(read(client, found)) as source:
                 async for result in source:
                     yield result

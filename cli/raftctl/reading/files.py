@@ -27,7 +27,7 @@ def refusals() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def opened(path: str, *, skip_hash_check: bool = False) -> Iterator["Snapshot"]:
+def opened(path: str, *, skip_hash_check: bool = False) -> Iterator[Snapshot]:
     """Verify a file, and keep it open until the block ends.
 
     Raises:

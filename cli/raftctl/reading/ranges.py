@@ -200,7 +200,7 @@ def _formatted(pages: Iterable[_Encoded], format_page: Format) -> Iterator[_Enco
         sys.setswitchinterval(interval)
 
 
-def _collect(pages: Iterable[_Encoded], spool: "Spool", progress: Callable[[int, int], None] | None) -> RangeResponse:
+def _collect(pages: Iterable[_Encoded], spool: Spool, progress: Callable[[int, int], None] | None) -> RangeResponse:
     """Add all pages to `spool`, and return their summary."""
     summary, done = RangeResponse(), 0
     for page, data in pages:

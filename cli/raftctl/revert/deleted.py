@@ -64,7 +64,7 @@ class Deletion(NamedTuple):
         return kv.key == self.namespace or (place.root + b"namespaces", place.namespace) == (folder, namespace)
 
 
-def find_key(client: Client, changes: "Changes", selection: Selection, view: View, *, force: bool) -> Deletion | None:
+def find_key(client: Client, changes: Changes, selection: Selection, view: View, *, force: bool) -> Deletion | None:
     """Return the deletion of one key, or None if it exists and is not being deleted.
 
     Args:
@@ -96,7 +96,7 @@ def find_key(client: Client, changes: "Changes", selection: Selection, view: Vie
     return Deletion(selection, revision)
 
 
-def find_namespace(client: Client, changes: "Changes", selection: Selection, view: View, *, force: bool) -> Deletion:
+def find_namespace(client: Client, changes: Changes, selection: Selection, view: View, *, force: bool) -> Deletion:
     """Return the deletion of the one Namespace that the globs select.
 
     It may exist again, because an earlier run was interrupted or someone has created it anew.

@@ -43,7 +43,7 @@ class Selection(NamedTuple):
         return (kv for kv in kvs if self.contains(kv.key)) if self.globs else kvs
 
 
-def current_revision(client: "Client", selection: Selection) -> int:
+def current_revision(client: Client, selection: Selection) -> int:
     """Return the revision of the cluster.
 
     Raises:
@@ -52,7 +52,7 @@ def current_revision(client: "Client", selection: Selection) -> int:
     return _probe(client, selection, 0).header.revision
 
 
-def _probe(client: "Client", selection: Selection, revision: int) -> RangeResponse:
+def _probe(client: Client, selection: Selection, revision: int) -> RangeResponse:
     return client.call(RANGE, RangeRequest(key=_first(selection), revision=revision, count_only=True))
 
 
@@ -113,7 +113,7 @@ def from_cluster(
         yield Fetched(found, selection, revision)
 
 
-def _oldest_revision(client: "Client", selection: Selection) -> int:
+def _oldest_revision(client: Client, selection: Selection) -> int:
     """Return the oldest revision that can be read. Range does not report it, but a watch that starts too early does."""
     try:
         _probe(client, selection, 1)

@@ -141,7 +141,7 @@ class Reader:
 def _parse(line: str) -> dict[str, Any]:
     try:
         fields = _DECODER.decode(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if not isinstance(fields, dict):
         problem = (

@@ -125,7 +125,7 @@ class MirrorLeases:
                 remaining = self._sink.renew_lease(lease)
             else:
                 remaining = copy.remaining
-        except (errors.LeaseExist, errors.LeaseNotFound):
+        except errors.LeaseExist, errors.LeaseNotFound:
             # The copy was granted or has expired since it was read.
             remaining = 0
         except errors.PermissionDenied:

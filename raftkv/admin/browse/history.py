@@ -27,7 +27,7 @@ class Version(NamedTuple):
     """A revision at which this version can be read. Its mod revision may be compacted."""
 
 
-async def versions(client: AsyncClient, key: bytes, revision: int = 0) -> AsyncGenerator[Version, None]:
+async def versions(client: AsyncClient, key: bytes, revision: int = 0) -> AsyncGenerator[Version]:
     """Yield the version of a key at `revision` (0: now), and then the earlier ones, back to the key's creation.
 
     Raises:
@@ -60,7 +60,7 @@ class History:
         self.confirmed = True
         """False if deletions may be missing: etcd before 3.4.31 or 3.5.13 cannot say that it has sent all events."""
 
-    async def changes(self, revision: int = 0) -> AsyncGenerator[Event[bytes], None]:
+    async def changes(self, revision: int = 0) -> AsyncGenerator[Event[bytes]]:
         """Yield the puts and deletions up to `revision` (0: now), newest first.
 
         `previous` is None if it is not retained.
@@ -101,7 +101,7 @@ class History:
 
     async def replay(
         self, last: int, *, prefix: bool = False, puts: bool = True, previous: bool = False
-    ) -> AsyncGenerator[WatchResponse, None]:
+    ) -> AsyncGenerator[WatchResponse]:
         """Yield the retained events up to revision `last` in batches, oldest first.
 
         Args:
@@ -124,7 +124,7 @@ class History:
             except WatchCompacted as error:
                 self.compacted_revision = error.compact_revision
 
-    async def _batches(self, watch: AsyncWatch[bytes], last: int) -> AsyncGenerator[WatchResponse, None]:
+    async def _batches(self, watch: AsyncWatch[bytes], last: int) -> AsyncGenerator[WatchResponse]:
         has_responded, deadline = False, time.monotonic() + self._timeout
         while time.monotonic() < deadline:
             if not await watch.wait(PROGRESS_SECONDS):

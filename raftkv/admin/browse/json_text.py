@@ -18,7 +18,7 @@ def formatted_json(value: bytes) -> str | None:
     """
     try:
         json.loads(text := value.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     pieces, depth, lines = [], 0, 1
     for token in map(itemgetter(0), _JSON_TOKEN.finditer(text)):

@@ -33,7 +33,7 @@ class Caller(Protocol):
         """Return the response to a Range request."""
 
 
-async def read_pages(client: Caller, prefix: bytes, *, keys_only: bool = False) -> AsyncGenerator[RangeResponse, None]:
+async def read_pages(client: Caller, prefix: bytes, *, keys_only: bool = False) -> AsyncGenerator[RangeResponse]:
     """Yield the keys with a prefix in pages, all at the revision of the first.
 
     Raises:
@@ -56,11 +56,11 @@ class TreePage(NamedTuple):
     next: bytes
     """Key at which the next page starts; empty on the last page."""
     revision: int
-    inner: "TreePage | None" = None
+    inner: TreePage | None = None
     """First page of the only child, if that is a large folder."""
 
 
-async def all_children(client: Caller, prefix: bytes, revision: int = 0) -> AsyncGenerator[TreePage, None]:
+async def all_children(client: Caller, prefix: bytes, revision: int = 0) -> AsyncGenerator[TreePage]:
     """Yield all pages of the folders and keys directly below a prefix, in key order.
 
     Without a `revision`, each page is read at the current one, so a compaction cannot end a slow listing.

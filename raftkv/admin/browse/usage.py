@@ -27,12 +27,12 @@ class Usage:
     """Bytes of the current keys and values."""
     history: int = 0
     """Bytes of earlier versions and deleted keys, which a compaction would free. Known only for snapshots."""
-    children: list["Usage"] = field(default_factory=list)
+    children: list[Usage] = field(default_factory=list)
     """The largest entries one level down, the largest first."""
     omitted: int = 0
     """Number of smaller entries left out of `children`. They still count in `keys`, `size` and `history`."""
 
-    def rest(self) -> "Usage":
+    def rest(self) -> Usage:
         """Return the sums of the omitted entries."""
         keys = self.keys - sum(child.keys for child in self.children)
         size = self.size - sum(child.size for child in self.children)
@@ -100,7 +100,7 @@ class Tally:
         return usage
 
 
-async def scan(client: Caller, tally: Tally) -> AsyncGenerator[tuple[int, int], None]:
+async def scan(client: Caller, tally: Tally) -> AsyncGenerator[tuple[int, int]]:
     """Add the keys of a cluster at one revision. Yield the number of keys so far and their total after each request.
 
     Raises:

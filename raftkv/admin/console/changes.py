@@ -42,7 +42,7 @@ class Changes:
         self._client = client
         self._rights = rights
 
-    async def changes(self, prefix: str, after: int = 0, *, single: bool = False) -> AsyncGenerator[Json, None]:
+    async def changes(self, prefix: str, after: int = 0, *, single: bool = False) -> AsyncGenerator[Json]:
         """Yield an empty batch once the keys are watched, and then all their changes. Version 0 marks a deletion.
 
         Args:
@@ -60,12 +60,12 @@ class Changes:
                             yield {"changes": list(map(_change, events))} | facts
                         if problem:
                             yield {"problem": problem}
-            except (errors.Compacted, errors.FutureRev):
+            except errors.Compacted, errors.FutureRev:
                 if not after:
                     raise
                 after, gap = 0, True
 
-    async def follow(self, prefix: bytes, after: int = 0, *, single: bool = False) -> AsyncGenerator[Update, None]:
+    async def follow(self, prefix: bytes, after: int = 0, *, single: bool = False) -> AsyncGenerator[Update]:
         """Yield an update once the keys are watched, and whenever there is news. The arguments are those of `changes`.
 
         Raises:

@@ -61,7 +61,7 @@ class Diagnosis:
         found = await gather(self._client, seconds)
         return {"summary": found.summary(), "gaps": found.gaps(), "rows": found.rows()}
 
-    async def usage(self, prefix: str) -> AsyncGenerator[Json, None]:
+    async def usage(self, prefix: str) -> AsyncGenerator[Json]:
         """Yield the progress of `raftctl du`, and then its result.
 
         Raises:

@@ -68,7 +68,7 @@ class Leases:
         keys = {"count": len(found.keys), "keys": list(map(key_text, found.keys[:SHOWN_KEYS])), "hidden": hidden}
         return {"id": lease_id(lease), "ttl": found.remaining, "granted": found.ttl} | keys
 
-    async def locks(self) -> AsyncGenerator[Json, None]:
+    async def locks(self) -> AsyncGenerator[Json]:
         """Yield all locks and elections that the user may read, and again whenever they have changed."""
         async with contextlib.aclosing(self._changes.follow(b"")) as updates:
             partial = (await anext(updates)).partial

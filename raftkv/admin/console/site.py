@@ -157,7 +157,7 @@ class Site:
             streaming.cancel()
 
 
-async def _stream(results: AsyncGenerator[Json, None], socket: WebSocket) -> None:
+async def _stream(results: AsyncGenerator[Json], socket: WebSocket) -> None:
     with contextlib.suppress(ConnectionError, Disconnected):
         try:
             async with contextlib.aclosing(results):

@@ -31,12 +31,12 @@ class Step(NamedTuple):
     oldest: int
 
     @classmethod
-    def of(cls, certificate: CertificateInfo, authorities: Iterable[CertificateInfo]) -> "Step":
+    def of(cls, certificate: CertificateInfo, authorities: Iterable[CertificateInfo]) -> Step:
         """Return the step of a folder. CAs from elsewhere do not count."""
         trusted = [one.generation for one in authorities if one.generation] or [certificate.generation]
         return cls(max(trusted), certificate.generation, min(trusted))
 
-    def missed(self, last: "Step") -> str:
+    def missed(self, last: Step) -> str:
         """Return the first step that a folder lacks, if the cluster is at `last`."""
         if self.oldest < self.signing or (self.newest == last.newest and self.signing == last.signing):
             return "finish"

@@ -50,7 +50,7 @@ def read_own_files(tls: ClientTls | None) -> OwnFiles:
 def _read(file: File | None) -> tuple[CertificateInfo, ...]:
     try:
         return describe_pem(pem.contents(file)) if file else ()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
 
 

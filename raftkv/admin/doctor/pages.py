@@ -26,7 +26,7 @@ class MetricsPage:
             for family in text_string_to_metric_families(untyped):
                 for sample in family.samples:
                     self._samples.setdefault(sample.name, []).append((sample.labels, float(sample.value)))
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             # This is another page, such as the error of a proxy.
             self._samples.clear()
 
@@ -63,7 +63,7 @@ async def get(endpoint: str, path: str, tls: ClientTls | None, seconds: float) -
                 return (await reader.read()).partition(b"\r\n\r\n")[2].decode(errors="replace")
     except TimeoutError:
         return None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

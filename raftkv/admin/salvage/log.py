@@ -48,7 +48,7 @@ class Run:
             del self.entries[max(0, entry.index - self.entries[0].index) :]
         self.entries.append(entry)
 
-    def join(self, later: "Run") -> bool:
+    def join(self, later: Run) -> bool:
         """Add the entries of a later run if they provably follow these. Return whether they do."""
         if not later.entries:
             return False

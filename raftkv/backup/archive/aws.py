@@ -73,7 +73,7 @@ class CredentialChain:
         """Look for the credentials again at the next call, because the server has refused them."""
         self._versions = None
 
-    def __call__(self) -> "S3Credential":
+    def __call__(self) -> S3Credential:
         """Return the current credentials. Blocks.
 
         Raises:
@@ -196,7 +196,7 @@ def _authorities(path_in_profile: str | None) -> bytes | None:
         bundle = pem.read(os.path.expanduser(path), "certificate").text
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=bundle.decode())
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise ArchiveError(f"{setting} is {path!r}, which is not a CA bundle: use certificates in PEM format") from None
     return bundle
 

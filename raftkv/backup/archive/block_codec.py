@@ -101,7 +101,7 @@ class BlockDecoder:
             try:
                 frame = b"".join(self._decrypt(name, payload)) if kind == _ENCRYPTED else payload
                 plain = decompress(frame, limit)
-            except (ValueError, struct.error):
+            except ValueError, struct.error:
                 problem = f"a block cannot be decompressed within the limit of {max_decompressed_bytes(name)} bytes"
                 raise _damaged(name, problem) from None
             if whole:
@@ -153,7 +153,7 @@ def is_encrypted(name: str, data: bytes) -> bool:
     return any(kind == _ENCRYPTED for kind, _ in _blocks(name, data))
 
 
-def read_identities(path: "str | os.PathLike[str]") -> list[str]:
+def read_identities(path: str | os.PathLike[str]) -> list[str]:
     """Return the private keys in a file as `age-keygen` writes it: one per line, with comments after `#`.
 
     Raises:

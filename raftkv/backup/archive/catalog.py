@@ -49,7 +49,7 @@ class Timeline:
     sizes: dict[str, int] = field(default_factory=dict)
     """Size of every object of the timeline (bytes), by name."""
 
-    def intact(self) -> "Timeline":
+    def intact(self) -> Timeline:
         """Return the timeline without the base backups and log segments that are known to be damaged.
 
         A restore does not use this. It checks what it reads, and the operator may have repaired an object meanwhile.
@@ -153,7 +153,7 @@ class Catalog:
             self.foreign.append(name)
 
     @staticmethod
-    def read(bucket: Bucket, timeline: str = "") -> "Catalog":
+    def read(bucket: Bucket, timeline: str = "") -> Catalog:
         """List an archive, or only one of its timelines. Blocks.
 
         Raises:

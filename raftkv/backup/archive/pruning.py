@@ -147,7 +147,7 @@ class Pruning:
                     checked_blocks(name, self._bucket.get(name))
                     self._progress("checking what is kept", base.size_bytes * part // base.parts, base.size_bytes)
                 self._intact[base] = True
-            except (Damaged, ObjectMissing):
+            except Damaged, ObjectMissing:
                 self._intact[base] = False
         return self._intact[base]
 

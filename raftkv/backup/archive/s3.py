@@ -57,7 +57,7 @@ class S3Bucket:
 
     def _client(
         self, checksum: Checksum = "none", data: bytes = b"", *, long: bool = False, batches: bool = True
-    ) -> "S3Store":
+    ) -> S3Store:
         """Return a new client. Its options are fixed, so one with the checksum md5 can only upload `data`."""
         settings, silence = self._settings, timedelta(seconds=self._silence_seconds)
         longest = silence + timedelta(seconds=MAX_OBJECT_BYTES / SLOWEST_BYTES_PER_SECOND)

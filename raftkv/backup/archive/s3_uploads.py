@@ -34,7 +34,7 @@ class LongUploads:
         self._rate: float = SLOWEST_BYTES_PER_SECOND
         """Lowest rate that is expected of the next upload (bytes per second)."""
 
-    def put(self, store: "S3Store", name: str, data: bytes, ping: Callable[[], None]) -> None:
+    def put(self, store: S3Store, name: str, data: bytes, ping: Callable[[], None]) -> None:
         """Upload an object. Blocks, and raises TimeoutError or obstore's errors.
 
         Args:
@@ -52,7 +52,7 @@ class LongUploads:
             seconds = max(time.monotonic() - started, 0.001)
             self._rate = max(len(data) / seconds / SLOWDOWN, SLOWEST_BYTES_PER_SECOND)
 
-    async def _put(self, store: "S3Store", name: str, data: bytes, ping: Callable[[], None]) -> None:
+    async def _put(self, store: S3Store, name: str, data: bytes, ping: Callable[[], None]) -> None:
         seconds = self._silence_seconds + len(data) / self._rate
         until = time.monotonic() + seconds
         # `asyncio.run` cancels it if it has not ended.

@@ -42,7 +42,7 @@ class ArchiveOptions:
     block_bytes: int = 1 << 20
     """Target size of a block, before compression."""
 
-    def paced(self) -> "ArchiveOptions":
+    def paced(self) -> ArchiveOptions:
         """Return these options with no pause of a periodic check longer than `check_seconds`."""
         return replace(
             self,

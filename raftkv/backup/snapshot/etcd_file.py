@@ -124,7 +124,7 @@ class EtcdFile:
         """Close the file."""
         self._database.close()
 
-    def __enter__(self) -> "EtcdFile":
+    def __enter__(self) -> EtcdFile:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -222,7 +222,7 @@ def _named(kind: type[N], name: bytes, encoded: bytes) -> N:
     try:
         found = kind.FromString(encoded)
         name.decode()
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         raise DamagedFile(f"{kind.__name__.lower()} {name!r} is malformed") from None
     if not name or found.name != name:
         raise DamagedFile(f"{kind.__name__.lower()} {name!r} is malformed")

@@ -159,7 +159,7 @@ class AsyncClient(AsyncNamespace[bytes]):
 
     async def call_stream(
         self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None
-    ) -> AsyncGenerator[A, None]:
+    ) -> AsyncGenerator[A]:
         """Call an RPC whose response is a stream, and yield the protobuf responses.
 
         Args:

@@ -123,7 +123,7 @@ class AsyncConnections:
 
     async def call_stream(
         self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None
-    ) -> AsyncGenerator[A, None]:
+    ) -> AsyncGenerator[A]:
         """Make a call whose response is a stream.
 
         The call is not repeated after its first response, which the caller may have used.
@@ -137,7 +137,7 @@ class AsyncConnections:
         deadline = math.inf if timeout is None else attempts.deadline
         # The first response may take long, so only a probe can tell whether the member is frozen.
         self.rotation.doubt(attempts.target)
-        responses: AsyncGenerator[A, None] | None = None
+        responses: AsyncGenerator[A] | None = None
 
         async def begin(target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata) -> tuple[str, A | None]:
             nonlocal responses

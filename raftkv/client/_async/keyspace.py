@@ -179,7 +179,7 @@ class AsyncKeyspace(Generic[V]):
 
     async def scan(
         self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None
-    ) -> AsyncGenerator[Item[V], None]:
+    ) -> AsyncGenerator[Item[V]]:
         """Yield all keys with a prefix in order, as they were at one revision. `timeout` applies to each page.
 
         etcd RPC: `KV.Range`.
@@ -200,7 +200,7 @@ class AsyncKeyspace(Generic[V]):
 
     async def keys(
         self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None
-    ) -> AsyncGenerator[str, None]:
+    ) -> AsyncGenerator[str]:
         """Yield the keys that `scan` would, without reading their values.
 
         etcd RPC: `KV.Range`.
@@ -230,7 +230,7 @@ class AsyncKeyspace(Generic[V]):
         prefix: AnyKey | None = None,
         revision: int = 0,
         timeout: float | None = None,
-    ) -> AsyncGenerator[Range[V], None]:
+    ) -> AsyncGenerator[Range[V]]:
         """Yield [key, end), or all keys with a prefix, as `scan` does, but in pages of about 1 MiB.
 
         There is always a first page. The `count` of a page includes the pages after it.
@@ -301,7 +301,7 @@ class AsyncKeyspace(Generic[V]):
             own = await self._own_lease(ttl, key, value, lease, timeout)
             try:
                 return await self.put(key, value, lease=own.id, if_revision=if_revision, fence=fence, timeout=timeout)
-            except (Refused, DecodeError):
+            except Refused, DecodeError:
                 await drop_lease(own)
                 raise
         if if_revision is None and fence is None:
@@ -719,7 +719,7 @@ class AsyncKeyspace(Generic[V]):
 
     async def _pages(
         self, request: rpc_pb2.RangeRequest, revision: int, timeout: float | None
-    ) -> AsyncGenerator[tuple[int, rpc_pb2.RangeResponse], None]:
+    ) -> AsyncGenerator[tuple[int, rpc_pb2.RangeResponse]]:
         """Yield the revision that is read, and each page."""
         request.revision = not_negative("revision", revision)
         pages = Pages(request)
@@ -770,7 +770,7 @@ class AsyncKeyspace(Generic[V]):
         while True:
             try:
                 response, revision = await self._fenced(comparisons.request, fence, seconds)
-            except (errors.TooManyOps, errors.RequestTooLarge):
+            except errors.TooManyOps, errors.RequestTooLarge:
                 if not comparisons.make_room():
                     raise
             else:

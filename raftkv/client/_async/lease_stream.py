@@ -44,7 +44,7 @@ async def revoke(connections: AsyncConnections, lease_id: int, timeout: float) -
 
 
 class _Renewal(NamedTuple):
-    lease: "Validity"
+    lease: Validity
     sent_at: float
 
 

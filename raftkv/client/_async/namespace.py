@@ -22,12 +22,12 @@ class AsyncNamespace(AsyncKeyspace[V]):
     """
 
     @overload
-    def namespace(self, prefix: AnyKey = "") -> "AsyncNamespace[V]": ...
+    def namespace(self, prefix: AnyKey = "") -> AsyncNamespace[V]: ...
 
     @overload
-    def namespace(self, prefix: AnyKey = "", *, codec: Codec[W]) -> "AsyncNamespace[W]": ...
+    def namespace(self, prefix: AnyKey = "", *, codec: Codec[W]) -> AsyncNamespace[W]: ...
 
-    def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> "AsyncNamespace[Any]":
+    def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> AsyncNamespace[Any]:
         """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections.
 
         Example:

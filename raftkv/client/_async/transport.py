@@ -49,10 +49,10 @@ class BidiStream(Generic[Q, A]):
 
     def __init__(
         self,
-        channel: "_Channel",
+        channel: _Channel,
         rpc: Rpc[Q, A],
         metadata: Metadata,
-        deliver: Callable[["BidiStream[Q, A]", A | StatusError], None],
+        deliver: Callable[[BidiStream[Q, A], A | StatusError], None],
     ) -> None:
         self._channel = channel
         self._thread = threading.get_ident()
@@ -94,7 +94,7 @@ class BidiStream(Generic[Q, A]):
             while True:
                 await self._call.write(await self._requests.get())
 
-    async def _read(self, rpc: Rpc[Q, A], deliver: Callable[["BidiStream[Q, A]", A | StatusError], None]) -> None:
+    async def _read(self, rpc: Rpc[Q, A], deliver: Callable[[BidiStream[Q, A], A | StatusError], None]) -> None:
         end = stream_ended()
         try:
             async for response in self._call:
@@ -220,7 +220,7 @@ class Transport:
 
     async def read(
         self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
-    ) -> AsyncGenerator[A, None]:
+    ) -> AsyncGenerator[A]:
         """Make a call whose response is a stream.
 
         Args:

@@ -21,7 +21,7 @@ class Member:
     is_learner: bool
 
     @classmethod
-    def of(cls, member: rpc_pb2.Member) -> "Member":
+    def of(cls, member: rpc_pb2.Member) -> Member:
         """Convert a message."""
         return cls(member.ID, member.name, list(member.peerURLs), list(member.clientURLs), member.isLearner)
 
@@ -57,7 +57,7 @@ class Status:
         return self.leader_id == self.member_id
 
     @classmethod
-    def of(cls, status: rpc_pb2.StatusResponse) -> "Status":
+    def of(cls, status: rpc_pb2.StatusResponse) -> Status:
         """Convert a message."""
         return cls(
             cluster_id=status.header.cluster_id,
@@ -87,7 +87,7 @@ class Alarm:
     """Name of the alarm, or its number if it belongs to a newer version."""
 
     @classmethod
-    def of(cls, alarm: rpc_pb2.AlarmMember) -> "Alarm":
+    def of(cls, alarm: rpc_pb2.AlarmMember) -> Alarm:
         """Convert a message."""
         known = alarm.alarm in rpc_pb2.AlarmType.values()
         return cls(alarm.memberID, rpc_pb2.AlarmType.Name(alarm.alarm) if known else str(alarm.alarm))
@@ -131,7 +131,7 @@ class Permission:
     end: str | None
 
     @classmethod
-    def of(cls, permission: auth_pb2.Permission) -> "Permission":
+    def of(cls, permission: auth_pb2.Permission) -> Permission:
         """Convert a message."""
         names: tuple[Access, ...] = ("read", "write", "readwrite")
         return cls(names[permission.permType], key_text(permission.key), key_text(permission.range_end) or None)

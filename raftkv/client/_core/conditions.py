@@ -29,32 +29,32 @@ class _Keys:
     prefix: AnyKey | None = None
 
     @property
-    def exists(self) -> "Condition[Never]":
+    def exists(self) -> Condition[Never]:
         """Holds if the key exists, or any key of the range."""
         return self.version > 0
 
     @property
-    def missing(self) -> "Condition[Never]":
+    def missing(self) -> Condition[Never]:
         """Holds if the key does not exist, or no key of the range."""
         return self.version == 0
 
     @property
-    def revision(self) -> "Number":
+    def revision(self) -> Number:
         """The revision of the last change."""
         return Number(self, "mod_revision")
 
     @property
-    def create_revision(self) -> "Number":
+    def create_revision(self) -> Number:
         """The revision at which the key was created."""
         return Number(self, "create_revision")
 
     @property
-    def version(self) -> "Number":
+    def version(self) -> Number:
         """The number of puts since the key was created."""
         return Number(self, "version")
 
     @property
-    def lease(self) -> "Number":
+    def lease(self) -> Number:
         """The ID of the attached lease."""
         return Number(self, "lease")
 
@@ -67,7 +67,7 @@ class Key(_Keys):
     """
 
     @property
-    def value(self) -> "ValueField":
+    def value(self) -> ValueField:
         """The value. For one key, `==` and `!=` compare decoded values. Other conditions compare the stored bytes."""
         return ValueField(self, "value")
 
@@ -83,7 +83,7 @@ class BoundKey(_Keys, Generic[V]):
     scope: Scope[V] = field(repr=False)
 
     @property
-    def value(self) -> "BoundField[codecs.Value[V]]":
+    def value(self) -> BoundField[codecs.Value[V]]:
         """The value. For one key, `==` and `!=` compare decoded values. Other conditions compare the stored bytes."""
         return BoundField(self, "value")
 
@@ -102,42 +102,42 @@ class Field:
 class ValueField(Field):
     """A value whose type is known only to the transaction. So the condition has the type of its operand."""
 
-    def __eq__(self, other: W) -> "Condition[W]":  # type: ignore[override]
+    def __eq__(self, other: W) -> Condition[W]:  # type: ignore[override]
         return Condition(self, Compare.EQUAL, other)
 
-    def __ne__(self, other: W) -> "Condition[W]":  # type: ignore[override]
+    def __ne__(self, other: W) -> Condition[W]:  # type: ignore[override]
         return Condition(self, Compare.NOT_EQUAL, other)
 
-    def __lt__(self, other: W) -> "Condition[W]":
+    def __lt__(self, other: W) -> Condition[W]:
         return Condition(self, Compare.LESS, other)
 
-    def __gt__(self, other: W) -> "Condition[W]":
+    def __gt__(self, other: W) -> Condition[W]:
         return Condition(self, Compare.GREATER, other)
 
 
 class BoundField(Field, Generic[V]):
     """A field of type `V`. Its conditions fit the transactions of any namespace."""
 
-    def __eq__(self, other: V) -> "Condition[Never]":  # type: ignore[override]
+    def __eq__(self, other: V) -> Condition[Never]:  # type: ignore[override]
         return Condition(self, Compare.EQUAL, other)
 
-    def __ne__(self, other: V) -> "Condition[Never]":  # type: ignore[override]
+    def __ne__(self, other: V) -> Condition[Never]:  # type: ignore[override]
         return Condition(self, Compare.NOT_EQUAL, other)
 
-    def __lt__(self, other: V) -> "Condition[Never]":
+    def __lt__(self, other: V) -> Condition[Never]:
         return Condition(self, Compare.LESS, other)
 
-    def __gt__(self, other: V) -> "Condition[Never]":
+    def __gt__(self, other: V) -> Condition[Never]:
         return Condition(self, Compare.GREATER, other)
 
 
 class Number(BoundField[int]):
     """A field that is an integer, which also supports `<=` and `>=`."""
 
-    def __le__(self, other: int) -> "Condition[Never]":
+    def __le__(self, other: int) -> Condition[Never]:
         return self < other + 1
 
-    def __ge__(self, other: int) -> "Condition[Never]":
+    def __ge__(self, other: int) -> Condition[Never]:
         return self > other - 1
 
 

@@ -155,7 +155,7 @@ class Attempts:
         """The endpoint to try now."""
         return self._only or self._rotation.current
 
-    def for_login(self, now: float) -> "Attempts":
+    def for_login(self, now: float) -> Attempts:
         """Return the attempts of the login that this call needs first. Any member may issue the token."""
         timeout = max(self.deadline - now, PAUSE_SECONDS)
         return Attempts(self._rotation, repeatable=True, now=now, timeout=timeout, dial_timeout=self._dial_timeout)

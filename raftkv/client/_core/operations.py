@@ -140,7 +140,7 @@ class Get(Operation[Never], Generic[V]):
     """
 
     @overload
-    def __init__(self: "Get[Unbound]", key: AnyKey) -> None: ...
+    def __init__(self: Get[Unbound], key: AnyKey) -> None: ...
 
     @overload
     def __init__(self, key: BoundKey[V]) -> None: ...
@@ -170,7 +170,7 @@ class GetRange(Operation[Never], Generic[V]):
 
     @overload
     def __init__(
-        self: "GetRange[Unbound]",
+        self: GetRange[Unbound],
         key: AnyKey | None = None,
         end: AnyKey | None = None,
         *,
@@ -238,7 +238,7 @@ class Put(Operation[W_co]):
 
     @overload
     def __init__(
-        self: "Put[Never]", key: BoundKey[T], value: Value[T], *, lease: AnyLease = None, keep_lease: bool = False
+        self: Put[Never], key: BoundKey[T], value: Value[T], *, lease: AnyLease = None, keep_lease: bool = False
     ) -> None: ...
 
     def __init__(
@@ -328,10 +328,10 @@ class Txn(Operation[W_co]):
             failure=[request_op(operation.request(scope)) for operation in self.otherwise],
         )
 
-    def result(self, scope: Scope[V], response: pb.ResponseOp, revision: int) -> "TxnResult[V]":
+    def result(self, scope: Scope[V], response: pb.ResponseOp, revision: int) -> TxnResult[V]:
         return self.outcome(scope, response.response_txn, revision)
 
-    def outcome(self, scope: Scope[V], response: pb.TxnResponse, revision: int) -> "TxnResult[V]":
+    def outcome(self, scope: Scope[V], response: pb.TxnResponse, revision: int) -> TxnResult[V]:
         """Convert the response to this transaction. etcd reports the revision only for the outermost one."""
         ran = self.then if response.succeeded else self.otherwise
         results = [one.result(scope, reply, revision) for one, reply in zip(ran, response.responses, strict=True)]
@@ -376,7 +376,7 @@ class TxnResult(Generic[V]):
     def __getitem__(self, operation: Delete) -> int: ...
 
     @overload
-    def __getitem__(self, operation: Txn[object]) -> "TxnResult[V]": ...
+    def __getitem__(self, operation: Txn[object]) -> TxnResult[V]: ...
 
     def __getitem__(self, operation: Operation[object]) -> object:
         if operation not in (results := self._by_operation):

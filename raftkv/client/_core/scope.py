@@ -91,7 +91,7 @@ class Scope(Generic[V]):
         """Whether ranges leave out the keys of locks and elections, which are not the program's data."""
         return self.codec is not BYTES and not self.with_recipes
 
-    def showing_recipes(self) -> "Scope[V]":
+    def showing_recipes(self) -> Scope[V]:
         """Return the same scope, but with the keys of recipes."""
         return replace(self, with_recipes=True)
 

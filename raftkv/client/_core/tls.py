@@ -100,7 +100,7 @@ class ClientTls:
 
         try:
             chain = describe_pem(pem.contents(self.certificate)) if self.certificate else ()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
         for one in chain[:1]:
             begins, ends = (time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(when)) for when in (one.begins, one.ends))

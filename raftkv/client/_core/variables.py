@@ -87,7 +87,7 @@ def _has_same_issuer(path: str, ca: str, certificate: str, *, is_ca: bool) -> bo
     """
     try:
         data = pem.contents(path) if os.path.isfile(path) else b""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return True
     own = pem.contents(ca if is_ca else certificate)
     if data == own or not (found := describe_pem(data)):

@@ -102,7 +102,7 @@ class MirrorView(Mapping[str, V]):
         entry, more = self._rejected[first], f"; nor those of {', '.join(map(repr, others))}" if others else ""
         return DecodeError(first, entry.stored, entry.reason + more)
 
-    def after(self, update: Range[bytes] | Batch[bytes]) -> "MirrorView[V]":
+    def after(self, update: Range[bytes] | Batch[bytes]) -> MirrorView[V]:
         """Return the view that follows from a new listing, or from the next changes."""
         if isinstance(update, Range):
             base = {item.key: self._decode(item) for item in update if not self._hides(item)}

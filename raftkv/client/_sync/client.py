@@ -160,7 +160,7 @@ class Client(Namespace[bytes]):
 
     def call_stream(
         self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None
-    ) -> Generator[A, None, None]:
+    ) -> Generator[A]:
         """Call an RPC whose response is a stream, and yield the protobuf responses.
 
         Args:

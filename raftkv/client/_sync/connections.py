@@ -124,7 +124,7 @@ class Connections:
 
     def call_stream(
         self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None
-    ) -> Generator[A, None, None]:
+    ) -> Generator[A]:
         """Make a call whose response is a stream.
 
         The call is not repeated after its first response, which the caller may have used.
@@ -138,7 +138,7 @@ class Connections:
         deadline = math.inf if timeout is None else attempts.deadline
         # The first response may take long, so only a probe can tell whether the member is frozen.
         self.rotation.doubt(attempts.target)
-        responses: Generator[A, None, None] | None = None
+        responses: Generator[A] | None = None
 
         def begin(target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata) -> tuple[str, A | None]:
             nonlocal responses

@@ -178,9 +178,7 @@ class Keyspace(Generic[V]):
         request.count_only = True
         return (self._read(request, revision, False, timeout)).count
 
-    def scan(
-        self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None
-    ) -> Generator[Item[V], None, None]:
+    def scan(self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None) -> Generator[Item[V]]:
         """Yield all keys with a prefix in order, as they were at one revision. `timeout` applies to each page.
 
         etcd RPC: `KV.Range`.
@@ -199,9 +197,7 @@ class Keyspace(Generic[V]):
             for kv in self._scope.visible(page):
                 yield self._scope.item(kv)
 
-    def keys(
-        self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None
-    ) -> Generator[str, None, None]:
+    def keys(self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None) -> Generator[str]:
         """Yield the keys that `scan` would, without reading their values.
 
         etcd RPC: `KV.Range`.
@@ -230,7 +226,7 @@ class Keyspace(Generic[V]):
         prefix: AnyKey | None = None,
         revision: int = 0,
         timeout: float | None = None,
-    ) -> Generator[Range[V], None, None]:
+    ) -> Generator[Range[V]]:
         """Yield [key, end), or all keys with a prefix, as `scan` does, but in pages of about 1 MiB.
 
         There is always a first page. The `count` of a page includes the pages after it.
@@ -301,7 +297,7 @@ class Keyspace(Generic[V]):
             own = self._own_lease(ttl, key, value, lease, timeout)
             try:
                 return self.put(key, value, lease=own.id, if_revision=if_revision, fence=fence, timeout=timeout)
-            except (Refused, DecodeError):
+            except Refused, DecodeError:
                 drop_lease(own)
                 raise
         if if_revision is None and fence is None:
@@ -717,7 +713,7 @@ class Keyspace(Generic[V]):
 
     def _pages(
         self, request: rpc_pb2.RangeRequest, revision: int, timeout: float | None
-    ) -> Generator[tuple[int, rpc_pb2.RangeResponse], None, None]:
+    ) -> Generator[tuple[int, rpc_pb2.RangeResponse]]:
         """Yield the revision that is read, and each page."""
         request.revision = not_negative("revision", revision)
         pages = Pages(request)
@@ -766,7 +762,7 @@ class Keyspace(Generic[V]):
         while True:
             try:
                 response, revision = self._fenced(comparisons.request, fence, seconds)
-            except (errors.TooManyOps, errors.RequestTooLarge):
+            except errors.TooManyOps, errors.RequestTooLarge:
                 if not comparisons.make_room():
                     raise
             else:

@@ -45,7 +45,7 @@ def revoke(connections: Connections, lease_id: int, timeout: float) -> None:
 
 
 class _Renewal(NamedTuple):
-    lease: "Validity"
+    lease: Validity
     sent_at: float
 
 

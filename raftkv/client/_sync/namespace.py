@@ -22,12 +22,12 @@ class Namespace(Keyspace[V]):
     """
 
     @overload
-    def namespace(self, prefix: AnyKey = "") -> "Namespace[V]": ...
+    def namespace(self, prefix: AnyKey = "") -> Namespace[V]: ...
 
     @overload
-    def namespace(self, prefix: AnyKey = "", *, codec: Codec[W]) -> "Namespace[W]": ...
+    def namespace(self, prefix: AnyKey = "", *, codec: Codec[W]) -> Namespace[W]: ...
 
-    def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> "Namespace[Any]":
+    def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> Namespace[Any]:
         """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections.
 
         Example:

@@ -106,7 +106,7 @@ class BidiStream(Generic[Q, A]):
         channel: _Channel,
         rpc: Rpc[Q, A],
         metadata: Metadata,
-        deliver: Callable[["BidiStream[Q, A]", A | StatusError], None],
+        deliver: Callable[[BidiStream[Q, A], A | StatusError], None],
     ) -> None:
         self._channel = channel
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
@@ -129,7 +129,7 @@ class BidiStream(Generic[Q, A]):
             # grpcio waits for the next request in a thread of its own.
             self._requests.put(None)
 
-    def _read(self, rpc: Rpc[Q, A], deliver: Callable[["BidiStream[Q, A]", A | StatusError], None]) -> None:
+    def _read(self, rpc: Rpc[Q, A], deliver: Callable[[BidiStream[Q, A], A | StatusError], None]) -> None:
         end = stream_ended()
         try:
             for response in self._call:
@@ -256,9 +256,7 @@ class Transport:
                 self._release(channel, call)
             seconds = max(seconds - (time.monotonic() - begun), min(seconds, _RESEND_SECONDS))
 
-    def read(
-        self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
-    ) -> Generator[A, None, None]:
+    def read(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> Generator[A]:
         """Make a call whose response is a stream.
 
         Args:

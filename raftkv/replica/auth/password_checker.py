@@ -47,7 +47,7 @@ class Origin(NamedTuple):
 @dataclass(eq=False, repr=False, slots=True)
 class _Job:
     work: Callable[[], Any]
-    result: "asyncio.Future[Any]"
+    result: asyncio.Future[Any]
     user: str | None
     """The user whose password is checked; None if a new password is hashed."""
     logged_in: bool

@@ -174,7 +174,7 @@ class LeaseManager:
 
     def renew(
         self, lease_id: int, period_seconds: float = 0.0, on_deferred: Callable[[], None] | None = None
-    ) -> "asyncio.Future[int]":
+    ) -> asyncio.Future[int]:
         """Renew a lease at the leader. The future returns its TTL (seconds), or 0 if it does not exist.
 
         `period_seconds` is the time since the same client last renewed this lease; 0: unknown. The future raises
@@ -255,7 +255,7 @@ class LeaseManager:
             return response.SerializeToString()
         return await self._add_keys(response, account)
 
-    def _add_keys(self, response: rpc_pb2.LeaseTimeToLiveResponse, account: Account) -> "asyncio.Future[bytes]":
+    def _add_keys(self, response: rpc_pb2.LeaseTimeToLiveResponse, account: Account) -> asyncio.Future[bytes]:
         """Encode a response with the keys of its lease, as they are after the entry in progress."""
         future: asyncio.Future[bytes] = self._loop.create_future()
 
@@ -368,7 +368,7 @@ class LeaseManager:
             return False
         return True
 
-    def _propose_checkpoints(self, marks: Sequence[tuple[int, int]]) -> "asyncio.Future[list[bytes]]":
+    def _propose_checkpoints(self, marks: Sequence[tuple[int, int]]) -> asyncio.Future[list[bytes]]:
         """Propose the lease clock with checkpoints, given as pairs of lease ID and deadline; 0: none."""
         message = log_pb2.LeaseCheckpoints(
             term=self.lessor.term,

@@ -46,7 +46,7 @@ class RenewalBatcher:
         self._new = _BatchQueue(partial(self._ask, wait_for_log=False))
         self._deferred = _BatchQueue(self._renew_through_log)
 
-    def add(self, lease_id: int, on_deferred: Callable[[], None] | None, *, collect: bool) -> "asyncio.Future[int]":
+    def add(self, lease_id: int, on_deferred: Callable[[], None] | None, *, collect: bool) -> asyncio.Future[int]:
         """Start a renewal, as `LeaseManager.renew` describes. With `collect`, it first waits for others."""
         future: asyncio.Future[int] = self._loop.create_future()
         if collect:
@@ -79,7 +79,7 @@ class RenewalBatcher:
             else:
                 future.set_result(ttl)
 
-    def _defer(self, future: "asyncio.Future[int]", lease_id: int, on_deferred: Callable[[], None] | None) -> None:
+    def _defer(self, future: asyncio.Future[int], lease_id: int, on_deferred: Callable[[], None] | None) -> None:
         if len(self._deferred) >= self._count_leases() + SPARE_RENEWALS:
             future.set_exception(Overloaded("lease renewals are waiting for the log"))
             return
@@ -92,7 +92,7 @@ class RenewalBatcher:
     async def _renew_through_log(self, batch: Batch) -> None:
         try:
             await self._ask(batch, wait_for_log=True)
-        except (errors.Stopped, errors.NoLeader):
+        except errors.Stopped, errors.NoLeader:
             raise
         except StatusError:
             # An error would end streams that also renew other leases. Start again, which fails if those fail too.
@@ -119,7 +119,7 @@ class _BatchQueue:
             self._scheduled = True
             self._loop.call_soon(self._start_batches)
 
-    def discard(self, future: "asyncio.Future[int]") -> None:
+    def discard(self, future: asyncio.Future[int]) -> None:
         self._waiting.pop(future, None)
 
     def close(self) -> None:
@@ -137,7 +137,7 @@ class _BatchQueue:
             self._in_flight[task] = batch
             task.add_done_callback(self._batch_done)
 
-    def _batch_done(self, task: "asyncio.Future[None]") -> None:
+    def _batch_done(self, task: asyncio.Future[None]) -> None:
         batch = self._in_flight.pop(task)
         error = errors.Stopped() if task.cancelled() else task.exception()
         if error is not None:

@@ -103,7 +103,7 @@ class Prober:
         """Return whether a process without a replica lacks a member's log. It may only be starting, or in repair."""
         try:
             found = await self.peers.call_at(url, rpcs.DESCRIBE, DescribeRequest(), timeout=CALL_SECONDS)
-        except (NoAnswer, errors.NotLeader):
+        except NoAnswer, errors.NotLeader:
             return False
         return found.empty or found.identity.member_id != member
 
@@ -127,7 +127,7 @@ class Prober:
                 while as_of != self.membership.changed_at:
                     as_of = self.membership.changed_at
                     await self.linearizable()
-        except (TimeoutError, StatusError):
+        except TimeoutError, StatusError:
             return False
         return True
 

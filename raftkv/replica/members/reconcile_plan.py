@@ -86,7 +86,7 @@ def needed_steps(members: Sequence[Member], wanted: Sequence[Member], *, allow_r
     if unlisted and not allow_removal:
         raise Refusal(f"the list omits {_names(unlisted)}: list all members, or use --allow-removal")
 
-    def step(action: "ReconcileStep.Action", one: Member, found: Member | None) -> ReconcileStep:
+    def step(action: ReconcileStep.Action, one: Member, found: Member | None) -> ReconcileStep:
         member = Member(ID=found.ID if found else 0, name=one.name, peerURLs=sorted(one.peerURLs))
         member.isLearner = found is None or found.isLearner
         return ReconcileStep(action=action, member=member)

@@ -22,7 +22,7 @@ MAX_DOUBLINGS = 8
 class ReplacementRefused(Exception):
     """The leader's refusal to replace a member. The message is the reason, and `outcome` says how to go on."""
 
-    def __init__(self, outcome: "RejoinResponse.Outcome", reason: str) -> None:
+    def __init__(self, outcome: RejoinResponse.Outcome, reason: str) -> None:
         super().__init__(reason)
         self.outcome = outcome
 

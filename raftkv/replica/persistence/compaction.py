@@ -87,7 +87,7 @@ class CompactionTask:
                 puts = store.counts.puts
         times.compacted(started, clock())
 
-    def _finished(self, task: "asyncio.Future[None]") -> None:
+    def _finished(self, task: asyncio.Future[None]) -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self.fail(error)
@@ -142,7 +142,7 @@ class AutoCompactor:
         try:
             period, step_in, due_in, samples = json.loads(schedule)
             step_in, due_in, samples = step_in - idle_seconds, due_in - idle_seconds, [int(one) for one in samples]
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return
         if period != self._period or not samples:
             return

@@ -108,7 +108,7 @@ class Reclaimer:
                 if self._defragmentation is not None:
                     break
                 rewrite = self._begin_rewrite()
-        except (StoreDamaged, errors.Stopped, errors.NoSpace):
+        except StoreDamaged, errors.Stopped, errors.NoSpace:
             # These errors have already been logged. A damaged segment is not chosen again.
             pass
         except Exception as error:

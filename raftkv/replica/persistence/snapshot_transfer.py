@@ -229,7 +229,7 @@ class IncomingSnapshots:
         self.service = SnapshotService(self.begin, self.idle.wait, self.reconnect_seconds)
         """Serves the calls that bring snapshots."""
 
-    def begin(self, message: InstallSnapshot) -> "IncomingSnapshot":
+    def begin(self, message: InstallSnapshot) -> IncomingSnapshot:
         """Prepare to receive a snapshot.
 
         Raises:

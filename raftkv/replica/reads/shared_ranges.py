@@ -53,7 +53,7 @@ class RangeCall:
 
     def __init__(
         self,
-        future: "asyncio.Future[Response]",
+        future: asyncio.Future[Response],
         authorize: Callable[[], None],
         record: Callable[[float, SharedMessage | None], None],
         allocation: ResponseAllocation,
@@ -279,7 +279,7 @@ class SharedRanges:
                 shared.reading.add_done_callback(partial(self._read_ended, shared))
                 self._cancel_if_unwanted(shared, shared.reading, None)
 
-    def _cancel_if_unwanted(self, shared: _Range, reading: "asyncio.Future[SharedBody]", _: object) -> None:
+    def _cancel_if_unwanted(self, shared: _Range, reading: asyncio.Future[SharedBody], _: object) -> None:
         """End a read once all calls of its round are cancelled. Watching one of them at a time is enough."""
         if reading.done():
             return
@@ -311,14 +311,14 @@ class SharedRanges:
         shared.read_seconds = self.clock() - started
         return SharedBody(chunks)
 
-    def _read_ended(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
+    def _read_ended(self, shared: _Range, reading: asyncio.Future[SharedBody]) -> None:
         self._take_result(shared, reading)
         if self._closed:
             return
         self._requeue(shared)
         self._turns.run_waiting()
 
-    def _take_result(self, shared: _Range, reading: "asyncio.Future[SharedBody]") -> None:
+    def _take_result(self, shared: _Range, reading: asyncio.Future[SharedBody]) -> None:
         shared.reading = shared.account = None
         error = None if reading.cancelled() else reading.exception()
         if reading.cancelled() or shared.generation != self.store.generation:

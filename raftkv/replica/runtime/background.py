@@ -57,7 +57,7 @@ class WorkerThread:
             del item, work, done, error
 
 
-def in_thread(run: Blocking, work: Callable[[], T]) -> "asyncio.Future[T]":
+def in_thread(run: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
     """Run work in another thread. The future returns its result or raises its error."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     results: list[T] = []
@@ -95,7 +95,7 @@ class BackgroundJobs:
 
         self._run_counted(run, work, done)
 
-    def in_thread(self, run: Blocking, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def in_thread(self, run: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run work in another thread. The future returns its result or raises its error.
 
         Raises:

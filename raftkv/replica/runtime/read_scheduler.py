@@ -50,7 +50,7 @@ class _Read:
     def __init__(
         self,
         begin: Callable[[], Task[Any]],
-        future: "asyncio.Future[Any]",
+        future: asyncio.Future[Any],
         allocation: ResponseAllocation,
         required: bool = False,
     ) -> None:
@@ -99,7 +99,7 @@ class ReadScheduler:
         """Number of reads that wait for memory."""
         return len(self._starved)
 
-    def run(self, begin: Callable[[], Task[T]], owner: Owner) -> "asyncio.Future[T]":
+    def run(self, begin: Callable[[], Task[T]], owner: Owner) -> asyncio.Future[T]:
         """Run the task that `begin` returns. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
@@ -112,7 +112,7 @@ class ReadScheduler:
     def start(
         self,
         begin: Callable[[], Task[Any]],
-        future: "asyncio.Future[Any]",
+        future: asyncio.Future[Any],
         owner: Owner,
         *,
         required: bool = False,
@@ -128,7 +128,7 @@ class ReadScheduler:
         """
         self._begin(_Read(begin, future, _use(owner), required), self.groups.new_reads)
 
-    def run_check(self, begin: Callable[[], Task[T]]) -> "asyncio.Future[T]":
+    def run_check(self, begin: Callable[[], Task[T]]) -> asyncio.Future[T]:
         """Like `run`, for the check of a transaction. Checks have a share of their own, which no read can spend.
 
         A check reserves no memory, so it needs no owner.

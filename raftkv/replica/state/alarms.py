@@ -38,7 +38,7 @@ def stored_alarms(tables: Tables) -> Sequence[rpc_pb2.AlarmMember]:
     return rpc_pb2.AlarmResponse.FromString(tables.get(META, _ALARMS) or b"").alarms
 
 
-def raise_alarm(propose: Proposer, kind: "rpc_pb2.AlarmType", member: int) -> asyncio.Future[list[bytes]]:
+def raise_alarm(propose: Proposer, kind: rpc_pb2.AlarmType, member: int) -> asyncio.Future[list[bytes]]:
     """Raise an alarm for a member through the log, with the result and the errors of `propose`."""
     logger.warning("alarm %s of member %x is raised", enum_name(rpc_pb2.AlarmType.DESCRIPTOR, kind), member)
     request = rpc_pb2.AlarmRequest(action=ACTIVATE, memberID=member, alarm=kind)
@@ -95,7 +95,7 @@ class Alarms:
             self._on.remove((NOSPACE, member))
             self._save()
 
-    def get(self, kind: "rpc_pb2.AlarmType" = NONE) -> list[rpc_pb2.AlarmMember]:
+    def get(self, kind: rpc_pb2.AlarmType = NONE) -> list[rpc_pb2.AlarmMember]:
         """Return the alarms of one kind, or all of them, ordered by kind and member."""
         on = sorted(self._on)
         return [rpc_pb2.AlarmMember(memberID=member, alarm=alarm) for alarm, member in on if kind in (NONE, alarm)]
@@ -109,7 +109,7 @@ class Alarms:
         kinds = rpc_pb2.AlarmType.DESCRIPTOR
         return [f"memberID:{member} alarm:{enum_name(kinds, alarm)}" for alarm, member in sorted(self._on)]
 
-    def is_on(self, kind: "rpc_pb2.AlarmType", member: int) -> bool:
+    def is_on(self, kind: rpc_pb2.AlarmType, member: int) -> bool:
         """Whether this alarm is active for this member."""
         return (kind, member) in self._on
 

@@ -16,10 +16,10 @@ from raftkv.store.auth.passwords import check_hash
 from raftkv.transport.grpc import Context
 
 
-def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitable[list[bytes]]]:
+def _change(operation: str) -> Callable[[AuthService, bytes, Context], Awaitable[list[bytes]]]:
     """Return the handler of an RPC whose requests are proposed unchanged."""
 
-    def change(service: "AuthService", request: bytes, context: Context) -> Awaitable[list[bytes]]:
+    def change(service: AuthService, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         return service.propose(operation, request, context)
 
     return change

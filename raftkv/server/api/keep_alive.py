@@ -38,7 +38,7 @@ class _Renewal:
     lease_id: int
     start: bytes
     """The response without its last field, the TTL."""
-    ttl: "asyncio.Future[int]" = field(init=False)
+    ttl: asyncio.Future[int] = field(init=False)
     requests: int = 1
     """Number of requests that it answers."""
     overdue: bool = False

@@ -74,7 +74,7 @@ class KeyEvents:
         # The limit on calls already bounds the number of these watchers.
         self._stream.create(request, bounded=False)
 
-    def __enter__(self) -> "KeyEvents":
+    def __enter__(self) -> KeyEvents:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -173,7 +173,7 @@ class QueuePlace:
             self.create_revision = response.responses[0].response_range.kvs[0].create_revision
         return response
 
-    def _leave_late(self, future: "asyncio.Future[list[bytes]]") -> None:
+    def _leave_late(self, future: asyncio.Future[list[bytes]]) -> None:
         if not future.cancelled() and future.exception() is None:
             self._entered(future.result())
             self.leave()
@@ -233,7 +233,7 @@ class QueuePlace:
             future.add_done_callback(_log_failure)
 
 
-def _log_failure(future: "asyncio.Future[list[bytes]]") -> None:
+def _log_failure(future: asyncio.Future[list[bytes]]) -> None:
     error = None if future.cancelled() else future.exception()
     if error is not None:
         logger.info("a key in a queue remains until its lease ends: %s", error)

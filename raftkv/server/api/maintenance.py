@@ -167,7 +167,7 @@ class MaintenanceService:
             self._snapshots -= 1
             buffers.resize(0)
 
-    async def _snapshot_responses(self, context: Context) -> AsyncGenerator[bytes, None]:
+    async def _snapshot_responses(self, context: Context) -> AsyncGenerator[bytes]:
         replica = self._replica
         maintenance = replica.maintenance
         started = time.perf_counter()

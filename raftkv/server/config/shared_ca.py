@@ -19,19 +19,19 @@ def clients_pass_as_members(config: Config) -> bool:
 
     try:
         clients, peers = (pem.certificates(pem.contents(file)) for file in files)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         clients = peers = []
     if not (clients and peers):
         return files[0] == files[1]
     return any(_vouches_for(peer, client) for peer in peers for client in clients)
 
 
-def _vouches_for(trusted: "Certificate", authority: "Certificate") -> bool:
+def _vouches_for(trusted: Certificate, authority: Certificate) -> bool:
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
     try:
         if trusted.public_key() != authority.public_key():
             authority.verify_directly_issued_by(trusted)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True

@@ -69,5 +69,5 @@ def _without_host(url: str) -> tuple[str, int]:
 async def _addresses(url: str, resolve: LookUp) -> set[str]:
     try:
         return set(await resolve(urlsplit(url).hostname or ""))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return set()

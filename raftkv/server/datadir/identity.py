@@ -36,12 +36,12 @@ class Identity:
     """The histories from which this one was forced, directly or in several steps, oldest first."""
 
     @classmethod
-    def decode(cls, encoded: bytes) -> "Identity":
+    def decode(cls, encoded: bytes) -> Identity:
         """Decode the identity in a log."""
         return cls.from_message(log_pb2.Identity.FromString(encoded))
 
     @classmethod
-    def from_message(cls, found: log_pb2.Identity) -> "Identity":
+    def from_message(cls, found: log_pb2.Identity) -> Identity:
         """Return the identity that a peer has sent."""
         return cls(
             cluster_id=found.cluster_id,
@@ -64,7 +64,7 @@ class Identity:
         """The --initial-cluster-token with which the cluster was founded or restored."""
         return RestoredToken.decode(self.cluster_token).given
 
-    def shares_history(self, other: "Identity | log_pb2.Identity") -> bool:
+    def shares_history(self, other: Identity | log_pb2.Identity) -> bool:
         """Return whether another member belongs to the same cluster and history."""
         return self.cluster_id == other.cluster_id and same_history(self.history, other.history)
 
@@ -91,7 +91,7 @@ class RestoredToken(NamedTuple):
     """The offers of the initial members (`raftkv.server.restore.restorer`)."""
 
     @classmethod
-    def decode(cls, token: str) -> "RestoredToken":
+    def decode(cls, token: str) -> RestoredToken:
         """Split a cluster's token. That of any other cluster has no nonces."""
         found = re.fullmatch(r"(.*)\+restored-([0-9a-f]+)-([0-9]+)((?:-[0-9a-f]+)+)", token, re.DOTALL)
         return cls(token) if found is None else cls(found[1], int(found[2], 16), int(found[3]), found[4].split("-")[1:])

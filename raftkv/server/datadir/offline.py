@@ -101,7 +101,7 @@ def _beyond_store(data_dir: DataDir, backend: Backend) -> str:
     """Return why a member may have writes that its store lacks; empty if it has none."""
     try:
         wal, contents = Wal.open(OsDisk(opens_read_only=True), data_dir.wal)
-    except (RefusedLog, WalError):
+    except RefusedLog, WalError:
         return "its log cannot be read, and may have later writes"
     wal.close()
     index = applied_position(backend).index

@@ -75,7 +75,7 @@ class JsonCall:
         await allocation.receive(STREAM_BYTES + len(message), len(message))
         return message
 
-    def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
+    def cancel_on_disconnect(self, future: asyncio.Future[Any]) -> None:
         self._waited_for = future
         if self._result.cancelled():
             future.cancel()

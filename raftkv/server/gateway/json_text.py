@@ -78,7 +78,7 @@ def _may_become_valid(text: str) -> bool:
         _decoder.raw_decode(text, _skip_space(text))
     except json.JSONDecodeError as error:
         return _ends_too_early(error)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

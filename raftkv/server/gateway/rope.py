@@ -24,7 +24,7 @@ class Rope:
     def __len__(self) -> int:
         return self._end - self._start
 
-    def __getitem__(self, part: slice) -> "Rope":
+    def __getitem__(self, part: slice) -> Rope:
         start, end, _ = part.indices(len(self))
         view = copy(self)
         view._start, view._end = self._start + start, self._start + max(start, end)

@@ -187,7 +187,7 @@ class ClientPort:
         """Accept connections until `stop`. Safe to call twice."""
         await asyncio.shield(self._begin_accepting())
 
-    def _begin_accepting(self) -> "asyncio.Task[None]":
+    def _begin_accepting(self) -> asyncio.Task[None]:
         if self._accepting is None:
             config, app, load = self._config, self._gate.app, self._load
             gateway = Gateway(app, max_receive_bytes=self._max_receive_bytes)
@@ -213,7 +213,7 @@ class ClientPort:
         if self._accepting is not None:
             await completed(self._stop_after(self._accepting))
 
-    async def _stop_after(self, starting: "asyncio.Task[None]") -> None:
+    async def _stop_after(self, starting: asyncio.Task[None]) -> None:
         await asyncio.wait([starting])
         await self._listeners.stop()
 

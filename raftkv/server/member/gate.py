@@ -287,6 +287,6 @@ def _needs_data(path: str, context: Context) -> bool:
     return not context.waits and not _is_served_if_superseded(RPCS[path])
 
 
-def _wake(waiter: "asyncio.Future[None]") -> None:
+def _wake(waiter: asyncio.Future[None]) -> None:
     if not waiter.done():
         waiter.set_result(None)

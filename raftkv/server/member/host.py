@@ -128,7 +128,7 @@ class Host(Storage, Protocol):
     def caller(self) -> CallUrl:
         """Return a function that calls other members by their URL."""
 
-    def open_bucket(self, url: str) -> "Bucket":
+    def open_bucket(self, url: str) -> Bucket:
         """Return the archive at a URL, without accessing it. Raise ArchiveError if the URL is invalid."""
 
     async def look_up(self, name: str) -> list[str]:

@@ -216,7 +216,7 @@ class MemberServer:
             await self._stop(*self._running)
         self._current.enter(State.STOPPED)
 
-    async def _stop(self, lifecycle: MemberLifecycle, living: "asyncio.Task[BaseException]") -> None:
+    async def _stop(self, lifecycle: MemberLifecycle, living: asyncio.Task[BaseException]) -> None:
         lifecycle.prepare_to_stop()
         await lifecycle.save_timers()
         replica = lifecycle.replica

@@ -305,7 +305,7 @@ class CertificateCheck:
         """Return whether a URL is a peer port of this cluster. A client port does not know `Peer.Vouch` either."""
         try:
             answer = await peers.call_at(url, rpcs.DESCRIBE, peer_pb2.DescribeRequest(), timeout=ASK_SECONDS)
-        except (NoAnswer, errors.NotLeader):
+        except NoAnswer, errors.NotLeader:
             return False
         # A member that starts for the first time has no IDs yet.
         return answer.identity.cluster_id in (0, self._authenticator.cluster_id)

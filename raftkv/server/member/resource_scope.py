@@ -25,7 +25,7 @@ class ResourceScope:
         """Close everything, even if the caller is cancelled meanwhile."""
         await completed(self.closing.aclose())
 
-    def task(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def task(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a task until the end of the resource scope. If it fails, the event loop reports the error at once."""
         task = asyncio.get_running_loop().create_task(work)
         task.add_done_callback(_raise_failure)
@@ -33,7 +33,7 @@ class ResourceScope:
         return task
 
 
-def _raise_failure(task: "asyncio.Task[T]") -> None:
+def _raise_failure(task: asyncio.Task[T]) -> None:
     # Stopped is expected: a replica stops before its resource scope cancels the tasks that use it.
     with contextlib.suppress(asyncio.CancelledError, errors.Stopped):
         task.result()

@@ -195,7 +195,7 @@ class Starter:
                 await asyncio.sleep(backoff.next_delay())
             survey = await ask()
 
-    def _check_archive(self, directory: Directory) -> "ArchiveCheck | None":
+    def _check_archive(self, directory: Directory) -> ArchiveCheck | None:
         """Begin to list --backup-url, if this member has one and may found a cluster."""
         config = self._config
         may_found = directory.empty and not directory.took_part and config.initial_cluster_state == "new"
@@ -215,9 +215,7 @@ class Starter:
             return previous is Case.ARCHIVED
         return survey.seconds >= QUIET_SECONDS or self._current.state is not State.STARTING
 
-    def _describe(
-        self, directory: Directory, restorer: "Restorer | None", archive: "ArchiveCheck | None"
-    ) -> Description:
+    def _describe(self, directory: Directory, restorer: Restorer | None, archive: ArchiveCheck | None) -> Description:
         """Return what this member answers to the surveys of others while it decides."""
         if restorer is not None:
             return Description(restore=restorer.shown, unsure=True)

@@ -162,7 +162,7 @@ class Supersession:
         )
         try:
             answer = await self._peers.call_at(url, rpcs.DESCRIBE, request, timeout=ASK_SECONDS)
-        except (NoAnswer, errors.NotLeader):
+        except NoAnswer, errors.NotLeader:
             return
         other = answer.identity
         if other.cluster_id != own.cluster_id or not AGREED_ID.fullmatch(other.history):

@@ -122,7 +122,7 @@ class SystemHost:
         self._scope.closing.callback(connections.close)
         return connections.call
 
-    def open_bucket(self, url: str) -> "Bucket":
+    def open_bucket(self, url: str) -> Bucket:
         from raftkv.backup.archive import open_bucket
 
         return open_bucket(url)

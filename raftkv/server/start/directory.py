@@ -166,7 +166,7 @@ def _open_store(storage: Storage, data_dir: DataDir, contents: WalContents) -> S
 def _manifest(storage: Storage, data_dir: DataDir) -> Tables | None:
     try:
         return read_meta(storage.store_disk, os.path.join(data_dir.store, MANIFEST))
-    except (OSError, StoreDamaged, UnsupportedFormat):
+    except OSError, StoreDamaged, UnsupportedFormat:
         return None
 
 

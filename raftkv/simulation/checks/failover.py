@@ -92,13 +92,13 @@ class FailoverTrial(StallTrial):
         self._check_term(term + 1, "after the leader died")
 
     def _check_calls(
-        self, calls: "dict[tuple[int, str], asyncio.Task[bytes | None]]", members: set[int], when: str
+        self, calls: dict[tuple[int, str], asyncio.Task[bytes | None]], members: set[int], when: str
     ) -> None:
         for (number, path), call in calls.items():
             if number in members and (not call.done() or call.result() is None):
                 raise Violation(f"I31 failover: {path} at member {number} has not succeeded {when}")
 
-    def _await_snapshots(self, calls: "dict[tuple[int, str], asyncio.Task[bytes | None]]", behind: set[int]) -> None:
+    def _await_snapshots(self, calls: dict[tuple[int, str], asyncio.Task[bytes | None]], behind: set[int]) -> None:
         """Wait for the calls, after a leader was elected in time but has compacted entries that some followers lack.
 
         The majority may need those followers, and the duration of a transfer grows with the store. Failed puts at those
@@ -115,7 +115,7 @@ class FailoverTrial(StallTrial):
                 calls[number, PUT] = self._send(number, PUT)
         wait()
 
-    def _send(self, number: int, path: str) -> "asyncio.Task[bytes | None]":
+    def _send(self, number: int, path: str) -> asyncio.Task[bytes | None]:
         loop, calls = self._cluster.client_loop, []
         call = self._cluster.caller(-1).try_call(number, path, REQUESTS[path], TRIAL_TIMEOUT_SECONDS)
         loop.run_in(lambda: calls.append(loop.create_task(call)))

@@ -450,7 +450,7 @@ class SpaceTrial(StallTrial):
         call = self._begin(path, request, self.leader().number if number is None else number)
         return call.result() if self._cluster.run_until(call.done, TRIAL_TIMEOUT_SECONDS, step=0.01) else None
 
-    def _begin(self, path: str, request: Message, number: int) -> "asyncio.Task[bytes | None]":
+    def _begin(self, path: str, request: Message, number: int) -> asyncio.Task[bytes | None]:
         loop, calls = self._cluster.client_loop, []
         call = self._cluster.caller(-1).try_call(number, path, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS)
         loop.run_in(lambda: calls.append(loop.create_task(call)))

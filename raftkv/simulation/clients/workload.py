@@ -396,7 +396,7 @@ class Writer(RandomClient):
                 self._start_put()
                 await asyncio.sleep(self.rng.expovariate(1 / self.OVERDUE_PAUSE_SECONDS))
 
-    def _start_put(self) -> "asyncio.Task[None]":
+    def _start_put(self) -> asyncio.Task[None]:
         self.clients.run(self._put())
         return self.clients.tasks[-1]
 
@@ -616,14 +616,14 @@ class RandomWatcher(_Client):
         exchange.close()
         self.member = self.cluster.any_member(rng)
 
-    def _leave(self, ended: "asyncio.Future[None]") -> None:
+    def _leave(self, ended: asyncio.Future[None]) -> None:
         # The timer of an earlier stream may end the current stream, so that streams end at every stage. Such timers are
         # ignored once the watcher has to catch up: short streams leave many timers, which would keep all later streams
         # short too.
         if ended is self._ended or not self.clients.final_revision:
             self._stream_ended(None, "enough")
 
-    def _request_progress(self, exchange: ClientCall, ended: "asyncio.Future[None]") -> None:
+    def _request_progress(self, exchange: ClientCall, ended: asyncio.Future[None]) -> None:
         if self.clients.stopping and self.caught_up():
             # End the stream here: a watcher that starts after the last revision would never receive a progress
             # notification.

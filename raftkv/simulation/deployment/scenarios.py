@@ -108,7 +108,7 @@ def new_settings(deployment: Deployment) -> None:
         datacenter.start(machine, may_crash=False)
 
 
-def _ask_to_restart(machine: Machine) -> "asyncio.Task[None]":
+def _ask_to_restart(machine: Machine) -> asyncio.Task[None]:
     process = machine.process
     assert process is not None
     restart = process.replica.components.rolling_restart

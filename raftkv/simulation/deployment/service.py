@@ -20,7 +20,7 @@ WRITE_SECONDS = 0.7
 class Service:
     """The members of one history, and a client that keeps putting new keys. Failed checks raise `Violation`."""
 
-    def __init__(self, datacenter: Datacenter, machines: Iterable[Machine], origin: "Service | None" = None) -> None:
+    def __init__(self, datacenter: Datacenter, machines: Iterable[Machine], origin: Service | None = None) -> None:
         """Start the client. `origin` is the history from which this one was restored or forced."""
         self._datacenter = datacenter
         self.machines = list(machines)

@@ -17,7 +17,7 @@ def read_log(disk: FaultyDisk, directory: str) -> WalContents | None:
     """Return the contents of a log, or None if it is missing or refused. `disk` should be a copy."""
     try:
         _, contents = Wal.open(disk, directory)
-    except (RefusedLog, FileNotFoundError):
+    except RefusedLog, FileNotFoundError:
         return None
     return contents
 

@@ -39,7 +39,7 @@ class ClientConnection:
 
     def __init__(
         self,
-        caller: "SimulatedCaller",
+        caller: SimulatedCaller,
         target: int,
         port: str = "client",
         *,
@@ -81,7 +81,7 @@ class ClientConnection:
         else:
             self._socket = ServerSocket(server.ports[port], self._down, partial(self._caller.loop.run_in, self._read))
 
-    def open_stream(self, call: "ClientCall", headers: Headers) -> int:
+    def open_stream(self, call: ClientCall, headers: Headers) -> int:
         """Return the ID of a new stream. As with real clients, its headers share a write with its first message."""
         self._last_stream += 2
         self.calls[self._last_stream] = call
@@ -146,7 +146,7 @@ class ClientCall:
 
     def __init__(
         self,
-        caller: "SimulatedCaller",
+        caller: SimulatedCaller,
         target: int,
         path: str,
         on_message: OnMessage,
@@ -294,7 +294,7 @@ class ClientCall:
 class SnapshotCall:
     """The `Call` of `raftkv.transport.peer.snapshot`, on a connection that a fragile link breaks."""
 
-    def __init__(self, caller: "SimulatedCaller", target: int, metadata: Metadata, on_response: OnMessage) -> None:
+    def __init__(self, caller: SimulatedCaller, target: int, metadata: Metadata, on_response: OnMessage) -> None:
         """Open the call.
 
         Args:
@@ -424,5 +424,5 @@ class SimulatedCaller:
         """
         try:
             return await self.call(target, path, [request], timeout, json=json, metadata=metadata)
-        except (StatusError, ConnectionError):
+        except StatusError, ConnectionError:
             return None

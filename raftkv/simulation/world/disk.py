@@ -78,7 +78,7 @@ class Inode:
 class FaultyFile:
     """An open file of one process."""
 
-    def __init__(self, disk: "FaultyDisk", inode: Inode, path: str) -> None:
+    def __init__(self, disk: FaultyDisk, inode: Inode, path: str) -> None:
         self._disk = disk
         self._inode = inode
         self._path = path
@@ -355,7 +355,7 @@ class FaultyDisk:
         # A failed sync also leaves a file clean, although the disk lacks some of its sectors.
         return {path: bytes(inode.cached) for path, inode in clean.items() if inode.cached == inode.durable}
 
-    def copy(self, directory: str, *, durable: bool = False) -> "FaultyDisk":
+    def copy(self, directory: str, *, durable: bool = False) -> FaultyDisk:
         """Return a new disk with a copy of a directory's files: as cached, or with `durable` only what is on disk."""
         disk = FaultyDisk()
         disk._boot_id = _digest(self._boot_id) if durable else self._boot_id
@@ -365,7 +365,7 @@ class FaultyDisk:
                 disk.restore(path, bytes(inode.durable if durable else inode.cached))
         return disk
 
-    def image(self, seed: str) -> "FaultyDisk":
+    def image(self, seed: str) -> FaultyDisk:
         """Return a copy of everything that is synced, as a snapshot of the volume would."""
         disk = FaultyDisk(seed)
         for path, inode in self._durable.items():

@@ -117,7 +117,7 @@ class Hardware:
             failpoints.on_reached = reached
         try:
             work()
-        except (PowerCut, Exception):
+        except PowerCut, Exception:
             # Ignore the error, because the process that would handle it is dead.
             pass
         finally:

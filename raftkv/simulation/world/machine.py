@@ -109,7 +109,7 @@ class MachineOwner(Peers, Protocol):
     def is_rolled_back(self, number: int) -> bool:
         """Return whether a machine has an older copy of its volume, and its member has not noticed that."""
 
-    def flags(self, machine: "Machine") -> Config:
+    def flags(self, machine: Machine) -> Config:
         """Return the settings with which the next process of a machine starts."""
 
     def caller(self, endpoint: int, loop: ProcessLoop) -> SimulatedCaller:
@@ -121,19 +121,19 @@ class MachineOwner(Peers, Protocol):
     def kill_and_restart(self, number: int, seconds: float) -> None:
         """Cut the power of a machine, and start it again after a delay."""
 
-    def member_started(self, process: "Process") -> None:
+    def member_started(self, process: Process) -> None:
         """Begin to observe the replica of a process, which has not applied anything yet."""
 
-    def member_left(self, process: "Process", state: State, cause: BaseException) -> None:
+    def member_left(self, process: Process, state: State, cause: BaseException) -> None:
         """Record that a member begins to repair its store, or to rejoin."""
 
     def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, or has refused to start."""
 
-    def message_accepted(self, process: "Process", message: Message) -> None:
+    def message_accepted(self, process: Process, message: Message) -> None:
         """Record that a message is about to reach the replica of a process."""
 
-    def after_iteration(self, process: "Process") -> None:
+    def after_iteration(self, process: Process) -> None:
         """Check a process after an iteration of its event loop."""
 
     def fail(self, problem: str) -> None:
@@ -215,7 +215,7 @@ class Machine(Hardware):
             self.states.add(self.running.state)
             self.running.start()
 
-    def replica_started(self, process: "Process") -> None:
+    def replica_started(self, process: Process) -> None:
         """Record that the process has opened its data."""
         self.flipped, self.rejoining = None, False
         self.starts += 1
@@ -272,7 +272,7 @@ class Machine(Hardware):
         super().remount()
         self.rolled_back = 0
 
-    def snapshot_received(self, process: "Process") -> None:
+    def snapshot_received(self, process: Process) -> None:
         """Record that the process has received a snapshot completely."""
         self.snapshots += 1
         self.on_snapshot_received.fire(process)

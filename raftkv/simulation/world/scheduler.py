@@ -30,7 +30,7 @@ class ScheduledEvent:
 
     __slots__ = ("args", "callback", "loop")
 
-    def __init__(self, loop: "ProcessLoop | None", callback: Callable[..., object], args: tuple[Any, ...]) -> None:
+    def __init__(self, loop: ProcessLoop | None, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
         self.loop = loop
         self.callback: Callable[..., object] | None = callback
         self.args = args
@@ -106,7 +106,7 @@ class Scheduler:
         """Run no further events."""
         self.stopped = True
 
-    def bind(self, loop: "ProcessLoop | None") -> None:
+    def bind(self, loop: ProcessLoop | None) -> None:
         """Make a loop the one that `asyncio.get_running_loop` returns."""
         # asyncio documents this function for implementations of event loops.
         asyncio._set_running_loop(None if loop is None else loop.as_asyncio)
@@ -284,18 +284,18 @@ class ProcessLoop:
         """
         return self.call_later(when - self.time(), callback, *args)
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self.as_asyncio)
 
     def create_task(
         self, coro: Coroutine[Any, Any, Any], *, name: object = None, context: Context | None = None, **_: Any
-    ) -> "asyncio.Task[Any]":
+    ) -> asyncio.Task[Any]:
         if self.dead:
             # The `finally` blocks of a killed task may create tasks, which will never run.
             _close_if_unstarted(coro)
         return asyncio.Task(coro, loop=self.as_asyncio)
 
-    def run_in_executor(self, executor: None, work: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
+    def run_in_executor(self, executor: None, work: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         assert self.executor is not None
         return self.executor(partial(work, *args))
 

@@ -38,7 +38,7 @@ class Peers(Protocol):
     def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
         """Return the number of the machine that gets the connections to a member at these URLs."""
 
-    def transport(self, number: int) -> "SimulatedTransport | None":
+    def transport(self, number: int) -> SimulatedTransport | None:
         """Return the transport of the process that runs a replica on a machine."""
 
     def without_replica(self, number: int) -> bool:
@@ -121,7 +121,7 @@ class SimulatedTransport:
             self._tasks[task] = None
             task.add_done_callback(self._ended)
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         del self._tasks[task]
         if not task.cancelled():
             task.result()
@@ -202,7 +202,7 @@ class SimulatedTransport:
             other._announced[message.sender] = announced
             other._loop.run_in(other._receive, message)
 
-    def _is_admitted(self, other: "SimulatedTransport", to: NodeId) -> bool:
+    def _is_admitted(self, other: SimulatedTransport, to: NodeId) -> bool:
         """Return whether another process would accept a stream from this one to the member `to`."""
         own, theirs = self.authenticator, other.authenticator
         if theirs.member_id != to or not theirs.is_own(own.cluster_id, own.claim):

@@ -52,7 +52,7 @@ class RangeSet:
         # A bound at an odd place lies within an interval, or touches it.
         bounds[low:high] = ([] if low % 2 else [first]) + ([] if high % 2 or end is None else [end])
 
-    def update(self, other: "RangeSet") -> None:
+    def update(self, other: RangeSet) -> None:
         """Add the intervals of another set. Only the smaller of the two is visited."""
         added = other._bounds
         if len(added) > len(self._bounds):
@@ -105,7 +105,7 @@ class Permissions:
         """Whether the user may neither read nor write any key."""
         return not (self.root or self.read or self.write)
 
-    def update(self, other: "Permissions") -> None:
+    def update(self, other: Permissions) -> None:
         """Add the key ranges of a role."""
         self.read.update(other.read)
         self.write.update(other.write)

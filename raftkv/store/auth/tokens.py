@@ -181,7 +181,7 @@ class JwtTokens:
 
         try:
             claims = self._decode(token) if len(token) <= MAX_CACHED_JWT_CHARACTERS else self._decode_uncached(token)
-        except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
+        except jwt.PyJWTError, ValueError, TypeError, RecursionError:
             return None
         if not self._is_current(claims):
             return None
@@ -294,7 +294,7 @@ def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
     return signing, verifying
 
 
-def _key(file: "Pem") -> Key:
+def _key(file: Pem) -> Key:
     """Load a private key, a public key, or the public key of an X.509 certificate, which etcd accepts too."""
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key

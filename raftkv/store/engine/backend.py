@@ -291,7 +291,7 @@ class Backend(Tables):
         segments = {segment.file.path for segment in self.durable.segments if segment.file is not None}
         return segments | {self.files.delta_path(part.serial) for part in self.deltas.parts}
 
-    def install(self, previous: "Backend | None" = None) -> None:
+    def install(self, previous: Backend | None = None) -> None:
         """Make this the directory's store, durably. `previous` is the open store that a received one replaces. Blocks.
 
         Raises:

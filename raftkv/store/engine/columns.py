@@ -192,7 +192,7 @@ def ascending(values: Sequence[int]) -> Sequence[int]:
     return consecutive if all(map(eq, values, consecutive)) else _Relative(values)
 
 
-def narrowest(integers: Iterable[int]) -> "array[int]":
+def narrowest(integers: Iterable[int]) -> array[int]:
     """Return an array with the smallest type that holds these integers.
 
     >>> narrowest([1, 300]), narrowest([-1])

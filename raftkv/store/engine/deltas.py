@@ -83,7 +83,7 @@ class Deltas:
 
     def write_next(
         self, files: Files, previous: bytes, manifest: storage_pb2.Manifest, *, tables_bytes: int, max_kept: int
-    ) -> tuple[bytes, "Deltas"]:
+    ) -> tuple[bytes, Deltas]:
         """Write and sync a new delta file if one is due. Return the next manifest's file, and its deltas. Blocks.
 
         Args:

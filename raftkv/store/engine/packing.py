@@ -149,7 +149,7 @@ def unused_generation(disk: Disk, directory: str) -> int:
     path = os.path.join(directory, MANIFEST)
     try:
         return decode_manifest(path, disk.read(path)).generation + 1
-    except (OSError, StoreDamaged):
+    except OSError, StoreDamaged:
         return min(generations(disk.list(directory)), default=0) + 1
 
 

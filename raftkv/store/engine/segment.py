@@ -60,7 +60,7 @@ class Segment:
     """
 
     def __init__(
-        self, keys: list[bytes], columns: "dict[str, array[int]]", file: SegmentFile | None, *, first: int
+        self, keys: list[bytes], columns: dict[str, array[int]], file: SegmentFile | None, *, first: int
     ) -> None:
         """Build a segment in which no record is dead.
 

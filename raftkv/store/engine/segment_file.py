@@ -125,7 +125,7 @@ def load_segment(files: Files, entry: storage_pb2.SegmentEntry) -> Segment:
     return segment
 
 
-def _check_lengths(columns: "dict[str, array[int]]", chains: int) -> None:
+def _check_lengths(columns: dict[str, array[int]], chains: int) -> None:
     """Raise ValueError unless the columns of a segment fit each other, and its number of chains."""
     rows = len(columns["chain"]) if "chain" in columns else chains
     lengths = dict.fromkeys([*SHARED_COLUMNS, "height"], chains) | {"start": chains + 1}
@@ -191,7 +191,7 @@ def in_chunks(values: Iterable[bytes], chunk_bytes: int | None = None) -> Iterat
         yield b"".join(parts)
 
 
-def little_endian(column: "array[int]") -> "array[int]":
+def little_endian(column: array[int]) -> array[int]:
     """Convert between the byte order of this machine and that of the files."""
     if sys.byteorder == "big":
         column = column[:]
@@ -204,6 +204,6 @@ def _encode_column(values: Sequence[int]) -> storage_pb2.Column:
     return storage_pb2.Column(type=column.typecode, data=little_endian(column).tobytes())
 
 
-def _decode_column(column: storage_pb2.Column) -> "array[int]":
+def _decode_column(column: storage_pb2.Column) -> array[int]:
     # A copy has no spare capacity.
     return little_endian(array(column.type, column.data)[:])

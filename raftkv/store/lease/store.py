@@ -118,7 +118,7 @@ class LeaseStore:
             else:
                 self.orphans.setdefault(lease_id, []).append(key)
 
-    def replace(self, other: "LeaseStore") -> None:
+    def replace(self, other: LeaseStore) -> None:
         """Take over the leases of another store, which must not be used afterwards, together with its keyspace.
 
         The observer is not notified: only the leader has timers, and a leader never installs a snapshot.

@@ -43,7 +43,7 @@ class Writes:
         if key < end:
             self.deletes.append((key, end))
 
-    def add_txn(self, then: "Writes", otherwise: "Writes") -> None:
+    def add_txn(self, then: Writes, otherwise: Writes) -> None:
         """Record the two branches of a nested transaction."""
         if then.count or otherwise.count:
             self.txns.append((then, otherwise) if then.count < otherwise.count else (otherwise, then))

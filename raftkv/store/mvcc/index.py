@@ -26,7 +26,7 @@ class Page:
 
     __slots__ = ("heads", "keys", "newest")
 
-    def __init__(self, keys: list[bytes], heads: "array[int]", newest: int) -> None:
+    def __init__(self, keys: list[bytes], heads: array[int], newest: int) -> None:
         self.keys = keys
         self.heads = heads
         self.newest = newest
@@ -224,7 +224,7 @@ def _memory_bytes(keys: list[bytes]) -> int:
     return sum(map(len, keys)) + KEY_BYTES * len(keys)
 
 
-def _count_live(heads: "array[int]") -> int:
+def _count_live(heads: array[int]) -> int:
     if not heads or min(heads) > 0:
         return len(heads)
     return len([head for head in heads if head > 0])

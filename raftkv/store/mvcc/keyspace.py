@@ -109,7 +109,7 @@ class Keyspace:
         self.on_release: Callable[[], None] = _ignore
         """Called when `compaction_blocked` may have ended. It may only schedule work."""
 
-    def replace(self, other: "Keyspace") -> None:
+    def replace(self, other: Keyspace) -> None:
         """Take over the state of a newer store of the same cluster, which must not be used afterwards.
 
         A write in progress must not continue. The caller removes the previous backend.

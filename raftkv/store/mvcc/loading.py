@@ -46,7 +46,7 @@ def _pages(history: RecordHistory) -> Iterator[Page]:
             yield Page(some, array("q", map(newest.__getitem__, some)), history.end - 1)
 
 
-def _by_key(segment: Segment) -> tuple[list[bytes], "array[int]"]:
+def _by_key(segment: Segment) -> tuple[list[bytes], array[int]]:
     """Return the keys and signed numbers of the records that may be their key's newest, by key and then by age."""
     keys, numbers, sizes = segment.chain_keys, segment.at_ends(segment.number), segment.at_ends(segment.size)
     chains: Iterable[int] = range(len(keys))

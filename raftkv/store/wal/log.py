@@ -227,7 +227,7 @@ class Wal:
         self._has_extent = False
 
     @classmethod
-    def create(cls, disk: Disk, directory: str, identity: bytes, segment_bytes: int = SEGMENT_BYTES) -> "Wal":
+    def create(cls, disk: Disk, directory: str, identity: bytes, segment_bytes: int = SEGMENT_BYTES) -> Wal:
         """Create a log in a directory that has none.
 
         Args:
@@ -252,7 +252,7 @@ class Wal:
         return wal
 
     @classmethod
-    def open(cls, disk: Disk, directory: str, segment_bytes: int = SEGMENT_BYTES) -> "tuple[Wal, WalContents]":
+    def open(cls, disk: Disk, directory: str, segment_bytes: int = SEGMENT_BYTES) -> tuple[Wal, WalContents]:
         """Read the log without changing it. `repair` must be called next.
 
         Raises:

@@ -65,7 +65,7 @@ class Watcher:
         "stream",
     )
 
-    def __init__(self, stream: "WatchStream", watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
+    def __init__(self, stream: WatchStream, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
         self.stream = stream
         self.id = watch_id
         self.span = watched_interval(request)
@@ -130,7 +130,7 @@ class WatchStream:
     )
 
     def __init__(
-        self, hub: "StreamHub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
+        self, hub: StreamHub, on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
     ) -> None:
         """Create a stream without watchers. Call `WatchHub.open` instead.
 

@@ -72,7 +72,7 @@ class WatchRecord:
 
     client: int
     request: rpc_pb2.WatchCreateRequest
-    segments: list["WatchSegment"] = field(default_factory=list)
+    segments: list[WatchSegment] = field(default_factory=list)
     gaps: list[tuple[int, int]] = field(default_factory=list)
     """Start revision and compacted revision of each watch that was cancelled because of compaction."""
 

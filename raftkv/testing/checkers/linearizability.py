@@ -83,7 +83,7 @@ def _next(accesses: Sequence[Access], done: int, value: bytes | None) -> list[tu
     return found  # type: ignore[return-value]
 
 
-def _effect(access: Access, value: bytes | None) -> "bytes | bool | None":
+def _effect(access: Access, value: bytes | None) -> bytes | bool | None:
     """Return the value after an operation, or False if the answer contradicts `value`."""
     answered = access.returned < FOREVER
     if access.kind == "put":

@@ -126,7 +126,7 @@ class Recorder(Recording):
     def _on_loop(self, coroutine: Awaitable[None]) -> None:
         asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(90)  # type: ignore[arg-type]
 
-    async def _finish(self, tasks: "list[asyncio.Task[None]]") -> None:
+    async def _finish(self, tasks: list[asyncio.Task[None]]) -> None:
         for outcome in await asyncio.gather(*tasks, return_exceptions=True):
             if isinstance(outcome, Exception):
                 self.problems.append(f"a client ended with {outcome!r}")

@@ -72,7 +72,7 @@ class Call(Protocol):
     async def receive(self, max_bytes: int, allocation: Allocation) -> bytes:
         """Wait for the request message, and until `allocation` covers it. Call `admit` first."""
 
-    def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
+    def cancel_on_disconnect(self, future: asyncio.Future[Any]) -> None:
         """Cancel `future`, instead of any earlier one, if the client disconnects."""
 
     def respond(self, result: UnaryResult, size: int, allocation: ResponseAllocation) -> None:

@@ -35,11 +35,11 @@ class CancelScope:
             self._future.cancel()
 
     @property
-    def future(self) -> "asyncio.Future[Any] | None":
+    def future(self) -> asyncio.Future[Any] | None:
         """The task or future that the call waits for; None after `close`."""
         return self._future
 
-    def join(self, group: "dict[CancelScope, None]") -> None:
+    def join(self, group: dict[CancelScope, None]) -> None:
         """Join a group of calls that may be cancelled together, until `close`."""
         self._groups = (*self._groups, group)
         group[self] = None

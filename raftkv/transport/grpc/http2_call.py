@@ -71,7 +71,7 @@ class Http2Call:
             raise StatusError(Code.INTERNAL, "grpc: a unary call has one request message, but this one has none")
         return messages[0]
 
-    def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
+    def cancel_on_disconnect(self, future: asyncio.Future[Any]) -> None:
         self.sink.cancel_on_disconnect(future)
 
     def respond(self, result: UnaryResult, size: int, allocation: ResponseAllocation) -> None:

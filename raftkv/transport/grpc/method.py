@@ -96,7 +96,7 @@ class Context:
         if self.account.on_credentials is not None:
             self.account.on_credentials()
 
-    def observe_requests(self, observer: "Callable[[Context, object, Code], None]") -> None:
+    def observe_requests(self, observer: Callable[[Context, object, Code], None]) -> None:
         """Add a function that `report_request` calls. It may raise an error to refuse the request."""
         self._observers = (*self._observers, observer)
 
@@ -175,7 +175,7 @@ class Method:
         self.on_sent: Callable[[Context, int, bytes], None] | None = None
         """Receives a streaming call whenever it sends, with the bytes and the key of `StreamResponses.on_sent`."""
 
-    def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
+    def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> Method:
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.
 
         Raises:
@@ -189,21 +189,21 @@ class Method:
         return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
 
     @classmethod
-    def unary(cls, handler: Unary) -> "Method":
+    def unary(cls, handler: Unary) -> Method:
         """Return a method with one request and one response."""
         return cls(Kind.UNARY, handler)
 
     @classmethod
-    def server_stream(cls, handler: ServerStream) -> "Method":
+    def server_stream(cls, handler: ServerStream) -> Method:
         """Return a method with one request and a stream of responses."""
         return cls(Kind.SERVER_STREAM, handler)
 
     @classmethod
-    def client_stream(cls, handler: ClientStream, max_receive_bytes: int = 0, *, limited: bool = True) -> "Method":
+    def client_stream(cls, handler: ClientStream, max_receive_bytes: int = 0, *, limited: bool = True) -> Method:
         """Return a method with a stream of requests and one response."""
         return cls(Kind.CLIENT_STREAM, handler, max_receive_bytes=max_receive_bytes, limited=limited)
 
     @classmethod
-    def bidi(cls, handler: Bidi, *, limited: bool = True) -> "Method":
+    def bidi(cls, handler: Bidi, *, limited: bool = True) -> Method:
         """Return a method that streams in both directions."""
         return cls(Kind.BIDI, handler, limited=limited)

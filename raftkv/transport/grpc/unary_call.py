@@ -114,7 +114,7 @@ class UnaryCall(CancelScope):
             self._allocation.set_lasting(False)
             self._handle(message)
 
-    def _receiver_done(self, task: "asyncio.Future[Any]") -> None:
+    def _receiver_done(self, task: asyncio.Future[Any]) -> None:
         # The call still waits for this task only if that was cancelled before it could pass the call on.
         if self._future is task:
             self._done(task)
@@ -150,14 +150,14 @@ class UnaryCall(CancelScope):
         if not (self.context.writes and b"client-api-version" in self.context.request.fields):
             super().expire()
 
-    def _wait(self, future: "asyncio.Future[Any]", then: "Callable[[asyncio.Future[Any]], None]") -> None:
+    def _wait(self, future: asyncio.Future[Any], then: Callable[[asyncio.Future[Any]], None]) -> None:
         if self.context.deadline is not None:
             self._settings.deadlines.add(self.context.deadline, self)
         self._call.cancel_on_disconnect(future)
         self._future = future
         future.add_done_callback(then)
 
-    def _done(self, future: "asyncio.Future[Any]") -> None:
+    def _done(self, future: asyncio.Future[Any]) -> None:
         self.close()
         if future.cancelled():
             # Either its deadline has passed, or the client disconnected.

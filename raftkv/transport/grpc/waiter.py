@@ -11,7 +11,7 @@ class Waiter:
     def __init__(self) -> None:
         self._future: asyncio.Future[None] | None = None
 
-    def wait(self) -> "asyncio.Future[None]":
+    def wait(self) -> asyncio.Future[None]:
         """Return a future that the next `wake` completes. Earlier calls of `wake` do not count."""
         future = self._future = asyncio.get_running_loop().create_future()
         return future

@@ -92,7 +92,7 @@ class Connection(StreamOwner):
         info: ConnectionInfo,
         load: ServerLoad,
         max_concurrent_streams: int,
-        on_close: Callable[["Connection"], None],
+        on_close: Callable[[Connection], None],
         ping_seconds: float = 0.0,
     ) -> None:
         """Take over an accepted connection, and send the server's SETTINGS unless `load.prefaces` withholds them.

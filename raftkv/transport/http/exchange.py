@@ -75,7 +75,7 @@ def respond(exchange: Exchange, status: int, body: bytes, headers: Headers) -> N
     exchange.end(body)
 
 
-def log_failure(task: "asyncio.Task[None]") -> None:
+def log_failure(task: asyncio.Task[None]) -> None:
     """Log the exception of an application's finished task, unless the client has caused it by leaving."""
     error = None if task.cancelled() else task.exception()
     if error is not None and not isinstance(error, Disconnected):

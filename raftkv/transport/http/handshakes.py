@@ -78,7 +78,7 @@ class Handshakes:
 
     # Called by a handshake
 
-    def add(self, handshake: "Handshake") -> None:
+    def add(self, handshake: Handshake) -> None:
         """Track the handshake of a connection that was just accepted."""
         self._all.add(handshake)
         self.await_client(handshake)
@@ -89,7 +89,7 @@ class Handshakes:
         """Return the TLS state for a handshake that has its slot."""
         return TlsTransport(socket, self._tls.current_context(), self._outgoing)
 
-    def await_client(self, handshake: "Handshake") -> None:
+    def await_client(self, handshake: Handshake) -> None:
         """Note that it is the client's turn. If it already was, the time continues: single bytes gain nothing."""
         now = asyncio.get_running_loop().time()
         since = self._silent.setdefault(handshake, now)
@@ -99,12 +99,12 @@ class Handshakes:
         elif handshake in self._slots:
             self._silent_in_slot.setdefault(handshake, since)
 
-    def client_responded(self, handshake: "Handshake") -> None:
+    def client_responded(self, handshake: Handshake) -> None:
         """Note that the client has sent all that the server was waiting for."""
         self._silent.pop(handshake, None)
         self._silent_in_slot.pop(handshake, None)
 
-    def schedule(self, handshake: "Handshake") -> None:
+    def schedule(self, handshake: Handshake) -> None:
         """Run the next step of a handshake once it has a slot, and the scheduler has room."""
         if handshake in self._slots:
             self._group.run(handshake.step)
@@ -113,7 +113,7 @@ class Handshakes:
             self._ready[handshake] = None
             self._fill_slots()
 
-    def remove(self, handshake: "Handshake") -> None:
+    def remove(self, handshake: Handshake) -> None:
         """Forget a handshake that has ended. Safe to call twice."""
         self._all.discard(handshake)
         self._ready.pop(handshake, None)
@@ -157,7 +157,7 @@ class Handshakes:
         self._fill_slots()
 
 
-def _first_silent_for(seconds: float, silent: "dict[Handshake, float]") -> "Handshake | None":
+def _first_silent_for(seconds: float, silent: dict[Handshake, float]) -> Handshake | None:
     """Return the first handshake that has been silent for so long, unless its data only waits for the scheduler."""
     latest = asyncio.get_running_loop().time() - seconds
     for handshake, since in silent.items():

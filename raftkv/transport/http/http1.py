@@ -204,7 +204,7 @@ class Http1(asyncio.Protocol):
         if data:
             socket.data_received(data)
 
-    def _task_done(self, task: "asyncio.Task[None]") -> None:
+    def _task_done(self, task: asyncio.Task[None]) -> None:
         # Break the reference cycle of connection, task and traceback, which would wait for the garbage collector.
         self._task = None
         log_failure(task)

@@ -241,7 +241,7 @@ def _serial(der: bytes) -> _Serial | None:
         with warnings.catch_warnings(action="ignore"):
             certificate = x509.load_der_x509_certificate(der)
             number, issuer, subject = certificate.serial_number, certificate.issuer, certificate.subject
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return None
     if number >= _MIN_RANDOM_SERIAL:
         return _Serial(number, None)

@@ -39,7 +39,7 @@ def ensure_certificate(certificate: Path, key: Path, hosts: Iterable[str], *, ye
 def _is_current(certificate: Path) -> bool:
     try:
         found = x509.load_pem_x509_certificate(pem.read(certificate, "certificate").text)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return found.not_valid_after_utc > datetime.datetime.now(datetime.UTC)
 

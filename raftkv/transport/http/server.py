@@ -192,7 +192,7 @@ class HttpServer:
         """Accept a connection. Return False if there was none."""
         try:
             accepted, address = self._listener.accept()
-        except (BlockingIOError, InterruptedError, ConnectionError):
+        except BlockingIOError, InterruptedError, ConnectionError:
             return False
         except OSError as error:
             logger.error("cannot accept connections: %s; retrying in %.0f s", error, RETRY_SECONDS)

@@ -49,7 +49,7 @@ class Stream(SendQueue):
         "request", "request_ended", "started", "task", "unacknowledged", "unread_bytes", "untouched",
     )  # fmt: skip
 
-    def __init__(self, connection: "StreamOwner", stream_id: int, receive_window: int, block: DecodedBlock) -> None:
+    def __init__(self, connection: StreamOwner, stream_id: int, receive_window: int, block: DecodedBlock) -> None:
         """Open a stream whose request headers have arrived.
 
         Args:
@@ -141,7 +141,7 @@ class Stream(SendQueue):
         """The whole body, or nothing if it is incomplete or was read."""
         return b"".join(self._body) if self.request_ended and not self._body_delivered else b""
 
-    def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
+    def cancel_on_disconnect(self, future: asyncio.Future[Any]) -> None:
         """Cancel `future` if the client disconnects, or has done so."""
         self.task = future
         if self.closed:
@@ -152,7 +152,7 @@ class Stream(SendQueue):
         task = self.task = asyncio.get_running_loop().create_task(call)
         task.add_done_callback(self._task_done)
 
-    def _task_done(self, task: "asyncio.Task[None]") -> None:
+    def _task_done(self, task: asyncio.Task[None]) -> None:
         log_failure(task)
         self.finish()
 
@@ -378,6 +378,6 @@ class StreamOwner(Http2Connection[Stream]):
         """Forget a stream after the application has finished."""
 
 
-def _wake(waiter: "asyncio.Future[None]") -> None:
+def _wake(waiter: asyncio.Future[None]) -> None:
     if not waiter.done():
         waiter.set_result(None)

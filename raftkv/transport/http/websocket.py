@@ -29,7 +29,7 @@ class WebSocket(asyncio.Protocol):
     """
 
     def __init__(
-        self, app: Application, transport: asyncio.Transport, request: Request, on_close: Callable[["WebSocket"], None]
+        self, app: Application, transport: asyncio.Transport, request: Request, on_close: Callable[[WebSocket], None]
     ) -> None:
         """Take over a connection after its upgrade request, and start the application.
 
@@ -204,7 +204,7 @@ class WebSocket(asyncio.Protocol):
         self._received.set()
         self._transport.close()
 
-    def _task_done(self, task: "asyncio.Task[None]") -> None:
+    def _task_done(self, task: asyncio.Task[None]) -> None:
         self._task = self._is_last = None
         log_failure(task)
         self._keep_unsent(b"")

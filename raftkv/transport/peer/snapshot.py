@@ -80,7 +80,7 @@ class Call(Protocol):
     """One call of `rpcs.SNAPSHOT`, as its sender sees it."""
 
     @property
-    def ended(self) -> "asyncio.Future[tuple[int | None, str]]":
+    def ended(self) -> asyncio.Future[tuple[int | None, str]]:
         """Completes with the gRPC status, or None if the connection failed, and a text."""
 
     def write(self, message: bytes) -> None:
@@ -385,7 +385,7 @@ class SnapshotService:
         finally:
             transfer.count_calls(-1)
 
-    async def _transfer_of(self, head: peer_pb2.SnapshotPart, message: InstallSnapshot) -> "_Receiver":
+    async def _transfer_of(self, head: peer_pb2.SnapshotPart, message: InstallSnapshot) -> _Receiver:
         latest, identity = self._latest, _Transfer(head.transfer_id, head.size, message)
         if latest is not None and latest.identity == identity:
             return latest

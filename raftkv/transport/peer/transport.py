@@ -212,14 +212,14 @@ class PeerTransport:
                 logger.info("responding to member %x at %s until this member has caught up", peer, ",".join(urls))
                 self._responses[peer] = _Stream(self, peer, urls)
 
-    def _leave(self, stream: "_Stream") -> None:
+    def _leave(self, stream: _Stream) -> None:
         del self._leaving[stream]
         self._retire(stream)
         for reader, caller in self._incoming.items():
             if (caller.member == stream.peer and self._is_removed(caller.member)) or self.authenticator.is_alone():
                 reader.cancel()
 
-    def _retire(self, stream: "_Stream") -> None:
+    def _retire(self, stream: _Stream) -> None:
         # Send any delayed commit index: a leader that has removed itself has no later chance to announce that commit.
         stream.send_delayed()
         stream.reset()

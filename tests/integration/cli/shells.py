@@ -30,7 +30,7 @@ def install(tool: str, directory: Path) -> Path:
 class Script:
     """A running script in a session of its own. Its standard output and error are read together."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", output: int, source: int) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], output: int, source: int) -> None:
         self.process = process
         self._output = output
         self._input = source

@@ -56,7 +56,7 @@ class Running:
         assert pipe is not None
         return pipe
 
-    def __enter__(self) -> "Running":
+    def __enter__(self) -> Running:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -77,7 +77,7 @@ WAYS = [
 def test_a_service_that_stops_is_neither_leader_nor_candidate(
     live: str, prefix: str, others: Namespace[bytes], program: str, way: str, number: int
 ) -> None:
-    def stop(process: "subprocess.Popen[str]", number: int) -> list[bytes]:
+    def stop(process: subprocess.Popen[str], number: int) -> list[bytes]:
         process.send_signal(number)
         process.wait(WAIT_SECONDS)
         return candidates(others)

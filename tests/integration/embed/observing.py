@@ -64,7 +64,7 @@ def wait_until_ended(data: Path) -> None:
 
 def application(
     directory: Path, *arguments: str, **variables: str
-) -> contextlib.AbstractContextManager["subprocess.Popen[bytes]"]:
+) -> contextlib.AbstractContextManager[subprocess.Popen[bytes]]:
     """Run Python with `process_group`."""
     return process_group(directory, [sys.executable, *arguments], (), **variables)
 
@@ -72,7 +72,7 @@ def application(
 @contextlib.contextmanager
 def process_group(
     directory: Path, command: Sequence[str], fds: Sequence[int] = (), **variables: str
-) -> Iterator["subprocess.Popen[bytes]"]:
+) -> Iterator[subprocess.Popen[bytes]]:
     """Run a command in `directory`, in a process group that is killed at the end. Its output goes to pytest."""
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, (os.getenv("PYTHONPATH"), str(ROOT))))}
     environment |= variables
@@ -92,6 +92,6 @@ def request(port: int, path: str = "/", method: str = "GET", seconds: float = CA
             return bytes(response.read())
     except urllib.error.HTTPError as error:
         error.close()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         pass
     return None

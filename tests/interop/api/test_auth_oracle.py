@@ -25,7 +25,7 @@ ROLES, USERS, LEASES = 6, 8, (1, 2, 3)
 CASES_PER_SETUP = 500
 """Number of requests before all roles get new permissions."""
 LEASE_REVOKE: rpcs.Rpc[Any, Any] = rpcs.LEASE_REVOKE
-PATHS: dict[type[Request], "rpcs.Rpc[Any, Any]"] = {
+PATHS: dict[type[Request], rpcs.Rpc[Any, Any]] = {
     pb.RangeRequest: rpcs.RANGE,
     pb.PutRequest: rpcs.PUT,
     pb.DeleteRangeRequest: rpcs.DELETE_RANGE,
@@ -41,7 +41,7 @@ class Server:
         self._channel = grpc.insecure_channel(endpoint)
         self._tokens: dict[str, str] = {}
 
-    def call(self, user: str, rpc_: "rpcs.Rpc[Any, Any]", request: Any) -> Any:
+    def call(self, user: str, rpc_: rpcs.Rpc[Any, Any], request: Any) -> Any:
         """Return the response, or the text of the error."""
         for _ in range(2):
             method = self._channel.unary_unary(
@@ -59,7 +59,7 @@ class Server:
             self.log_in(user)
         raise AssertionError("a new token is invalid")
 
-    def do(self, user: str, rpc_: "rpcs.Rpc[Any, Any]", request: Any) -> Any:
+    def do(self, user: str, rpc_: rpcs.Rpc[Any, Any], request: Any) -> Any:
         answer = self.call(user, rpc_, request)
         assert not isinstance(answer, str), (answer, request)
         return answer
@@ -84,7 +84,7 @@ class Pair:
         self.outcomes: Counter[str] = Counter()
         self.users: dict[str, list[str]] = {}
 
-    def both(self, user: str, rpc_: "rpcs.Rpc[Any, Any]", request: Any) -> None:
+    def both(self, user: str, rpc_: rpcs.Rpc[Any, Any], request: Any) -> None:
         for server in self.servers:
             server.do(user, rpc_, request)
 

@@ -43,7 +43,7 @@ class Caller:
         self.client = client
         self.recorded_calls: list[str] = []
 
-    def call(self, path: str, request: Message) -> "asyncio.Task[Message]":
+    def call(self, path: str, request: Message) -> asyncio.Task[Message]:
         """Start a call. IDs are removed from the response, because they differ between servers."""
         method = self.channel.unary_unary(
             path,
@@ -69,22 +69,22 @@ class Caller:
         while await self.client.get(key) is None:
             await asyncio.sleep(0.02)
 
-    def lock(self, lease: int, name: bytes = NAME) -> "asyncio.Task[Message]":
+    def lock(self, lease: int, name: bytes = NAME) -> asyncio.Task[Message]:
         return self.call(LOCK + "Lock", lock.LockRequest(name=name, lease=lease))
 
-    def unlock(self, key: bytes) -> "asyncio.Task[Message]":
+    def unlock(self, key: bytes) -> asyncio.Task[Message]:
         return self.call(LOCK + "Unlock", lock.UnlockRequest(key=key))
 
-    def campaign(self, lease: int, value: bytes) -> "asyncio.Task[Message]":
+    def campaign(self, lease: int, value: bytes) -> asyncio.Task[Message]:
         return self.call(ELECTION + "Campaign", election.CampaignRequest(name=NAME, lease=lease, value=value))
 
-    def proclaim(self, key: election.LeaderKey, value: bytes) -> "asyncio.Task[Message]":
+    def proclaim(self, key: election.LeaderKey, value: bytes) -> asyncio.Task[Message]:
         return self.call(ELECTION + "Proclaim", election.ProclaimRequest(leader=key, value=value))
 
-    def resign(self, key: election.LeaderKey) -> "asyncio.Task[Message]":
+    def resign(self, key: election.LeaderKey) -> asyncio.Task[Message]:
         return self.call(ELECTION + "Resign", election.ResignRequest(leader=key))
 
-    def leader(self, name: bytes = NAME) -> "asyncio.Task[Message]":
+    def leader(self, name: bytes = NAME) -> asyncio.Task[Message]:
         return self.call(ELECTION + "Leader", election.LeaderRequest(name=name))
 
 

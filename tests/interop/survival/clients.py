@@ -78,7 +78,7 @@ class Command:
 class Survivor:
     """A running client. `survivor.py` describes its commands."""
 
-    def __init__(self, process: "subprocess.Popen[str]", phase: Callable[[], int]) -> None:
+    def __init__(self, process: subprocess.Popen[str], phase: Callable[[], int]) -> None:
         self._process = process
         self._phase = phase
         self._commands: list[Command] = []

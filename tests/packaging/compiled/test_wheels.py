@@ -22,7 +22,7 @@ IN_TERMINAL = (sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])")
 UNPACKED = str(ROOT / "build" / "compiled")
 
 
-def run(*command: str | Path, **variables: str) -> "subprocess.CompletedProcess[str]":
+def run(*command: str | Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Run a command that must succeed, without access to the terminal."""
     done = subprocess.run(
         command, env=environment(**variables), input="", capture_output=True, text=True, start_new_session=True

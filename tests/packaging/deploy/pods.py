@@ -27,7 +27,7 @@ from tests.support.programs.raftctl import BOUND_SECONDS, environment
 class Pod:
     """One pod, whose volume and addresses outlast its processes."""
 
-    def __init__(self, name: str, pods: "Pods") -> None:
+    def __init__(self, name: str, pods: Pods) -> None:
         self.name = name
         self._pods = pods
         self._log = pods.directory / f"{name}.log"

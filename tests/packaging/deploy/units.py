@@ -93,7 +93,7 @@ class Server:
         )
         return self.machine.run(*clean, "sh", "-ec", script)
 
-    def install(self, like: "Server | None" = None) -> None:
+    def install(self, like: Server | None = None) -> None:
         """Install raftkv, with a metrics port.
 
         To save time, /opt/raftkv can be copied from the machine `like` instead of being built again.
@@ -105,7 +105,7 @@ class Server:
         self.shell("\n".join(commands))
         self.configure(f"RAFTKV_LISTEN_METRICS_URLS=http://{self.machine.address}:2381")
 
-    def receive(self, operator: "Server") -> None:
+    def receive(self, operator: Server) -> None:
         """Install this member's folder from the operator's machine. Root's credentials come along for the checks."""
         archive = operator.shell(f"cd raftkv-cluster; tar -c -C members {self.name} -C ../users root | base64")
         self.machine.run("sh", "-ec", "base64 -d | tar -x -C /root/raftkv", stdin=archive)

@@ -17,12 +17,12 @@ Fault = Callable[["FaultyServer", h2.connection.H2Connection, int], bool]
 """Handles a complete request on a stream; returns False to close the connection."""
 
 
-def close(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+def close(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
     """Close the connection without a response."""
     return False
 
 
-def silence(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+def silence(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
     """Never respond."""
     return True
 
@@ -30,7 +30,7 @@ def silence(server: "FaultyServer", connection: h2.connection.H2Connection, stre
 def answer(code: int, message: str) -> Fault:
     """Respond with a gRPC status."""
 
-    def fault(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+    def fault(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
         headers = [(":status", "200"), ("content-type", "application/grpc")]
         headers += [("grpc-status", str(code)), ("grpc-message", message)]
         connection.send_headers(stream, headers, end_stream=True)
@@ -39,7 +39,7 @@ def answer(code: int, message: str) -> Fault:
     return fault
 
 
-def empty(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+def empty(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
     """Respond with a message that has no fields."""
     connection.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
     connection.send_data(stream, bytes(5))
@@ -50,7 +50,7 @@ def empty(server: "FaultyServer", connection: h2.connection.H2Connection, stream
 def reset(code: int) -> Fault:
     """Reset the stream with an error code of HTTP/2."""
 
-    def fault(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+    def fault(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
         connection.reset_stream(stream, code)
         return True
 
@@ -60,7 +60,7 @@ def reset(code: int) -> Fault:
 def go_away(*, started: bool) -> Fault:
     """Close the connection after a GOAWAY, which says whether the request was `started`."""
 
-    def fault(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+    def fault(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
         connection.close_connection(last_stream_id=stream if started else max(stream - 2, 0))
         return False
 
@@ -127,7 +127,7 @@ class FaultyServer:
                 return answer(int(Code.UNIMPLEMENTED), "unknown service")(self, connection, stream)
             self.requests.append(headers)
             return self._fault(self, connection, stream)
-        except (h2.exceptions.StreamClosedError, h2.exceptions.TooManyStreamsError):
+        except h2.exceptions.StreamClosedError, h2.exceptions.TooManyStreamsError:
             # The client's deadline passed, and its cancellation arrived together with the request. If h2 has already
             # forgotten that stream, it takes the response for an attempt to open a new one.
             return True

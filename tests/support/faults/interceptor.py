@@ -38,7 +38,7 @@ class Interceptor:
         self.endpoint = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
         self._server.start()
 
-    def __enter__(self) -> "Interceptor":
+    def __enter__(self) -> Interceptor:
         return self
 
     def __exit__(self, *_: object) -> None:

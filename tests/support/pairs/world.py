@@ -24,7 +24,7 @@ LONG_TTL_SECONDS = 3600
 class Pair(NamedTuple):
     """A workload and its two full sizes, which `title` formats."""
 
-    run: Callable[["LeaderClients", int, int], None]
+    run: Callable[[LeaderClients, int, int], None]
     first: int
     second: int
     title: str
@@ -37,7 +37,7 @@ class Pair(NamedTuple):
         """The name that selects the workload."""
         return self.run.__name__.replace("_", "-")
 
-    def scaled(self, factor: float) -> "Pair":
+    def scaled(self, factor: float) -> Pair:
         """Return the workload with both sizes multiplied."""
         return self._replace(first=max(2, round(self.first * factor)), second=max(2, round(self.second * factor)))
 
@@ -69,7 +69,7 @@ def expect(found: object, wanted: object) -> None:
 class LeaderClients(ExitStack):
     """The clients of the leader of a new cluster. A workload enters `measured()` once, after its preparation."""
 
-    def __init__(self, url: str, measure: Callable[["LeaderClients"], AbstractContextManager[None]]) -> None:
+    def __init__(self, url: str, measure: Callable[[LeaderClients], AbstractContextManager[None]]) -> None:
         super().__init__()
         self._url = url
         self.measured = partial(measure, self)

@@ -40,7 +40,7 @@ def succeeds(*command: str, env: Mapping[str, str] | None = None) -> bool:
     """Return whether a command exists and succeeds."""
     try:
         run(*command, env=env, seconds=30.0)
-    except (AssertionError, OSError, subprocess.TimeoutExpired):
+    except AssertionError, OSError, subprocess.TimeoutExpired:
         return False
     return True
 

@@ -41,7 +41,7 @@ STABLE_LEADER = ("--election-timeout", "50000")
 """Flags of a cluster whose leader only changes if the test moves or stops it. The first election does not wait for this
 timeout, but one after a pause or a partition would. Leases last at least 75 seconds."""
 
-_held: "collections.deque[socket.socket]" = collections.deque(maxlen=200)
+_held: collections.deque[socket.socket] = collections.deque(maxlen=200)
 """Sockets bound to the ports chosen last, more than any test uses."""
 
 
@@ -52,7 +52,7 @@ def free_ports(count: int) -> list[int]:
     return [holder.getsockname()[1] for holder in holders]
 
 
-def wait_accepting(process: "subprocess.Popen[bytes]", port: int) -> None:
+def wait_accepting(process: subprocess.Popen[bytes], port: int) -> None:
     """Wait until another program accepts connections on a port of 127.0.0.1."""
 
     def accepts() -> bool:

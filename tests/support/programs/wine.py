@@ -43,7 +43,7 @@ _ENVIRONMENT = {
 }
 
 
-def python(root: Path, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def python(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run Python with the directory `root` as drive Z:, and return its status and all of its output in `stdout`.
 
     Z:/checkout gets a copy of the sources and of tests/packaging. Z:/home gets a copy of Wine's libraries.

@@ -21,7 +21,7 @@ ENDPOINTS = ("a:1", "b:1", "c:1")
 class FakeStream:
     """A stream that records its requests."""
 
-    def __init__(self, target: str, token: str, deliver: Callable[[Any, Any], None], serve: "Serve") -> None:
+    def __init__(self, target: str, token: str, deliver: Callable[[Any, Any], None], serve: Serve) -> None:
         self.target = target
         self.token = token
         self.requests: list[Any] = []

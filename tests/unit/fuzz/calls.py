@@ -77,7 +77,7 @@ def requests(data: bytes) -> None:
     try:
         request = kind.FromString(choices.rest())
         check(request)
-    except (DecodeError, StatusError):
+    except DecodeError, StatusError:
         return
     world = RestrictedUser()
     proposal = None

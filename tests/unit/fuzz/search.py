@@ -79,7 +79,7 @@ def _try(target: Target, data: bytes) -> str | None:
     signal.setitimer(signal.ITIMER_REAL, HANG_SECONDS, HANG_SECONDS)
     try:
         check()
-    except (Exception, Hang):
+    except Exception, Hang:
         return traceback.format_exc()
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)

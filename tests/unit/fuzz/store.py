@@ -72,7 +72,7 @@ def manifest(data: bytes) -> None:
     content = sealed(choices.rest()) if corrected else choices.rest()
     try:
         backend = Backend(DIRECTORY, disk_of(FILES | {PATH: content}))
-    except (StoreDamaged, UnsupportedFormat):
+    except StoreDamaged, UnsupportedFormat:
         return
     assert corrected or content == FILES[PATH]
     read_all(backend, corrected=corrected)
@@ -106,7 +106,7 @@ def packed(data: bytes) -> None:
         for start in range(0, len(content), step):
             unpacker.write(content[start : start + step])
         backend = unpacker.finish()
-    except (OSError, ValueError, StoreDamaged, UnsupportedFormat):
+    except OSError, ValueError, StoreDamaged, UnsupportedFormat:
         assert content != PACKED
         unpacker.discard()
         assert disk.list(DIRECTORY) == []

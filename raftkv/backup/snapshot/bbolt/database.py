@@ -47,7 +47,7 @@ class Database:
         """Close the file. Its buckets can no longer be used."""
         os.close(self._fd)
 
-    def __enter__(self) -> "Database":
+    def __enter__(self) -> Database:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -145,7 +145,7 @@ class BoltBucket:
             if not is_bucket:
                 yield key, value
 
-    def buckets(self) -> Iterator[tuple[bytes, "BoltBucket"]]:
+    def buckets(self) -> Iterator[tuple[bytes, BoltBucket]]:
         """Iterate over the nested buckets."""
         for is_bucket, name, value in self.elements():
             if is_bucket:

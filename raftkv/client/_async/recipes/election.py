@@ -54,18 +54,18 @@ class AsyncTerm(AsyncHolder[V]):
         await AsyncKeyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
 
 
-class _Terms(AsyncGenerator[AsyncTerm[V], None]):
+class _Terms(AsyncGenerator[AsyncTerm[V]]):
     """A generator of terms that shows when a loop over it has ended, even if the program keeps it in a variable.
 
     Each loop gets an iterator of its own, which Python frees when the loop ends in any way.
     """
 
-    def __init__(self, terms: AsyncGenerator[AsyncTerm[V], None], latest: list[AsyncTerm[V]]) -> None:
+    def __init__(self, terms: AsyncGenerator[AsyncTerm[V]], latest: list[AsyncTerm[V]]) -> None:
         self._terms = terms
         self._latest = latest
         """The last term that was yielded, if any. All iterators share the list."""
 
-    def __aiter__(self) -> "_Terms[V]":
+    def __aiter__(self) -> _Terms[V]:
         return _Terms(self._terms, self._latest)
 
     async def asend(self, value: None) -> AsyncTerm[V]:
@@ -122,7 +122,7 @@ class AsyncElection(Generic[V]):
         """
         return (await self._campaign(value, Deadline(timeout))).kept()
 
-    def terms(self, value: Value[V], *, timeout: float | None = None) -> AsyncGenerator[AsyncTerm[V], None]:
+    def terms(self, value: Value[V], *, timeout: float | None = None) -> AsyncGenerator[AsyncTerm[V]]:
         """Campaign again and again, and yield each term. It is released when the body of the loop ends.
 
         Outages and lost leases only delay the next term. `timeout` limits the wait for each one, in seconds.
@@ -159,7 +159,7 @@ class AsyncElection(Generic[V]):
         request = oldest(self._name).request(self._scope)
         return self._scope.first(await self._session.connections.call(rpcs.RANGE, request, timeout))
 
-    async def observe(self, *, timeout: float | None = None) -> AsyncGenerator[Item[V], None]:
+    async def observe(self, *, timeout: float | None = None) -> AsyncGenerator[Item[V]]:
         """Yield the leader, and again after each change of the leader or its value, in order.
 
         Leaders are left out only if the history was compacted during an outage. `timeout` limits the wait for each one.
@@ -195,7 +195,7 @@ class AsyncElection(Generic[V]):
         finally:
             await follower.close()
 
-    async def _terms(self, value: Value[V], timeout: float | None) -> AsyncGenerator[AsyncTerm[V], None]:
+    async def _terms(self, value: Value[V], timeout: float | None) -> AsyncGenerator[AsyncTerm[V]]:
         while True:
             term = await self._campaign_until_elected(value, Deadline(timeout))
             try:

@@ -48,7 +48,7 @@ class _Copier(AsyncKeeper, Generic[V]):
         self._compared: object = None
         """The watch and its `creations` when the view was last compared with the revision of the store."""
 
-    def successor(self) -> "_Copier[V]":
+    def successor(self) -> _Copier[V]:
         """Return the copier for a child process. It has this view until its first step has read all keys."""
         copier = _Copier(self.session, self._scope)
         copier.view, copier.reopening = self.view, True
@@ -255,7 +255,7 @@ class AsyncMirror(Mapping[str, V]):
         self._copier.check()
         return self._copier.view
 
-    async def views(self, *, timeout: float | None = None) -> AsyncGenerator[MirrorView[V], None]:
+    async def views(self, *, timeout: float | None = None) -> AsyncGenerator[MirrorView[V]]:
         """Yield the current contents, and again after each change. A slow reader skips to the newest contents.
 
         The iteration ends without an error only after `close`.

@@ -55,18 +55,18 @@ class Term(Holder[V]):
         Keyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
 
 
-class _Terms(Generator[Term[V], None, None]):
+class _Terms(Generator[Term[V]]):
     """A generator of terms that shows when a loop over it has ended, even if the program keeps it in a variable.
 
     Each loop gets an iterator of its own, which Python frees when the loop ends in any way.
     """
 
-    def __init__(self, terms: Generator[Term[V], None, None], latest: list[Term[V]]) -> None:
+    def __init__(self, terms: Generator[Term[V]], latest: list[Term[V]]) -> None:
         self._terms = terms
         self._latest = latest
         """The last term that was yielded, if any. All iterators share the list."""
 
-    def __iter__(self) -> "_Terms[V]":
+    def __iter__(self) -> _Terms[V]:
         return _Terms(self._terms, self._latest)
 
     def send(self, value: None) -> Term[V]:
@@ -122,7 +122,7 @@ class Election(Generic[V]):
         """
         return (self._campaign(value, Deadline(timeout))).kept()
 
-    def terms(self, value: Value[V], *, timeout: float | None = None) -> Generator[Term[V], None, None]:
+    def terms(self, value: Value[V], *, timeout: float | None = None) -> Generator[Term[V]]:
         """Campaign again and again, and yield each term. It is released when the body of the loop ends.
 
         Outages and lost leases only delay the next term. `timeout` limits the wait for each one, in seconds.
@@ -159,7 +159,7 @@ class Election(Generic[V]):
         request = oldest(self._name).request(self._scope)
         return self._scope.first(self._session.connections.call(rpcs.RANGE, request, timeout))
 
-    def observe(self, *, timeout: float | None = None) -> Generator[Item[V], None, None]:
+    def observe(self, *, timeout: float | None = None) -> Generator[Item[V]]:
         """Yield the leader, and again after each change of the leader or its value, in order.
 
         Leaders are left out only if the history was compacted during an outage. `timeout` limits the wait for each one.
@@ -195,7 +195,7 @@ class Election(Generic[V]):
         finally:
             follower.close()
 
-    def _terms(self, value: Value[V], timeout: float | None) -> Generator[Term[V], None, None]:
+    def _terms(self, value: Value[V], timeout: float | None) -> Generator[Term[V]]:
         while True:
             term = self._campaign_until_elected(value, Deadline(timeout))
             try:

@@ -49,7 +49,7 @@ class _Copier(Keeper, Generic[V]):
         self._compared: object = None
         """The watch and its `creations` when the view was last compared with the revision of the store."""
 
-    def successor(self) -> "_Copier[V]":
+    def successor(self) -> _Copier[V]:
         """Return the copier for a child process. It has this view until its first step has read all keys."""
         copier = _Copier(self.session, self._scope)
         copier.view, copier.reopening = self.view, True
@@ -256,7 +256,7 @@ class Mirror(Mapping[str, V]):
         self._copier.check()
         return self._copier.view
 
-    def views(self, *, timeout: float | None = None) -> Generator[MirrorView[V], None, None]:
+    def views(self, *, timeout: float | None = None) -> Generator[MirrorView[V]]:
         """Yield the current contents, and again after each change. A slow reader skips to the newest contents.
 
         The iteration ends without an error only after `close`.

@@ -367,7 +367,7 @@ def test_txn_reads_from_a_file(live: str, tmp_path: Path) -> None:
     assert done.stdout == b"SUCCESS\n\nOK\n"
 
 
-def start(*arguments: str) -> "subprocess.Popen[bytes]":
+def start(*arguments: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [sys.executable, "-m", "raftctl", *arguments],
         stdin=subprocess.PIPE,

@@ -27,7 +27,7 @@ def variables() -> Iterator[dict[str, str]]:
         yield environment(**member.environment, RAFTCTL_COMMAND_TIMEOUT="60s", RAFTCTL_DIAL_TIMEOUT="60s")
 
 
-def start(line: str, variables: dict[str, str], **streams: int) -> "subprocess.Popen[bytes]":
+def start(line: str, variables: dict[str, str], **streams: int) -> subprocess.Popen[bytes]:
     streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | streams
     return subprocess.Popen(["sh", "-c", f'exec "$0" -m {line}', sys.executable], env=variables, **streams)
 

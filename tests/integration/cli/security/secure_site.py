@@ -216,7 +216,7 @@ class Site:
         with self.client("reports", name) as reports:
             try:
                 reports.put("/payroll/ann", "1")
-            except (errors.PermissionDenied, errors.AuthenticationOff):
+            except errors.PermissionDenied, errors.AuthenticationOff:
                 return
         raise AssertionError(f"{name} has let reports write")
 

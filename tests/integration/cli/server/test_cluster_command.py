@@ -30,7 +30,7 @@ def port() -> Iterator[int]:
 class Command:
     """A running `raftkv cluster` whose members are ready."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", output: Path) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], output: Path) -> None:
         self.process = process
         self.output = output.read_text
         self.endpoints = self.wait_for(r"export RAFTCTL_ENDPOINTS=(\S+)\n(?s:.*)Ctrl-C stops")[1]

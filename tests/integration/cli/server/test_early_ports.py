@@ -36,7 +36,7 @@ VERSION = b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n"
 class Held:
     """A member that has read its settings, and imports the server after `release`."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: subprocess.Popen[str]) -> None:
         assert process.stdout is not None
         self.process = process
         self.modules = set(process.stdout.readline().split())

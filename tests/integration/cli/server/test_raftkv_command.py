@@ -34,7 +34,7 @@ ANY_PORTS = [
 STARTED = re.compile(r"clients on (\S+), peers on (\S+), data in (\S+)")
 
 
-def run(directory: Path, *arguments: str, **variables: str) -> "subprocess.CompletedProcess[str]":
+def run(directory: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
     done = subprocess.run(
         [*COMMAND, *arguments],
         cwd=directory,
@@ -73,7 +73,7 @@ def snapshot(directory: Path) -> dict[str, tuple[int, int, int]]:
 class Running:
     """A member that has started."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
         self.lines: list[str] = []
         assert process.stderr is not None
@@ -426,7 +426,7 @@ def test_a_log_older_than_its_store_is_rejected(created: Path) -> None:
     assert re.search(r"but the log ends at \d+", error_of(created, *ANY_PORTS, "--data-dir", "d"))
 
 
-def in_mount_namespace(directory: Path, options: str, script: str) -> "subprocess.CompletedProcess[str]":
+def in_mount_namespace(directory: Path, options: str, script: str) -> subprocess.CompletedProcess[str]:
     """Run a shell script in a private mount namespace with a tmpfs at `directory`, or skip the test if that is not
     permitted."""
     if shutil.which("unshare") is None:

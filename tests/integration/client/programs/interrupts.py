@@ -250,7 +250,7 @@ class _CancelledAt:
     def __init__(self, coroutine: Coroutine[Any, Any, None], nth: int, *, late: bool) -> None:
         self._coroutine, self._nth, self._late = coroutine, nth, late
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         task, error = asyncio.current_task(), None
         assert task is not None
         for wait in itertools.count():

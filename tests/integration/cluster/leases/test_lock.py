@@ -89,7 +89,7 @@ async def work(hold: Hold, endpoints: list[str], place: int, holder: Holder) -> 
             try:
                 await hold(client, endpoints[place % len(endpoints)], holder)
                 held += 1
-            except (grpc.aio.AioRpcError, ClientError):
+            except grpc.aio.AioRpcError, ClientError:
                 place += 1
                 await asyncio.sleep(0.1)
 

@@ -61,7 +61,7 @@ class Connection(Wire):
             while not condition() and not self.closed:
                 await self._received.wait()
 
-    async def begin(self, method: str, request: Message | bytes, *, end: bool = True, read: bool = True) -> "Call":
+    async def begin(self, method: str, request: Message | bytes, *, end: bool = True, read: bool = True) -> Call:
         """Start a call of a method such as "KV/Put", and send its first request.
 
         Args:

@@ -197,7 +197,7 @@ class Site:
             ):
                 secured.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 return speak(secured, path, body, self._headers(credential))
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return "refused here"
 
 

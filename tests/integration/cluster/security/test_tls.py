@@ -143,7 +143,7 @@ def accepts_http(port: int, pair: Pair | None, ca: Path, host: str = "127.0.0.1"
         ):
             connection.sendall(request)
             return connection.recv(100).startswith(b"HTTP/1.1")
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
 
 

@@ -102,7 +102,7 @@ def lose_write(cluster: Cluster, member: MemberProcess, also_killed: list[Member
     zero_from(member, VALUE)
 
 
-def accept_loss(member: MemberProcess) -> "subprocess.CompletedProcess[str]":
+def accept_loss(member: MemberProcess) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "raftkv", "wal", "accept-loss", str(member.data)]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 

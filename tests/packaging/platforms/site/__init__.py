@@ -29,7 +29,7 @@ def run_on(system: str, *arguments: str, stdin: bytes = b"", **variables: str) -
 
 
 @contextlib.contextmanager
-def started_on(system: str, *arguments: str) -> "Iterator[subprocess.Popen[bytes]]":
+def started_on(system: str, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run Python with these arguments until the block ends. Its stdout and stderr are one pipe."""
     with subprocess.Popen(
         [sys.executable, *arguments],
@@ -44,7 +44,7 @@ def started_on(system: str, *arguments: str) -> "Iterator[subprocess.Popen[bytes
             process.kill()
 
 
-def read_until(process: "subprocess.Popen[bytes]", pattern: str) -> re.Match[str]:
+def read_until(process: subprocess.Popen[bytes], pattern: str) -> re.Match[str]:
     """Read the output of a process until a line matches."""
     assert process.stdout is not None
     lines = []

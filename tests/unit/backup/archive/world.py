@@ -174,7 +174,7 @@ class ArchivedMember:
         await self.stop()
         await self.start(seconds)
 
-    async def __aenter__(self) -> "ArchivedMember":
+    async def __aenter__(self) -> ArchivedMember:
         await self.start()
         return self
 

@@ -45,18 +45,18 @@ class TwoUsers:
             passwords=PasswordChecker(lambda work, done: self.work.append((work, done)), threads, COST),
         )
 
-    def linearizable(self) -> "asyncio.Future[None]":
+    def linearizable(self) -> asyncio.Future[None]:
         done = asyncio.get_running_loop().create_future()
         done.set_result(None)
         return done
 
-    def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
+    def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
         self.proposals.append((log_pb2.LogIn.FromString(request), asyncio.get_running_loop().create_future()))
         return self.proposals[-1][1]
 
     def log_in(
         self, name: str, password: str, host: str = "", port: str = "", *, logged_in: bool = False
-    ) -> "asyncio.Task[str]":
+    ) -> asyncio.Task[str]:
         return asyncio.create_task(self.authenticator.log_in(name, password, Origin(host, port, logged_in)))
 
     async def run_bcrypt(self) -> None:
@@ -77,7 +77,7 @@ class TwoUsers:
             except errors.AuthOldRevision as error:
                 future.set_exception(error)
 
-    async def outcomes(self, logins: "list[asyncio.Task[str]]") -> list[bool]:
+    async def outcomes(self, logins: list[asyncio.Task[str]]) -> list[bool]:
         """Work until these logins have ended, and return which have succeeded."""
         for _ in range(1000):
             await settle()

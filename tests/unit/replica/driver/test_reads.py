@@ -46,7 +46,7 @@ async def distant_follower() -> Follower:
     return one
 
 
-async def read(one: Follower) -> tuple["asyncio.Future[None]", list[bytes]]:
+async def read(one: Follower) -> tuple[asyncio.Future[None], list[bytes]]:
     """Start a read when the next round is due. Return it with the requests that it causes."""
     await asyncio.sleep(2 * reads.SPACING_SECONDS)
     return one.reads.wait(), one.start_round()

@@ -53,7 +53,7 @@ class Node:
 class Member:
     """A member whose lease handling is real. `Group` replaces Raft."""
 
-    def __init__(self, group: "Group", member_id: int, election_seconds: float = OPTIONS.election_seconds) -> None:
+    def __init__(self, group: Group, member_id: int, election_seconds: float = OPTIONS.election_seconds) -> None:
         self.group = group
         self.node = Node(member_id)
         self.store = Store(Backend())
@@ -89,7 +89,7 @@ class Member:
             election_seconds=election_seconds,
         )
 
-    def propose(self, operation: str, request: bytes) -> "asyncio.Future[list[bytes]]":
+    def propose(self, operation: str, request: bytes) -> asyncio.Future[list[bytes]]:
         if self.group.refuses:
             raise Overloaded("bytes of proposals are waiting")
         proposal = self.proposals.prepare(operation, request)
@@ -97,7 +97,7 @@ class Member:
         self.group.proposed(proposal.framed)
         return future
 
-    def linearizable(self) -> "asyncio.Future[None]":
+    def linearizable(self) -> asyncio.Future[None]:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.reads.append(future)
         self.group.read_asked(self)

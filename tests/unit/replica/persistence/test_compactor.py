@@ -47,7 +47,7 @@ class GrowingKeyspace:
         if self.error is not None:
             raise self.error
 
-    async def __aenter__(self) -> "GrowingKeyspace":
+    async def __aenter__(self) -> GrowingKeyspace:
         compactor = AutoCompactor(cast(RaftView, self), cast(Store, self), cast(Proposer, self.propose), *self.settings)
         compactor.resume(self.schedule, asyncio.get_running_loop().time() - self._stopped_at)
         self._compactor, self._task = compactor, asyncio.create_task(compactor.run())

@@ -17,7 +17,7 @@ from tests.support.serving import call_context
 class _SlowSink:
     """Sends nothing before it is drained."""
 
-    def __init__(self, writes: "asyncio.Queue[bytes | None]") -> None:
+    def __init__(self, writes: asyncio.Queue[bytes | None]) -> None:
         self._writes = writes
         self._unsent: list[bytes] = []
 

@@ -57,7 +57,7 @@ class SoleKV:
         self.replica = replica
         self.service = KVService(replica.api, RequestLimits())
 
-    def range(self, request: pb.RangeRequest) -> "asyncio.Task[pb.RangeResponse]":
+    def range(self, request: pb.RangeRequest) -> asyncio.Task[pb.RangeResponse]:
         async def call() -> pb.RangeResponse:
             return pb.RangeResponse.FromString(
                 joined(await self.service.range(request.SerializeToString(), call_context()))
@@ -65,7 +65,7 @@ class SoleKV:
 
         return asyncio.create_task(call())
 
-    def txn(self, request: pb.TxnRequest) -> "asyncio.Task[pb.TxnResponse]":
+    def txn(self, request: pb.TxnRequest) -> asyncio.Task[pb.TxnResponse]:
         async def call() -> pb.TxnResponse:
             return pb.TxnResponse.FromString(
                 joined(await self.service.txn(request.SerializeToString(), call_context()))

@@ -71,10 +71,10 @@ class Member:
         self.prepare = self.proposals.prepare
         self.proposal_check = ProposalCheck(self.state, self, self, self.scheduler)
 
-    def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
+    def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
         return self.submit(self.prepare(operation, request, caller))
 
-    def submit(self, proposal: p.Proposal) -> "asyncio.Future[list[bytes]]":
+    def submit(self, proposal: p.Proposal) -> asyncio.Future[list[bytes]]:
         self.proposed.set()
         return self.proposals.add(proposal)
 
@@ -124,7 +124,7 @@ class Member:
         return cast(ReplicaApi, self)
 
 
-async def begin(member: Member, call: AsyncIterator[bytes]) -> "asyncio.Task[bytes]":
+async def begin(member: Member, call: AsyncIterator[bytes]) -> asyncio.Task[bytes]:
     """Start a call and wait until it proposes something."""
 
     async def first() -> bytes:
@@ -135,13 +135,13 @@ async def begin(member: Member, call: AsyncIterator[bytes]) -> "asyncio.Task[byt
     return task
 
 
-async def begin_unary(member: Member, call: Coroutine[Any, Any, list[bytes]]) -> "asyncio.Task[list[bytes]]":
+async def begin_unary(member: Member, call: Coroutine[Any, Any, list[bytes]]) -> asyncio.Task[list[bytes]]:
     task = asyncio.create_task(call)
     await member.proposed.wait()
     return task
 
 
-async def two_participants(member: Member) -> tuple[v3lock_pb2.LockResponse, "asyncio.Task[list[bytes]]"]:
+async def two_participants(member: Member) -> tuple[v3lock_pb2.LockResponse, asyncio.Task[list[bytes]]]:
     """Return the response of A, which holds a lock, and the call of B, which waits for it."""
     service = LockService(member.replica(), RequestLimits())
     for lease_id in (A, B):

@@ -136,7 +136,7 @@ async def test_a_half_closed_stream_stays_open_if_the_member_ended_its_watcher(t
 @pytest.mark.slow
 @pytest.mark.loop("virtual")
 async def test_each_connection_may_abandon_a_limited_number_of_streams(tmp_path: Path) -> None:
-    async def abandon(account: Account) -> "asyncio.Future[object]":
+    async def abandon(account: Account) -> asyncio.Future[object]:
         call: Any = writes_of(service.watch, cast(Any, refused_request()), account=account)
         await anext(call)
         end = asyncio.ensure_future(anext(call))

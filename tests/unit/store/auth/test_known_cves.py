@@ -164,7 +164,7 @@ def old_caller(proposal: log_pb2.Proposal) -> None:
 @pytest.mark.parametrize("forge", [no_caller, old_caller])
 @pytest.mark.parametrize("alarm", [pb.NONE, pb.NOSPACE, pb.CORRUPT])
 def test_pr_22386_permissions_are_checked_during_an_alarm(
-    alarm: "pb.AlarmType", forge: Callable[[log_pb2.Proposal], None]
+    alarm: pb.AlarmType, forge: Callable[[log_pb2.Proposal], None]
 ) -> None:
     world = RestrictedUser()
     if alarm != pb.NONE:

@@ -35,7 +35,7 @@ def add(store: AuthStore, name: str, *roles: str, no_password: bool = False) -> 
         store.user_grant_role(name, role)
 
 
-def grant(store: AuthStore, role: str, kind: "auth_pb2.Permission.Type", key: bytes, range_end: bytes = b"") -> None:
+def grant(store: AuthStore, role: str, kind: auth_pb2.Permission.Type, key: bytes, range_end: bytes = b"") -> None:
     permission = auth_pb2.Permission(permType=kind, key=key, range_end=range_end)
     store.role_grant_permission(pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
 

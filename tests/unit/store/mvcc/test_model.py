@@ -59,7 +59,7 @@ class Pair:
         self.flush: Flush | None = None
         self.rewrite: Rewrite | None = None
 
-    def write(self, request: "pb.TxnRequest | pb.CompactionRequest") -> "pb.TxnResponse | None":
+    def write(self, request: pb.TxnRequest | pb.CompactionRequest) -> pb.TxnResponse | None:
         """Apply a request to the store, without reads between its steps."""
         self.log.append(request)
         try:

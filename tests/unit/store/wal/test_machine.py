@@ -35,14 +35,14 @@ class Log:
     hard_state: tuple[int, int, int] = (0, 0, 0)
     snapshot: tuple[int, int, bytes] = (0, 0, b"")
 
-    def with_group(self, hard_state: tuple[int, int, int] | None, entries: list[Entry]) -> "Log":
+    def with_group(self, hard_state: tuple[int, int, int] | None, entries: list[Entry]) -> Log:
         log = list(self.entries)
         for entry in entries:
             log = [old for old in log if old[1] < entry.index]
             log.append((entry.term, entry.index, int(entry.kind), entry.data))
         return Log(log, hard_state or self.hard_state, self.snapshot)
 
-    def compacted(self, snapshot: tuple[int, int, bytes]) -> "Log":
+    def compacted(self, snapshot: tuple[int, int, bytes]) -> Log:
         return Log([entry for entry in self.entries if entry[1] > snapshot[0]], self.hard_state, snapshot)
 
 

@@ -337,7 +337,7 @@ class FailingDisk(WrappedDisk):
         super().__init__()
         self.left = fail_at
 
-    def create(self, path: str, size: int) -> "FailingFile":  # type: ignore[override]
+    def create(self, path: str, size: int) -> FailingFile:  # type: ignore[override]
         return FailingFile(super().create(path, size), self)
 
 

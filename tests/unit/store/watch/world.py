@@ -101,7 +101,7 @@ def _deny(watcher: Watcher) -> bool:
 class Client:
     """One stream. Every response is checked against etcd's guarantees."""
 
-    def __init__(self, world: "WatchedStore", *, prompt: bool = False) -> None:
+    def __init__(self, world: WatchedStore, *, prompt: bool = False) -> None:
         """A `prompt` client reads while the hub fills its queue."""
         self.world = world
         self.stream = world.hub.open(lambda: None, self.read_all if prompt else None)
@@ -296,7 +296,7 @@ class WatchedStore:
                 stack.enter_context(client.receiving_eager_progress())
             return self.hub.send_eager_progress(budget)
 
-    def install(self, other: "WatchedStore") -> None:
+    def install(self, other: WatchedStore) -> None:
         """Take over the store and the history of another world, as a snapshot does."""
         self.close()
         self.store.replace(other.store)

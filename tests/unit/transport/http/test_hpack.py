@@ -53,7 +53,7 @@ class Pair:
         """Decode a block with both decoders, and return whether it is valid."""
         try:
             expected = [(bytes(name), bytes(value)) for name, value in self.library.decode(block, raw=True)]
-        except (hpack.HPACKError, IndexError):
+        except hpack.HPACKError, IndexError:
             expected = None
         try:
             found = self.ours.decode(block)

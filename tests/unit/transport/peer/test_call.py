@@ -230,7 +230,7 @@ async def test_a_call_can_be_closed_after_connecting_was_cancelled() -> None:
     """An exception raised here used to replace the cancellation, so that a stopping member kept connecting forever."""
 
     class Interrupted(ClientStream):
-        task: "asyncio.Task[object]"
+        task: asyncio.Task[object]
 
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             super().connection_made(transport)

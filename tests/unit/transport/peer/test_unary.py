@@ -105,9 +105,7 @@ async def served(window: int = 1 << 16) -> AsyncIterator[tuple[ConnectionPool, P
             pool.close()
 
 
-def start_call(
-    pool: ConnectionPool, peer: Peer, request: bytes, timeout: float = WAIT_SECONDS
-) -> "asyncio.Task[bytes]":
+def start_call(pool: ConnectionPool, peer: Peer, request: bytes, timeout: float = WAIT_SECONDS) -> asyncio.Task[bytes]:
     return asyncio.ensure_future(pool.call(peer.url, METHOD, request, (("some-name", "x"),), timeout=timeout))
 
 
