@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from tests.support.load.errors import CheckFailed
 from tests.support.paths import ROOT
@@ -19,9 +19,6 @@ RUN_SECONDS_MAX = 120.0
 BUSY_MAX = 0.8
 """A generator that uses a larger part of a CPU may itself be the bottleneck."""
 NANOSECONDS_PER_MS = 10**6
-
-P = TypeVar("P")
-T = TypeVar("T")
 
 
 class BadResponse(Exception):
@@ -45,7 +42,7 @@ def generate(module: str, plan: DataclassInstance) -> dict[str, Any]:
     return outcome
 
 
-def timed(action: Callable[[], T]) -> tuple[T, float, float]:
+def timed[T](action: Callable[[], T]) -> tuple[T, float, float]:
     """Run an action without garbage collection, whose pauses would count as latency.
 
     Return its result, its duration in seconds, and the part of a CPU that this process used (0 to 1).
@@ -61,7 +58,7 @@ def timed(action: Callable[[], T]) -> tuple[T, float, float]:
     return result, wall, processor / wall
 
 
-def serve_plan(text: str, plan: Callable[..., P], run: Callable[[P], DataclassInstance]) -> int:
+def serve_plan[P](text: str, plan: Callable[..., P], run: Callable[[P], DataclassInstance]) -> int:
     """Run a plan given as JSON, as the main function of a generator.
 
     Print the results to stdout, or the error to stderr. Return the exit status.

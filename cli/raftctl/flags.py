@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -15,8 +15,6 @@ from raftctl.failure import BAD_ARGUMENTS, Failure, UsageFailure
 from raftctl.session import SETTINGS, check_text, session
 from raftkv.protocol.duration import parse_duration
 from raftkv.system import stdio
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class GoType(click.ParamType):  # type: ignore[type-arg]
@@ -56,7 +54,7 @@ _GLOBAL_TYPES = {"": BOOL, "FILE": click.Path(readable=False), "DIR": click.Path
 """Types of global flags by their metavar. The shell completes paths, and the session checks them."""
 
 
-def switch(*names: str, help: str, default: bool | None = False) -> Callable[[F], F]:
+def switch[F: Callable[..., Any]](*names: str, help: str, default: bool | None = False) -> Callable[[F], F]:
     """Add a boolean flag that, unlike click's own flags, accepts a value, as in `--flag=false`."""
     return click.option(*names, type=BOOL, default=default, metavar="", help=help)
 

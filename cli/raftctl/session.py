@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from raftkv.client import AsyncClient, Client, ClientTls
     from raftkv.client.internal import Connections
 
-C = TypeVar("C")
 
 FORMATS = ("decoded", "fields", "json", "manifest", "protobuf", "simple", "table", "yaml")
 MESSAGE_FORMATS = ("fields", "json", "protobuf", "simple")
@@ -343,7 +342,7 @@ class Session:
 
         return self._make(AsyncClient, endpoints)
 
-    def _make(self, kind: Callable[..., C], endpoints: list[str] | None) -> C:
+    def _make[C](self, kind: Callable[..., C], endpoints: list[str] | None) -> C:
         # Refuse invalid settings, even if the command prints the same in all formats, or has its own endpoints.
         _ = self.form, self["hex"], self._written_endpoints
         if self["debug"]:

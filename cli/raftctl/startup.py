@@ -6,7 +6,6 @@ Start-up scripts and sidecars rely on that. Each attempt still has a time limit,
 import sys
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from raftctl.client_errors import text
 from raftctl.session import session
@@ -14,10 +13,8 @@ from raftkv import errors
 from raftkv.client import ClientError, NotConnected, Unavailable
 from raftkv.protocol.drain import DRAIN_MESSAGE
 
-T = TypeVar("T")
 
-
-def when_ready(operation: Callable[[], T]) -> T:
+def when_ready[T](operation: Callable[[], T]) -> T:
     """Run an operation. Unless --command-timeout is set, retry while no member is reachable and ready to serve."""
     wait = _Wait(() if session().is_set("command-timeout") else (NotConnected, errors.NoLeader))
     while True:
@@ -27,7 +24,7 @@ def when_ready(operation: Callable[[], T]) -> T:
             wait.after(error)
 
 
-def without_limit(operation: Callable[[], T]) -> T:
+def without_limit[T](operation: Callable[[], T]) -> T:
     """Retry an operation until the cluster responds, even with --command-timeout. It must be safe to repeat."""
     wait = _Wait((Unavailable, errors.NoLeader))
     while True:
@@ -37,7 +34,7 @@ def without_limit(operation: Callable[[], T]) -> T:
             wait.after(error)
 
 
-def within(seconds: float, operation: Callable[[float], T]) -> T:
+def within[T](seconds: float, operation: Callable[[float], T]) -> T:
     """Retry an operation as `without_limit` does, but only for `seconds`. It receives the seconds that remain."""
     wait, deadline = _Wait((Unavailable, errors.NoLeader)), time.monotonic() + seconds
     while True:

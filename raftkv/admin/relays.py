@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import TypeVar, cast
+from typing import cast
 
 from raftkv.client import AsyncClient, ClientError, Member, NotConnected
 from raftkv.client.internal import HTTPS, NO_RESPONSE, RELAY, RELAY_MARK, is_local, target, with_scheme
@@ -16,8 +16,6 @@ from raftkv.errors import NotSupportedForLearner
 from raftkv.pb.members_pb2 import RelayRequest, RelayResponse
 from raftkv.pb.rpc_pb2 import MemberListResponse
 from raftkv.protocol.status import Code
-
-T = TypeVar("T")
 
 
 async def list_members(client: AsyncClient, timeout: float | None = None) -> list[Member]:
@@ -106,7 +104,7 @@ async def _first_relay(client: AsyncClient) -> tuple[str, RelayResponse] | None:
     return None if isinstance(found, ClientError) else found
 
 
-async def first_success(calls: Iterable[Coroutine[None, None, T]]) -> T | ClientError:
+async def first_success[T](calls: Iterable[Coroutine[None, None, T]]) -> T | ClientError:
     """Run one or more calls concurrently. Return the earliest result or, if all fail, the error of the first call."""
     tasks = [asyncio.create_task(call) for call in calls]
     try:

@@ -2,11 +2,9 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from raftkv.pb import rpc_pb2
-
-V = TypeVar("V")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +53,7 @@ class _PickledByName:
 
 
 @dataclass(frozen=True)
-class Item(ItemDraft, _PickledByName, Generic[V]):
+class Item[V](ItemDraft, _PickledByName):
     """A key and its value at one revision."""
 
     __slots__ = ()
@@ -73,7 +71,7 @@ class Item(ItemDraft, _PickledByName, Generic[V]):
 
 
 @dataclass(frozen=True)
-class Range(Generic[V]):
+class Range[V]:
     """The result of reading several keys. Its length, its iteration and its indexes are those of `items`."""
 
     items: list[Item[V]]
@@ -95,7 +93,7 @@ class Range(Generic[V]):
 
 
 @dataclass(frozen=True)
-class Event(EventDraft, _PickledByName, Generic[V]):
+class Event[V](EventDraft, _PickledByName):
     """The put or the deletion of one key."""
 
     __slots__ = ()
@@ -119,7 +117,7 @@ class Event(EventDraft, _PickledByName, Generic[V]):
 
 
 @dataclass(frozen=True)
-class Batch(Generic[V]):
+class Batch[V]:
     """The events of whole revisions. A batch without events reports progress."""
 
     events: list[Event[V]]

@@ -3,27 +3,23 @@
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
-
-V = TypeVar("V")
-V_co = TypeVar("V_co", covariant=True)
+from typing import Any, Protocol
 
 
-class _Text(Protocol[V_co]):
+class _Text[V](Protocol):
     """What `str` is to a type checker if, and only if, the argument is `bytes`."""
 
-    def encode(self) -> V_co: ...
+    def encode(self) -> V: ...
 
     def casefold(self) -> str: ...
 
 
-Value: TypeAlias = V | _Text[V]
+type Value[V] = V | _Text[V]
 """What can be written where values have the type `V`: such a value, and also `str` if `V` is `bytes`."""
 
 
-# No frozen generic class of the client has `slots=True`: before Python 3.13, `Codec[Task](...)` would crash.
 @dataclass(frozen=True)
-class Codec(Generic[V]):
+class Codec[V]:
     """A pair of functions that convert values of type `V` to bytes and back.
 
     Example:

@@ -1,21 +1,17 @@
 """The RPCs of etcd's API, for `Client.call` and `Client.call_stream`."""
 
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar
 
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2 as pb
 
-Q = TypeVar("Q", bound=Message)
-A = TypeVar("A", bound=Message)
-
 Metadata = tuple[tuple[str, str], ...]
 
 
 @dataclass(frozen=True)
-class Rpc(Generic[Q, A]):
+class Rpc[Q: Message, A: Message]:
     """A gRPC method, the classes of its messages, and how the client calls it.
 
     Example:
@@ -44,7 +40,7 @@ class Rpc(Generic[Q, A]):
         return (*leader, ("token", token)) if token else leader
 
 
-def etcd_rpc(
+def etcd_rpc[Q: Message, A: Message](
     method: str, request: type[Q], response: type[A], repeatable: bool = False, leader: bool = True
 ) -> Rpc[Q, A]:
     """Describe a method of etcd's API.

@@ -3,7 +3,7 @@
 import contextlib
 import threading
 from collections.abc import Callable, Generator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raftkv.admin.console.site import Json, SiteError
 from raftkv.lab.cluster import LabCluster
@@ -15,7 +15,6 @@ STEP_SECONDS = 30.0
 ATTEMPTS = 3
 """Maximum runs of a scene. On an overloaded machine, an unplanned election can prevent the expected events."""
 
-T = TypeVar("T")
 Observations = Generator[str | tuple[str, float]]
 """A running script. It yields a text for each observed event, optionally with its time in the log (default: now)."""
 
@@ -61,7 +60,7 @@ class Stage:
         self.quorum = len(cluster.members) // 2 + 1
         self.began = self.now()
 
-    def wait(self, condition: Callable[[], T | None]) -> T:
+    def wait[T](self, condition: Callable[[], T | None]) -> T:
         """Return the first true result of `condition`."""
 
         def checked() -> T | None:

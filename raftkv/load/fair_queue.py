@@ -2,15 +2,13 @@
 
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T", bound=Hashable)
+from typing import Any
 
 _Group = OrderedDict[Any, Any]
 """The subgroups of a group by their names, or at the last level its items, in the order of their turns."""
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T: Hashable]:
     """Items in nested groups that take turns. A group gains nothing by having more items or subgroups.
 
     >>> queue = FairQueue()

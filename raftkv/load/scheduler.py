@@ -13,14 +13,13 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv.load import policy
 
 RENEWAL_COST: Final = 320
 """Cost that a group spends before its share is renewed. A callback for each request would add latency."""
 
-T = TypeVar("T")
 
 Step = Callable[[], int]
 """Does some work and returns its cost."""
@@ -141,11 +140,11 @@ class Scheduler:
             if not group.has_room():
                 group.earned += cost // policy.WORK_PER_ARRIVAL
 
-    def end_calls(self, calls: Sequence[T], end: Callable[[T], object]) -> None:
+    def end_calls[T](self, calls: Sequence[T], end: Callable[[T], object]) -> None:
         """Call `end` for each call: now for at least one, and for the others as `endings` has room."""
         self.endings.spend(self._end_some(calls, end, 0))
 
-    def _end_some(self, calls: Sequence[T], end: Callable[[T], object], start: int) -> int:
+    def _end_some[T](self, calls: Sequence[T], end: Callable[[T], object], start: int) -> int:
         stop = min(start + max(1, self.endings.left // policy.END_COST), len(calls))
         if stop < len(calls):
             self.endings.defer(partial(self._end_some, calls, end, stop))

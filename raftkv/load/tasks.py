@@ -13,13 +13,11 @@ key, about a microsecond.
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 Job = Callable[[], None]
 """Blocking work that the next step needs."""
-Task = Generator[int | Job, None, T]
+type Task[T] = Generator[int | Job, None, T]
 """A cooperative task. It yields the cost of each step, or a job, and returns a `T`. Close it if it does not finish."""
 
 LARGE: Final = -1
@@ -51,7 +49,7 @@ def reserved_bytes(marker: int) -> int:
     return LARGE - marker
 
 
-def finish(task: Task[T]) -> T:
+def finish[T](task: Task[T]) -> T:
     """Run a task and its jobs to the end now, and return its result."""
     try:
         while True:
@@ -79,13 +77,13 @@ def advance(task: Task[object], budget: int) -> tuple[int | None, Job | None]:
     return budget, None
 
 
-def batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Split items into batches, one for each step."""
     for start in range(0, len(items), BATCH_ITEMS):
         yield items[start : start + BATCH_ITEMS]
 
 
-class Ranking(Generic[T]):
+class Ranking[T]:
     """Sorts items batch by batch. A single sort of a million items would block the event loop, also from a thread.
 
     Items go to pages of adjacent ranks, and a page is sorted only when it is split or taken. All items must be added

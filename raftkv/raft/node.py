@@ -22,7 +22,7 @@ for their election timeout if they see that the leader's process has died (`succ
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from .config import DiskStatus, RaftConfig, Role
 from .configuration import NOBODY, ConfigurationHistory, ConfState, NodeId
@@ -54,10 +54,8 @@ from .progress import Progress
 from .ready import Fetch, Outbox, ReadState, Ready
 from .succession import Succession
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 
-
-def _guarded(method: Method) -> Method:
+def _guarded[Method: Callable[..., Any]](method: Method) -> Method:
     """Wrap a method so that any error except `ProposalDropped` disables the node for good.
 
     The node's state may be inconsistent after such an error, and continuing could make the damage durable.

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
-from typing import TypeVar
 
 from raftkv.pb import log_pb2, peer_pb2
 from raftkv.protocol.status import Code, StatusError
@@ -19,8 +18,6 @@ from raftkv.store.engine import META, Packer
 from raftkv.transport.grpc.cancellation import TaskCancelScope
 from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import NoAnswer, PeerClient
-
-T = TypeVar("T")
 
 
 def is_timeline_marker(table: bytes, key: bytes) -> bool:
@@ -119,7 +116,7 @@ class ArchiveSource:
         ):
             yield packer, reader
 
-    def read(self, thread: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
+    def read[T](self, thread: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run work that reads the store in a thread. The store stays open until it has ended."""
         return self.jobs.in_thread(thread, work)
 

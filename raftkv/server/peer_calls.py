@@ -1,7 +1,6 @@
 """The unary calls that a replica answers for other members. `raftkv.transport.peer.client` makes them."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -12,9 +11,6 @@ from raftkv.replica.replica import Replica
 from raftkv.server.api.messages import decode
 from raftkv.transport.grpc import Context, Method
 from raftkv.transport.peer import PeerAuthenticator, rpcs
-
-Q = TypeVar("Q", bound=Message)
-A = TypeVar("A", bound=Message)
 
 
 def absent_methods() -> dict[str, Method]:
@@ -34,7 +30,9 @@ def peer_methods(authenticator: PeerAuthenticator, replica: Replica) -> dict[str
     api, components = replica.api, replica.components
     methods: dict[str, Method] = {}
 
-    def serve(rpc: rpcs.Rpc[Q, A], answer: Callable[[NodeId, Q], Awaitable[A]], *, or_itself: bool = False) -> None:
+    def serve[Q: Message, A: Message](
+        rpc: rpcs.Rpc[Q, A], answer: Callable[[NodeId, Q], Awaitable[A]], *, or_itself: bool = False
+    ) -> None:
         async def handle(request: bytes, context: Context) -> bytes:
             sender = authenticator.sender(context, or_itself=or_itself)
             return (await answer(sender, decode(rpc.request, request))).SerializeToString()

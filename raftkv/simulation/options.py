@@ -7,13 +7,11 @@ absence.
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.load.policy import LONG_READS
 from raftkv.replica.environment import APPLY_BUDGET
 from raftkv.simulation.limits import LIMITS
-
-T = TypeVar("T")
 
 # `faults.plan.STATIC` describes the fault types that have no docstring here.
 MEMBER_CHANGES = "member-changes"
@@ -252,7 +250,7 @@ def draw(
         kinds: the fault types to draw from if `faults` is None.
     """
 
-    def choose(name: str, choices: Sequence[T]) -> T:
+    def choose[T](name: str, choices: Sequence[T]) -> T:
         return generator(seed, f"option/{name}").choice(choices)
 
     if faults is None:

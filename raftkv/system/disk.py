@@ -9,12 +9,10 @@ import os
 import shutil
 import time
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.system import failpoints, files
 from raftkv.system.histogram import Histogram
-
-T = TypeVar("T")
 
 FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 """The errors of a file system that is out of bytes or inodes, or whose quota is used up."""
@@ -281,7 +279,7 @@ def replace_file(disk: Disk, path: str, data: bytes) -> None:
     disk.sync_directory(os.path.dirname(path))
 
 
-def with_retries(disk: Disk, read: Callable[[], T]) -> T:
+def with_retries[T](disk: Disk, read: Callable[[], T]) -> T:
     """Return the result of `read`, which is repeated after each of `RETRY_SECONDS` while it fails with EIO. Blocks.
 
     A starting member treats unreadable files as damaged. A brief outage of the disk must not have that effect.

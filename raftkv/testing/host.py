@@ -12,7 +12,7 @@ import socket
 import tempfile
 import threading
 from collections.abc import Callable
-from typing import Concatenate, Generic, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Protocol
 
 from raftkv.supervision.program import Program, member_environment
 from raftkv.system import files, socket_passing
@@ -28,11 +28,6 @@ class Closeable(Protocol):
 
     def close(self) -> None:
         """Release everything. Safe to call twice."""
-
-
-G = TypeVar("G", bound=Closeable)
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Host:
@@ -59,7 +54,7 @@ def _running_host() -> _Host:
         return _hosts[-1]
 
 
-class Guest(Generic[G]):
+class Guest[G: Closeable]:
     """An object in the host process. Thread-safe."""
 
     def __init__(self, kind: type[G], *arguments: object, listener: object = None) -> None:
@@ -90,7 +85,7 @@ class Guest(Generic[G]):
         self._exit.callback(self._calls.hang_up)
         self._exit.callback(self._events.hang_up)
 
-    def call(self, method: Callable[Concatenate[G, P], T], *arguments: P.args, **_: P.kwargs) -> T:
+    def call[**P, T](self, method: Callable[Concatenate[G, P], T], *arguments: P.args, **_: P.kwargs) -> T:
         """Call a method of the object with positional arguments, and return its result or raise its exception.
 
         Raises:

@@ -4,11 +4,9 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.system.clocks import real_monotonic
-
-T = TypeVar("T")
 
 
 class _RealTimeLoop(asyncio.SelectorEventLoop):
@@ -26,7 +24,7 @@ class LoopThread:
         self._thread = threading.Thread(target=self._loop.run_forever, name="raftkv-testing", daemon=True)
         self._thread.start()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and wait for it. If the caller is interrupted, the coroutine is cancelled."""
         future: Future[T] = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:

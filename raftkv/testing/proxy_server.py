@@ -9,7 +9,7 @@ import itertools
 import random
 import weakref
 from collections.abc import Callable, Collection, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.system import sockets
 from raftkv.testing.addresses import Ports, reserved_ports
@@ -19,8 +19,6 @@ from raftkv.testing.messages import MessageRouter, MessageRule
 from raftkv.testing.pipe import LinkFaults, Pipe
 from raftkv.testing.remote import Connection
 from raftkv.testing.tap import MessageTap
-
-T = TypeVar("T")
 
 
 class ProxyServer:
@@ -134,7 +132,7 @@ class ProxyServer:
         """Return each fate and kind, with the number of affected messages."""
         return [(fate, kind, count) for (fate, kind), count in self._router.counts.copy().items()]
 
-    def _add(self, items: list[T], item: T, afterwards: Collection[Callable[[], None]] = ()) -> int:
+    def _add[T](self, items: list[T], item: T, afterwards: Collection[Callable[[], None]] = ()) -> int:
         """Add an item to a list. `undo` removes it, calls `afterwards` and lets waiting data pass."""
 
         async def add() -> None:

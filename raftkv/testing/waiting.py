@@ -2,7 +2,6 @@
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from raftkv.client import ClientError
 from raftkv.system.clocks import real_monotonic
@@ -10,10 +9,8 @@ from raftkv.system.clocks import real_monotonic
 WAIT_TIMEOUT_SECONDS = 120.0
 """Timeout for events that must happen eventually. It is generous, so that a busy machine does not fail a test."""
 
-T = TypeVar("T")
 
-
-def until(
+def until[T](
     condition: Callable[[], T | None],
     what: str = "the condition",
     seconds: float = WAIT_TIMEOUT_SECONDS,

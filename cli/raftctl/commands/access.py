@@ -4,6 +4,7 @@ import contextlib
 from collections.abc import Iterator
 
 import click
+from google.protobuf.message import Message
 
 from raftctl.commands.kv import key_range
 from raftctl.failure import BAD_ARGUMENTS, Failure
@@ -15,7 +16,7 @@ from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv import errors
 from raftkv.client import rpcs
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.pb.auth_pb2 import Permission
 from raftkv.protocol.prefix import prefix_end
@@ -59,13 +60,13 @@ role = CommandGroup(
 )
 
 
-def _call(rpc: Rpc[Q, A], request: Q) -> A:
+def _call[Q: Message, A: Message](rpc: Rpc[Q, A], request: Q) -> A:
     """Call an RPC of the Auth service, and return the raw response, because output formats print its header."""
     with session().client() as client:
         return when_ready(lambda: client.call(rpc, request))
 
 
-def _change(rpc: Rpc[Q, A], request: Q, text: str) -> None:
+def _change[Q: Message, A: Message](rpc: Rpc[Q, A], request: Q, text: str) -> None:
     """Call an RPC of the Auth service, and print its response, or `text` in the simple format."""
     session().printer().answer(_call(rpc, request), text)
 

@@ -4,9 +4,10 @@ import asyncio
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import click
+from google.protobuf.message import Message
 
 from raftctl import golang
 from raftctl.client_errors import text
@@ -20,13 +21,10 @@ from raftkv.admin.relays import list_members, protected_urls, relayed_endpoints
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
 from raftkv.client.errors import awaits_leader
 from raftkv.client.internal import PAUSE_SECONDS, concerns_tls, split_relayed
-from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Q, Rpc
+from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.protocol.status import Code
-
-T = TypeVar("T")
-A = TypeVar("A", rpc_pb2.StatusResponse, rpc_pb2.HashKVResponse)
 
 STATUS_HEADINGS = (
     *("ENDPOINT", "ID", "VERSION", "STORAGE VERSION", "DB SIZE", "IN USE", "PERCENTAGE NOT IN USE", "QUOTA"),
@@ -91,7 +89,7 @@ def direct(endpoints: Iterable[str]) -> list[str]:
     return [split_relayed(one)[0] for one in endpoints]
 
 
-def _call_each(
+def _call_each[Q: Message, A: (rpc_pb2.StatusResponse, rpc_pb2.HashKVResponse)](
     cluster: bool, rpc: Rpc[Q, A], request: Q, *, doing: str, what: str
 ) -> tuple[list[tuple[str, A]], list[ClientError]]:
     """Call an RPC at each endpoint. Return the endpoints with their responses, and the errors, which are printed."""
@@ -224,7 +222,7 @@ async def _check(client: AsyncClient, one: Target) -> tuple[str, str, str]:
     return one.endpoint, took, error or await _alarms(client, one)
 
 
-async def _once_elected(client: AsyncClient, call: Callable[[float], Awaitable[T]]) -> T:
+async def _once_elected[T](client: AsyncClient, call: Callable[[float], Awaitable[T]]) -> T:
     """Repeat a call to one endpoint while it lacks a leader, for the client's timeout. It gets the seconds that remain.
 
     Raises:

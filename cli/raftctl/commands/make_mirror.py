@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count, groupby
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import click
 
@@ -48,8 +48,6 @@ _OMITTED_LEASES = (
     "Warning: some keys are copied without their leases, and will not expire once the mirror stops; "
     "let --dest-user write all keys of these leases"
 )
-
-T = TypeVar("T")
 
 
 @click.command("make-mirror", cls=Command, arguments="DESTINATION")
@@ -355,7 +353,7 @@ class Mirror:
         return request
 
 
-def _retry(operation: Callable[[], T]) -> T:
+def _retry[T](operation: Callable[[], T]) -> T:
     """Repeat an operation until both clusters respond to it."""
     while True:
         try:

@@ -3,10 +3,10 @@
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 from urllib.parse import urlsplit
 
 import click
+from google.protobuf.message import Message
 
 from raftctl import golang
 from raftctl.commands.kv import is_serializable
@@ -15,11 +15,10 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.session import MESSAGE_FORMATS, check_text, session
 from raftkv.client import Client, rpcs
-from raftkv.client.rpcs import Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.system import quoting
 
-C = TypeVar("C", rpc_pb2.MemberRemoveResponse, rpc_pb2.MemberUpdateResponse, rpc_pb2.MemberPromoteResponse)
 CHANGE_FORMATS = ("json", "protobuf", "simple")
 _SCHEMES = ("http", "https", "unix", "unixs")
 
@@ -156,7 +155,9 @@ def member_promote(member: str) -> None:
     _change(rpcs.MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest, member, "promoted in")
 
 
-def _change(rpc: Rpc[Q, C], request: Callable[..., Q], member: str, what: str) -> None:
+def _change[Q: Message, C: (rpc_pb2.MemberRemoveResponse, rpc_pb2.MemberUpdateResponse, rpc_pb2.MemberPromoteResponse)](
+    rpc: Rpc[Q, C], request: Callable[..., Q], member: str, what: str
+) -> None:
     """Send the `request` for a member's `ID`, and print the response."""
     printer = session().printer(*CHANGE_FORMATS)
     with session().client() as client:

@@ -16,7 +16,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from io import BufferedReader
-from typing import TypeVar, cast
+from typing import cast
 
 import click
 
@@ -31,8 +31,6 @@ from raftctl.startup import when_ready
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.system.text import TooLong, read_line
-
-T = TypeVar("T")
 
 BYTES_PER_LINE = 512
 """Bytes of the limit on the input for which a transaction may have one line."""
@@ -83,7 +81,7 @@ def read_transaction(file: BufferedReader, *, interactive: bool = False) -> rpc_
     """
     source = _Input(file, session().input_bytes)
 
-    def part(prompt: str, parse: Callable[[str], T]) -> Iterable[T]:
+    def part[T](prompt: str, parse: Callable[[str], T]) -> Iterable[T]:
         if interactive:
             write_line(prompt)
         first, lines = source.count + 1, source.part()
@@ -100,7 +98,7 @@ def read_transaction(file: BufferedReader, *, interactive: bool = False) -> rpc_
     return request
 
 
-def _parsed(lines: Iterable[bytes], first: int, parse: Callable[[str], T]) -> Iterator[T]:
+def _parsed[T](lines: Iterable[bytes], first: int, parse: Callable[[str], T]) -> Iterator[T]:
     for number, line in enumerate(lines, first):
         with numbered(number):
             parsed = parse(text_of(line))

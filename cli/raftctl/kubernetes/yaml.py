@@ -10,7 +10,7 @@ import io
 import re
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 from yaml.representer import SafeRepresenter
@@ -28,9 +28,6 @@ from raftkv.system.yaml_reader import (
     parse_number,
     without_surrogates,
 )
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 _ESCAPED = re.compile(r"[\x85\u2028\u2029\U00010000-\U0010ffff]")
 """Characters that PyYAML might not escape: line breaks that a parser could change, and emoji, which kubectl escapes."""
@@ -57,7 +54,7 @@ _END = yaml.DocumentEndEvent(), yaml.StreamEndEvent()
 _REPRESENTER, _RESOLVER = SafeRepresenter(), Resolver()
 
 
-class _Cache(dict[K, V]):
+class _Cache[K, V](dict[K, V]):
     """The results of a function, which are all dropped when they exceed `_CACHE_BYTES`. `size` estimates an entry."""
 
     def __init__(self, compute: Callable[[K], V], size: Callable[[K], int]) -> None:

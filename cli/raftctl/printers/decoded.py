@@ -3,7 +3,7 @@
 import base64
 import json
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -15,7 +15,6 @@ from raftctl.printers import event_type, write, write_all
 from raftctl.printers.view import ViewPrinter
 from raftkv.pb import kv_pb2, rpc_pb2
 
-T = TypeVar("T")
 Record = dict[str, Any]
 _ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False)
 """Escapes all but ASCII, which keeps control characters and halves of surrogate pairs out of the output."""
@@ -47,7 +46,7 @@ def _line(record: Record) -> bytes:
     return to_exact_json(record, _ENCODER).encode() + b"\n"
 
 
-def _safe_line(describe: Callable[[T, bool], Record], item: T) -> bytes:
+def _safe_line[T](describe: Callable[[T, bool], Record], item: T) -> bytes:
     try:
         return _line(describe(item, True))
     except ValueError, RecursionError:

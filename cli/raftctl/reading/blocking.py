@@ -3,13 +3,10 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 @contextlib.contextmanager
-def iterating(items: AsyncGenerator[T]) -> Iterator[Iterator[T]]:
+def iterating[T](items: AsyncGenerator[T]) -> Iterator[Iterator[T]]:
     """Yield an iterator that runs an event loop only while it waits for an item. The end of the block closes `items`.
 
     Printing inside `asyncio.run` would not do: there, Ctrl-C only cancels the task, and a write to a full pipe goes on.

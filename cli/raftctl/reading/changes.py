@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Iterator
 from itertools import chain, takewhile
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftctl.failure import warn
 from raftctl.printers.messages import event_message
@@ -16,8 +16,6 @@ from raftkv.client.internal import key_range
 from raftkv.client.rpcs import RANGE
 from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import RangeRequest, WatchResponse
-
-T = TypeVar("T")
 
 SINGLE_READS = 64
 """Number of small versions in a row after which a watch replaces the reads. The server then searches all revisions."""
@@ -103,7 +101,7 @@ class ClusterChanges(contextlib.ExitStack):
 
         return chain.from_iterable(response.events for response in self._results(key, read))
 
-    def _results(self, key: bytes, read: Callable[[AsyncClient, History], AsyncGenerator[T]]) -> Iterator[T]:
+    def _results[T](self, key: bytes, read: Callable[[AsyncClient, History], AsyncGenerator[T]]) -> Iterator[T]:
         """Yield the results of `read` for the `History` of a key, and take over its attributes."""
         client = session().async_client()
         found = History(client, key, session()["command-timeout"])

@@ -1,19 +1,16 @@
 """Calls about the many leases of an export or an import."""
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from raftkv.client.internal import Connections
 from raftkv.client.rpcs import LEASE_TIME_TO_LIVE
 from raftkv.pb.rpc_pb2 import LeaseTimeToLiveRequest
 
-T = TypeVar("T")
-
 CONCURRENT_CALLS = 32
 """Maximum calls in flight. The API has no request for several leases."""
 
 
-def for_each(call: Callable[[int], T], leases: Iterable[int]) -> dict[int, T]:
+def for_each[T](call: Callable[[int], T], leases: Iterable[int]) -> dict[int, T]:
     """Return the result of a call for each lease. The calls are made concurrently."""
     if not (wanted := list(leases)):
         return {}

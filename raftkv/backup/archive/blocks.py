@@ -6,7 +6,6 @@ needs no clock, and finds no login tokens. Each block says where it belongs, so 
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -17,7 +16,6 @@ from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.replica.state.changes import EntryChanges, StateHash
 from raftkv.store.mvcc.encoding import encode_tombstone
 
-Block = TypeVar("Block", archive_pb2.ArchivedChanges, archive_pb2.ArchivedChunk)
 _ENTRY = field_tag(archive_pb2.ArchivedChanges, "entries")
 
 
@@ -132,7 +130,9 @@ def decode_chunk(base: BaseBackup, name: str, offset: int, encoded: bytes) -> by
     return chunk.data
 
 
-def _decode(kind: type[Block], name: str, encoded: bytes) -> Block:
+def _decode[Block: (archive_pb2.ArchivedChanges, archive_pb2.ArchivedChunk)](
+    kind: type[Block], name: str, encoded: bytes
+) -> Block:
     try:
         return kind.FromString(encoded)
     except DecodeError as error:

@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -12,7 +11,6 @@ from raftkv.backup.archive.errors import Damaged, ObjectMissing
 from raftkv.backup.archive.names import LABEL, ManifestName
 from raftkv.pb.archive_pb2 import ArchiveLabel, TimelineManifest
 
-M = TypeVar("M", bound=Message)
 Manifests = Mapping[str, TimelineManifest]
 """Manifests by the ID of their timeline."""
 GRACE_SECONDS = 5.0
@@ -26,7 +24,7 @@ def write_message(bucket: Bucket, name: str, message: Message) -> None:
     bucket.put(name, BlockEncoder().encode_object(name, [message.SerializeToString(deterministic=True)]))
 
 
-def read_message(bucket: Bucket, name: str, kind: type[M]) -> M | None:
+def read_message[M: Message](bucket: Bucket, name: str, kind: type[M]) -> M | None:
     """Return the message that `write_message` has stored; None if there is no such object.
 
     Raises:

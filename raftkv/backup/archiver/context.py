@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from raftkv.backup.archive.block_codec import BlockEncoder
 from raftkv.backup.archive.bucket import Bucket
@@ -11,8 +10,6 @@ from raftkv.backup.archiver.options import ArchiveEnvironment, ArchiveOptions
 from raftkv.backup.archiver.status import ArchiveStatus
 from raftkv.replica.archive_source import ArchiveSource
 from raftkv.replica.runtime.background import in_thread
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,14 +23,14 @@ class ArchiveContext:
     environment: ArchiveEnvironment
     status: ArchiveStatus = field(default_factory=ArchiveStatus)
 
-    def for_uploads(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def for_uploads[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run short work on which new changes wait, in the upload thread."""
         return in_thread(self.environment.upload_thread, work)
 
-    def for_proofs(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def for_proofs[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run a call of the regular proof of access, in a thread that sends nothing large."""
         return in_thread(self.environment.proof_thread, work)
 
-    def for_maintenance(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def for_maintenance[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run work in the maintenance thread: any other call of the archive, and any pass over a listing."""
         return in_thread(self.environment.maintenance_thread, work)

@@ -5,7 +5,7 @@ import enum
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raftkv.backup.archive.errors import ArchiveError
 from raftkv.protocol.status import StatusError
@@ -13,7 +13,6 @@ from raftkv.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 5.0
 
 
@@ -134,7 +133,7 @@ class ArchiveStatus:
             return True
         return False
 
-    async def persist(self, kind: Problem, work: Callable[[], Awaitable[T]], pause: float = MAX_RETRY_SECONDS) -> T:
+    async def persist[T](self, kind: Problem, work: Callable[[], Awaitable[T]], pause: float = MAX_RETRY_SECONDS) -> T:
         """Repeat an `attempt` until it succeeds, with pauses that grow to `pause` seconds, and return its result."""
         backoff = Backoff(min(FIRST_RETRY_SECONDS, pause), pause)
         results: list[T] = []

@@ -15,7 +15,7 @@ read if the check is skipped; a changed bit in a value then goes unnoticed.
 import contextlib
 import struct
 from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, cast
 
 from google.protobuf.message import DecodeError
 
@@ -39,8 +39,6 @@ from raftkv.protocol.checksum import crc32c
 from raftkv.protocol.wire import VARINT, decode_varint, split_tag
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc.gaps import Gap, decode_gaps
-
-N = TypeVar("N", auth_pb2.User, auth_pb2.Role)
 
 _REVISION: Final = struct.Struct(">Q1sQ")
 _REVISION_BYTES: Final = _REVISION.size
@@ -218,9 +216,9 @@ def _is_version(kv: kv_pb2.KeyValue, main: int) -> bool:
     return bool(kv.key) and kv.mod_revision == main and 0 < kv.create_revision <= main and kv.version > 0
 
 
-def _named(kind: type[N], name: bytes, encoded: bytes) -> N:
+def _named[N: auth_pb2.User | auth_pb2.Role](kind: type[N], name: bytes, encoded: bytes) -> N:
     try:
-        found = kind.FromString(encoded)
+        found = cast(N, kind.FromString(encoded))
         name.decode()
     except DecodeError, UnicodeDecodeError:
         raise DamagedFile(f"{kind.__name__.lower()} {name!r} is malformed") from None

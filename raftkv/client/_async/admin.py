@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable, Iterable
 from typing import IO
 
+from google.protobuf.message import Message
+
 from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client._async.runtime import run_blocking
@@ -17,7 +19,7 @@ from raftkv.client._core.cluster import Alarm, AlarmKind, KeyHash, Member, Snaps
 from raftkv.client._core.operations import not_negative
 from raftkv.client._core.tls import File
 from raftkv.client.errors import Unavailable
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.system import files
@@ -364,7 +366,9 @@ class AsyncAdmin:
             raise Unavailable(Code.DATA_LOSS, "the snapshot does not match its SHA-256 checksum: save it again")
         return Snapshot(size, last.version, may_be_stale=last.HasField("header"))
 
-    async def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None, endpoint: str | None = None) -> A:
+    async def _call[Q: Message, A: Message](
+        self, rpc: Rpc[Q, A], request: Q, timeout: float | None, endpoint: str | None = None
+    ) -> A:
         return await self._session.connections.call(rpc, request, timeout, endpoint)
 
 

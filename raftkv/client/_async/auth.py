@@ -2,11 +2,13 @@
 
 from typing import get_args
 
+from google.protobuf.message import Message
+
 from raftkv.client import rpcs
 from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.cluster import Access, AuthStatus, Permission
 from raftkv.client._core.scope import AnyKey, key_range
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 
@@ -316,5 +318,5 @@ class AsyncAuth:
         request = pb.AuthRoleRevokePermissionRequest(role=role, key=first, range_end=range_end)
         await self._call(rpcs.ROLE_REVOKE_PERMISSION, request, timeout)
 
-    async def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None) -> A:
+    async def _call[Q: Message, A: Message](self, rpc: Rpc[Q, A], request: Q, timeout: float | None) -> A:
         return await self._session.connections.call(rpc, request, timeout)

@@ -4,6 +4,8 @@ import contextlib
 from collections.abc import AsyncGenerator, Iterable
 from typing import NoReturn, Self
 
+from google.protobuf.message import Message
+
 from raftkv.client import codecs
 from raftkv.client._async.admin import AsyncAdmin
 from raftkv.client._async.auth import AsyncAuth
@@ -12,7 +14,7 @@ from raftkv.client._async.session import AsyncSession
 from raftkv.client._core.scope import Scope
 from raftkv.client._core.settings import configure
 from raftkv.client._core.tls import ClientTls, File
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 
 
 class AsyncClient(AsyncNamespace[bytes]):
@@ -136,7 +138,9 @@ class AsyncClient(AsyncNamespace[bytes]):
         """
         await self._session.close()
 
-    async def call(self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None) -> A:
+    async def call[Q: Message, A: Message](
+        self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None
+    ) -> A:
         """Call any unary RPC of etcd's API, and return the protobuf response.
 
         Args:
@@ -157,7 +161,7 @@ class AsyncClient(AsyncNamespace[bytes]):
         """
         return await self._session.connections.call(rpc, _checked(rpc, request), timeout, endpoint)
 
-    async def call_stream(
+    async def call_stream[Q: Message, A: Message](
         self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None
     ) -> AsyncGenerator[A]:
         """Call an RPC whose response is a stream, and yield the protobuf responses.
@@ -183,7 +187,7 @@ class AsyncClient(AsyncNamespace[bytes]):
                 yield response
 
 
-def _checked(rpc: Rpc[Q, A], request: Q) -> Q:
+def _checked[Q: Message, A: Message](rpc: Rpc[Q, A], request: Q) -> Q:
     # Check the type here, because the server cannot: it would decode any message as the expected one, by field number.
     if not isinstance(request, rpc.request):
         raise TypeError(f"{rpc.path} takes a {rpc.request.__name__} of raftkv.pb, not {type(request).__name__}")

@@ -6,7 +6,8 @@ import os
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from dataclasses import replace
-from typing import TypeVar
+
+from google.protobuf.message import Message
 
 from raftkv.client import rpcs
 from raftkv.client._async.login import LOGIN_RETRIES, AsyncLogin
@@ -19,11 +20,9 @@ from raftkv.client._core.settings import Settings, positive_seconds
 from raftkv.client._core.tls import ClientTls, own_problem
 from raftkv.client._process import forks, tracing
 from raftkv.client.errors import ClientError, Closed, OutcomeUnknown, classify
-from raftkv.client.rpcs import A, Metadata, Q, Rpc
+from raftkv.client.rpcs import Metadata, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-
-T = TypeVar("T")
 
 CLOSED = "the client is closed"
 MEMBER_LIST_SECONDS = 5.0
@@ -102,7 +101,9 @@ class AsyncConnections:
         await self._transport.close()
         await self._follower.join(deadline)
 
-    async def call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None) -> A:
+    async def call[Q: Message, A: Message](
+        self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None
+    ) -> A:
         """Make a unary call.
 
         Args:
@@ -121,7 +122,7 @@ class AsyncConnections:
                 return rpc.response.FromString((await self.call(relay, call, timeout, endpoint)).response)
         return await self._send(self._transport.call, rpc, request, self._attempts(rpc.repeatable, timeout, endpoint))
 
-    async def call_stream(
+    async def call_stream[Q: Message, A: Message](
         self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None
     ) -> AsyncGenerator[A]:
         """Make a call whose response is a stream.
@@ -167,7 +168,7 @@ class AsyncConnections:
         """
         return await self._prepare(self._attempts(True, timeout, None))
 
-    def open(
+    def open[Q: Message, A: Message](
         self, target: str, rpc: Rpc[Q, A], token: str, deliver: Callable[[BidiStream[Q, A], A | StatusError], None]
     ) -> BidiStream[Q, A]:
         """Open a bidirectional stream to an endpoint that `connect` has returned.
@@ -218,7 +219,7 @@ class AsyncConnections:
             dial_timeout=settings.dial_timeout,
         )
 
-    async def _send(
+    async def _send[Q: Message, A: Message, T](
         self,
         send: Callable[[str, Rpc[Q, A], Q, float, Metadata], Awaitable[T]],
         rpc: Rpc[Q, A],

@@ -10,7 +10,7 @@ to any endpoint, until the lease is lost.
 """
 
 import contextlib
-from typing import ClassVar, Generic, Never, Self, TypeVar
+from typing import ClassVar, Never, Self
 
 from raftkv import errors
 from raftkv.client import codecs, rpcs
@@ -25,8 +25,6 @@ from raftkv.client._core.scope import RECIPE_MARK, AnyKey, Scope, key_bytes, key
 from raftkv.client.errors import ClientError, Closed, Lost, Refused, WatchCompacted, is_transient
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
-
-V = TypeVar("V")
 
 CHECK_SECONDS = 0.5
 """Time between checks of the lease while a task waits for the deletion of a key."""
@@ -43,7 +41,7 @@ def _within(lease: AsyncLease, seconds: float) -> float:
     return min(seconds, max(lease.remaining, MIN_REQUEST_SECONDS))
 
 
-class AsyncHolder(Generic[V]):
+class AsyncHolder[V]:
     """A held lock or term. It ends with `release`, at the end of an `async with` block, or with its lease.
 
     After a loss, another client may take over before this one notices. To be safe, pass the holder as the `fence` of

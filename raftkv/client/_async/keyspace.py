@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from enum import Enum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from raftkv import errors
 from raftkv.client import codecs, rpcs
@@ -41,9 +41,6 @@ from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, Conflict, DecodeError, Refused
 from raftkv.pb import rpc_pb2
 
-T = TypeVar("T")
-V = TypeVar("V")
-
 MAX_BACKOFF_SECONDS = 0.5
 """Maximum pause before `update` or `stm` runs its function again."""
 
@@ -52,7 +49,7 @@ class _Default(Enum):
     NONE = "no default"
 
 
-class AsyncKeyspace(Generic[V]):
+class AsyncKeyspace[V]:
     """The keys under a prefix, with values of type `V`.
 
     `timeout` is in seconds, and None means that of the client, unless a method says otherwise. A write with a `fence`
@@ -528,7 +525,7 @@ class AsyncKeyspace(Generic[V]):
         """
         return await self._txn(Txn(when=when, then=then, otherwise=otherwise), self._scope, fence, timeout)
 
-    async def stm(
+    async def stm[T](
         self,
         function: Callable[[AsyncTransaction[V]], Awaitable[T]],
         *,
@@ -803,7 +800,7 @@ async def drop_lease(lease: AsyncLease) -> None:
         await lease.revoke()
 
 
-def _plain(result: T, method: str) -> T:
+def _plain[T](result: T, method: str) -> T:
     """Return the result of the function that was given to `method`, unless it is a coroutine."""
     if inspect.iscoroutine(result):
         result.close()

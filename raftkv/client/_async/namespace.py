@@ -1,6 +1,6 @@
 """Namespaces: a keyspace with the recipes that are built on it."""
 
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from raftkv.client._async.keyspace import AsyncKeyspace
 from raftkv.client._async.recipes.election import AsyncElection
@@ -11,11 +11,8 @@ from raftkv.client._async.runtime import opens
 from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client.codecs import Codec, Value
 
-V = TypeVar("V")
-W = TypeVar("W")
 
-
-class AsyncNamespace(AsyncKeyspace[V]):
+class AsyncNamespace[V](AsyncKeyspace[V]):
     """The keys under a prefix, with values of type `V`. Keys are given and returned without the prefix.
 
     It has the methods of `AsyncClient` for keys, transactions, watches, leases and recipes, with the same errors.
@@ -25,7 +22,7 @@ class AsyncNamespace(AsyncKeyspace[V]):
     def namespace(self, prefix: AnyKey = "") -> AsyncNamespace[V]: ...
 
     @overload
-    def namespace(self, prefix: AnyKey = "", *, codec: Codec[W]) -> AsyncNamespace[W]: ...
+    def namespace[W](self, prefix: AnyKey = "", *, codec: Codec[W]) -> AsyncNamespace[W]: ...
 
     def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> AsyncNamespace[Any]:
         """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections.

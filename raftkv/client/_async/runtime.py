@@ -7,11 +7,7 @@ import functools
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
-C = TypeVar("C", bound=AbstractAsyncContextManager[Any, None], covariant=True)
+from typing import Any
 
 sleep = asyncio.sleep
 run_blocking = asyncio.to_thread
@@ -102,7 +98,7 @@ class Background:
             await asyncio.wait([self._task], timeout=deadline - time.monotonic())
 
 
-class Opening(Coroutine[Any, Any, C], Generic[C]):
+class Opening[C: AbstractAsyncContextManager[Any, None]](Coroutine[Any, Any, C]):
     """A coroutine that returns a context manager. It can be awaited, or used directly in `async with`."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, C]) -> None:
@@ -128,12 +124,14 @@ class Opening(Coroutine[Any, Any, C], Generic[C]):
     async def __aexit__(self, *error: Any) -> None:
         await self._opened.__aexit__(*error)
 
-    async def __aiter__(self: Coroutine[Any, Any, AsyncIterable[T]]) -> AsyncIterator[T]:
+    async def __aiter__[T](self: Coroutine[Any, Any, AsyncIterable[T]]) -> AsyncIterator[T]:
         async for element in await self:
             yield element
 
 
-def opens(method: Callable[P, Coroutine[Any, Any, C]]) -> Callable[P, Opening[C]]:
+def opens[**P, C: AbstractAsyncContextManager[Any, None]](
+    method: Callable[P, Coroutine[Any, Any, C]],
+) -> Callable[P, Opening[C]]:
     """Allow `async with client.method()` for a method that returns a context manager, as in the blocking client."""
 
     @functools.wraps(method)

@@ -3,7 +3,7 @@
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping
 from dataclasses import replace
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from raftkv.client._async import claims
 from raftkv.client._async.connections import CLOSED, AsyncConnections
@@ -16,8 +16,6 @@ from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._core.settings import Settings
 from raftkv.client._process import defaults, forks
 from raftkv.client.errors import ClientError, is_transient
-
-T = TypeVar("T")
 
 
 class _Link:
@@ -148,7 +146,7 @@ class AsyncSession:
         """Return the deadline of an operation that repeats its requests. The default allows for a failover."""
         return Deadline(3 * self.timeout if timeout is None else timeout)
 
-    async def repeat(self, operation: Callable[[float], Awaitable[T]], deadline: Deadline) -> T:
+    async def repeat[T](self, operation: Callable[[float], Awaitable[T]], deadline: Deadline) -> T:
         """Repeat an idempotent operation until there is a definite response. It receives its timeout in seconds.
 
         Raises:

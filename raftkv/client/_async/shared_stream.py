@@ -9,7 +9,8 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
-from typing import Generic
+
+from google.protobuf.message import Message
 
 from raftkv.client._async.connections import AsyncConnections
 from raftkv.client._async.login import LOGIN_RETRIES
@@ -20,7 +21,7 @@ from raftkv.client._core.channels import FORKING
 from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._process import uwsgi
 from raftkv.client.errors import ClientError, classify, is_transient
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.protocol.status import Code, StatusError
 
 BROKEN = (Code.INTERNAL, Code.UNKNOWN)
@@ -28,7 +29,7 @@ BROKEN = (Code.INTERNAL, Code.UNKNOWN)
 status if that arrives during a write."""
 
 
-class AsyncSharedStream(ABC, Generic[Q, A]):
+class AsyncSharedStream[Q: Message, A: Message](ABC):
     """Opens a stream when there is work, opens it again after a failure, and closes it when it has no users."""
 
     def __init__(self, connections: AsyncConnections, rpc: Rpc[Q, A], name: str) -> None:

@@ -6,7 +6,7 @@ the function runs again. Committed transactions are therefore serializable: each
 its commit. A transaction without writes needs no commit.
 """
 
-from typing import Any, Generic, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 
 from raftkv import errors
 from raftkv.client import rpcs
@@ -18,16 +18,13 @@ from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client.codecs import Value
 from raftkv.pb import kv_pb2, rpc_pb2
 
-T = TypeVar("T")
-V = TypeVar("V")
-
 
 class _Written(NamedTuple):
     encoded: bytes
     lease: int
 
 
-class AsyncTransaction(Generic[V]):
+class AsyncTransaction[V]:
     """The reads and writes of one run of the function given to `AsyncClient.stm`.
 
     A plain key belongs to the namespace that runs `stm`, and a `BoundKey` to its own.
@@ -51,7 +48,7 @@ class AsyncTransaction(Generic[V]):
     async def get(self, key: AnyKey) -> V | None: ...
 
     @overload
-    async def get(self, key: BoundKey[T]) -> T | None: ...
+    async def get[T](self, key: BoundKey[T]) -> T | None: ...
 
     async def get(self, key: AnyKey | BoundKey[Any]) -> object:
         """Return a key's value, or None. It stays the same until this transaction writes the key.
@@ -84,7 +81,7 @@ class AsyncTransaction(Generic[V]):
     def put(self, key: AnyKey, value: Value[V], *, lease: AnyLease = None) -> None: ...
 
     @overload
-    def put(self, key: BoundKey[T], value: Value[T], *, lease: AnyLease = None) -> None: ...
+    def put[T](self, key: BoundKey[T], value: Value[T], *, lease: AnyLease = None) -> None: ...
 
     def put(self, key: AnyKey | BoundKey[Any], value: object, *, lease: AnyLease = None) -> None:
         """Write a key when the transaction commits.

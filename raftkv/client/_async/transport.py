@@ -6,9 +6,10 @@ import functools
 import sys
 import threading
 from collections.abc import AsyncGenerator, Callable
-from typing import Any, Generic
+from typing import Any
 
 import grpc.aio
+from google.protobuf.message import Message
 
 from raftkv.client._core.channels import (
     ChannelSettings,
@@ -21,7 +22,7 @@ from raftkv.client._core.channels import (
 )
 from raftkv.client._process import forks, gates
 from raftkv.client._process.threads import POLL_SECONDS, run_all, spawn
-from raftkv.client.rpcs import A, Metadata, Q, Rpc
+from raftkv.client.rpcs import Metadata, Rpc
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system import processes
 
@@ -37,7 +38,7 @@ def _keep(task: asyncio.Task[None]) -> asyncio.Task[None]:
     return task
 
 
-class BidiStream(Generic[Q, A]):
+class BidiStream[Q: Message, A: Message]:
     """A bidirectional stream that passes its responses to a callback.
 
     Args:
@@ -189,7 +190,9 @@ class Transport:
             self._channels[channel], channel.retired = channel, True
             self._release(channel, None)
 
-    async def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
+    async def call[Q: Message, A: Message](
+        self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
+    ) -> A:
         """Make a unary call.
 
         Args:
@@ -218,7 +221,7 @@ class Transport:
             self._release(channel, call)
         return parse(rpc, response)
 
-    async def read(
+    async def read[Q: Message, A: Message](
         self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
     ) -> AsyncGenerator[A]:
         """Make a call whose response is a stream.
@@ -251,7 +254,7 @@ class Transport:
             gates.ASYNC.calls.pop(entry, None)
             self._release(channel, entry)
 
-    def open(
+    def open[Q: Message, A: Message](
         self,
         target: str,
         rpc: Rpc[Q, A],

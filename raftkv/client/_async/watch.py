@@ -4,7 +4,7 @@ import copy
 import itertools
 import weakref
 from collections.abc import Callable, Sequence
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftkv.client._async.runtime import current_owner
 from raftkv.client._async.session import AsyncSession
@@ -16,13 +16,10 @@ from raftkv.client.errors import ClientError, Closed, DecodeError, Unavailable
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code
 
-T = TypeVar("T")
-V = TypeVar("V")
-
 _NO_EVENT = "the watch had no event"
 
 
-class AsyncWatch(Generic[V]):
+class AsyncWatch[V]:
     """The changes of some keys: in order and each exactly once, even if connections break or members fail.
 
     Iterate over it, or call `next`. A wait that times out or is cancelled loses nothing. Only one task at a time
@@ -209,7 +206,7 @@ class AsyncWatch(Generic[V]):
     def _has_ended(self) -> bool:
         return bool(self._watcher.error or self._stream.connections.ended) or self._closed
 
-    async def _read(self, take: Callable[[], T], deadline: Deadline, *, progress: bool) -> T:
+    async def _read[T](self, take: Callable[[], T], deadline: Deadline, *, progress: bool) -> T:
         """Wait for unread events, or with `progress` for any response, and return the result of `take`.
 
         A signal handler can raise an exception after any call. So events are removed last, and without a call.

@@ -3,14 +3,11 @@
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from itertools import groupby
-from typing import Generic, TypeVar
 
 from raftkv.client._results import Event, Item
 
-V = TypeVar("V")
 
-
-class Candidates(Generic[V]):
+class Candidates[V]:
     """The candidates of an election, and the leader after each revision.
 
     Each leader is reported once for every value that it proclaims, in order. If several keys change in one revision,

@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 
 import grpc
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
 from raftkv.client._core import causes
 from raftkv.client._core.tls import Credentials
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES, USER_AGENT
 from raftkv.protocol.status import Code, StatusError
 
@@ -80,7 +80,7 @@ def status(code: grpc.StatusCode, details: str | None) -> StatusError:
     return StatusError(Code.UNAVAILABLE if causes.is_broken(reported, message) else reported, message)
 
 
-def parse(rpc: Rpc[Q, A], response: bytes | None) -> A:
+def parse[Q: Message, A: Message](rpc: Rpc[Q, A], response: bytes | None) -> A:
     """Return the message in a response.
 
     grpcio does not get this job, because `grpc.aio` would return None with the status OK if parsing failed.

@@ -1,15 +1,11 @@
 """The conditions of transactions, written as comparisons: `Key("stock").value == "3"`. Without I/O."""
 
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, Generic, Never, NoReturn, TypeVar
+from typing import Any, Never, NoReturn
 
 from raftkv.client import codecs
 from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.pb.rpc_pb2 import Compare
-
-V = TypeVar("V")
-W = TypeVar("W")
-W_co = TypeVar("W_co", covariant=True)
 
 _TARGETS = {
     "value": Compare.VALUE,
@@ -73,7 +69,7 @@ class Key(_Keys):
 
 
 @dataclass(frozen=True)
-class BoundKey(_Keys, Generic[V]):
+class BoundKey[V](_Keys):
     """A `Key` that keeps the prefix and the codec of its namespace, in whichever transaction it is used.
 
     `Client.key` returns one. It makes conditions as a `Key` does, and is accepted as the key of any operation.
@@ -102,20 +98,20 @@ class Field:
 class ValueField(Field):
     """A value whose type is known only to the transaction. So the condition has the type of its operand."""
 
-    def __eq__(self, other: W) -> Condition[W]:  # type: ignore[override]
+    def __eq__[W](self, other: W) -> Condition[W]:  # type: ignore[override]
         return Condition(self, Compare.EQUAL, other)
 
-    def __ne__(self, other: W) -> Condition[W]:  # type: ignore[override]
+    def __ne__[W](self, other: W) -> Condition[W]:  # type: ignore[override]
         return Condition(self, Compare.NOT_EQUAL, other)
 
-    def __lt__(self, other: W) -> Condition[W]:
+    def __lt__[W](self, other: W) -> Condition[W]:
         return Condition(self, Compare.LESS, other)
 
-    def __gt__(self, other: W) -> Condition[W]:
+    def __gt__[W](self, other: W) -> Condition[W]:
         return Condition(self, Compare.GREATER, other)
 
 
-class BoundField(Field, Generic[V]):
+class BoundField[V](Field):
     """A field of type `V`. Its conditions fit the transactions of any namespace."""
 
     def __eq__(self, other: V) -> Condition[Never]:  # type: ignore[override]
@@ -142,7 +138,7 @@ class Number(BoundField[int]):
 
 
 @dataclass(frozen=True, eq=False)
-class Condition(Generic[W_co]):
+class Condition[W]:
     """A comparison that the server evaluates. Create it from a `Key` or a `BoundKey`.
 
     The type argument is that of the value which the namespace of the transaction has to encode, if there is one.

@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Generic, Literal, Never, Protocol, TypeVar, overload
+from typing import Any, Final, Literal, Never, Protocol, overload
 
 from raftkv.client._core.conditions import BoundKey, Condition
 from raftkv.client._core.scope import AnyKey, Scope
@@ -12,10 +12,6 @@ from raftkv.client._results import Item, Range
 from raftkv.client.codecs import Value
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.descriptors import MAX_TXN_NESTING, NESTING_REMEDY
-
-T = TypeVar("T")
-V = TypeVar("V")
-W_co = TypeVar("W_co", covariant=True)
 
 SortBy = Literal["key", "value", "version", "revision", "create_revision"]
 _SORT_TARGETS = {
@@ -110,7 +106,7 @@ class Unbound:
     """The type argument of a read with a plain key. Its values have the type of the transaction's namespace."""
 
 
-class Operation(ABC, Generic[W_co]):
+class Operation[W](ABC):
     """A step of a transaction: `Get`, `GetRange`, `Put`, `Delete` or `Txn`.
 
     A plain key belongs to the namespace that runs the transaction, and a `BoundKey` to its own. The type argument is
@@ -130,7 +126,7 @@ class Operation(ABC, Generic[W_co]):
         return f"{type(self).__name__}({', '.join(arguments)})"
 
 
-class Get(Operation[Never], Generic[V]):
+class Get[V](Operation[Never]):
     """Read a key. The result is an `Item`, or None.
 
     Example:
@@ -157,7 +153,7 @@ class Get(Operation[Never], Generic[V]):
         return scope.first(response.response_range)
 
 
-class GetRange(Operation[Never], Generic[V]):
+class GetRange[V](Operation[Never]):
     """Read [key, end), or all keys with a prefix, as `Client.range` does. The result is a `Range`.
 
     The `limit` also counts the keys of recipes, even if the namespace then leaves them out.
@@ -225,7 +221,7 @@ class GetRange(Operation[Never], Generic[V]):
         return (self.key.scope if isinstance(self.key, BoundKey) else scope).range(response.response_range, revision)
 
 
-class Put(Operation[W_co]):
+class Put[W](Operation[W]):
     """Write a key, attached to `lease` or to none. With `keep_lease`, the key must exist. The result is None.
 
     Example:
@@ -234,10 +230,10 @@ class Put(Operation[W_co]):
     """
 
     @overload
-    def __init__(self, key: AnyKey, value: W_co, *, lease: AnyLease = None, keep_lease: bool = False) -> None: ...
+    def __init__(self, key: AnyKey, value: W, *, lease: AnyLease = None, keep_lease: bool = False) -> None: ...
 
     @overload
-    def __init__(
+    def __init__[T](
         self: Put[Never], key: BoundKey[T], value: Value[T], *, lease: AnyLease = None, keep_lease: bool = False
     ) -> None: ...
 
@@ -285,7 +281,7 @@ class Delete(Operation[Never]):
         return response.response_delete_range.deleted
 
 
-class Txn(Operation[W_co]):
+class Txn[W](Operation[W]):
     """A transaction within a transaction, with the arguments of `Client.txn`. The result is a `TxnResult`.
 
     All conditions refer to the store before the outermost transaction.
@@ -303,13 +299,16 @@ class Txn(Operation[W_co]):
     def __init__(
         self,
         *,
-        when: Iterable[Condition[W_co]] = (),
-        then: Iterable[Operation[W_co]] = (),
-        otherwise: Iterable[Operation[W_co]] = (),
+        when: Iterable[Condition[W]] = (),
+        then: Iterable[Operation[W]] = (),
+        otherwise: Iterable[Operation[W]] = (),
     ) -> None:
         if not all(isinstance(one, Iterable) for one in (when, then, otherwise)):
             raise TypeError("when, then and otherwise must be lists, even of one element")
-        self.when, self.then, self.otherwise = tuple(when), tuple(then), tuple(otherwise)
+        # With mutable attributes, type checkers would not infer that `W` is covariant.
+        self.when: Final = tuple(when)
+        self.then: Final = tuple(then)
+        self.otherwise: Final = tuple(otherwise)
         if wrong := [one for one in self.when if not isinstance(one, Condition)]:
             raise TypeError(
                 f'{wrong[0]!r} is not a condition: write one such as Key("a").exists or Key("a").value == x'
@@ -328,10 +327,10 @@ class Txn(Operation[W_co]):
             failure=[request_op(operation.request(scope)) for operation in self.otherwise],
         )
 
-    def result(self, scope: Scope[V], response: pb.ResponseOp, revision: int) -> TxnResult[V]:
+    def result[V](self, scope: Scope[V], response: pb.ResponseOp, revision: int) -> TxnResult[V]:
         return self.outcome(scope, response.response_txn, revision)
 
-    def outcome(self, scope: Scope[V], response: pb.TxnResponse, revision: int) -> TxnResult[V]:
+    def outcome[V](self, scope: Scope[V], response: pb.TxnResponse, revision: int) -> TxnResult[V]:
         """Convert the response to this transaction. etcd reports the revision only for the outermost one."""
         ran = self.then if response.succeeded else self.otherwise
         results = [one.result(scope, reply, revision) for one, reply in zip(ran, response.responses, strict=True)]
@@ -339,7 +338,7 @@ class Txn(Operation[W_co]):
 
 
 @dataclass(frozen=True)
-class TxnResult(Generic[V]):
+class TxnResult[V]:
     """The result of a transaction in a namespace with values of type `V`. It is true if all conditions held.
 
     `result[operation]` is the result of an operation that ran, also in a nested transaction, with its exact type. For
@@ -364,13 +363,13 @@ class TxnResult(Generic[V]):
     def __getitem__(self, operation: Get[Unbound]) -> Item[V] | None: ...
 
     @overload
-    def __getitem__(self, operation: Get[T]) -> Item[T] | None: ...
+    def __getitem__[T](self, operation: Get[T]) -> Item[T] | None: ...
 
     @overload
     def __getitem__(self, operation: GetRange[Unbound]) -> Range[V]: ...
 
     @overload
-    def __getitem__(self, operation: GetRange[T]) -> Range[T]: ...
+    def __getitem__[T](self, operation: GetRange[T]) -> Range[T]: ...
 
     @overload
     def __getitem__(self, operation: Delete) -> int: ...

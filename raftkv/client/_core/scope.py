@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from raftkv.client._core.owners import LOCK_MARK
 from raftkv.client._results import Event, EventDraft, Item, ItemDraft, Range
@@ -12,8 +12,6 @@ from raftkv.client.codecs import BYTES, Codec, Value
 from raftkv.client.errors import DecodeError
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
-
-V = TypeVar("V")
 
 AnyKey = str | bytes
 """A key. Text is encoded as UTF-8."""
@@ -78,7 +76,7 @@ def key_range(
 
 
 @dataclass(frozen=True)
-class Scope(Generic[V]):
+class Scope[V]:
     """The prefix and the codec of a namespace. Methods that decode values raise `DecodeError`."""
 
     prefix: bytes

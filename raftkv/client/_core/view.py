@@ -4,20 +4,17 @@ import logging
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Generic, TypeVar
 
 from raftkv.client._core.scope import Scope
 from raftkv.client._results import Batch, Item, Range
 from raftkv.client.errors import DecodeError
-
-V = TypeVar("V")
 
 log = logging.getLogger("raftkv.client")
 
 
 # Not frozen, which would make it several times slower to create.
 @dataclass(slots=True)
-class _Decoded(Generic[V]):
+class _Decoded[V]:
     value: V
     revision: int
 
@@ -29,10 +26,10 @@ class _Undecodable:
     revision: int
 
 
-_Entry = _Decoded[V] | _Undecodable
+type _Entry[V] = _Decoded[V] | _Undecodable
 
 
-class MirrorView(Mapping[str, V]):
+class MirrorView[V](Mapping[str, V]):
     """The keys of a mirror at one revision, in sorted order. It never changes.
 
     A key whose value the codec rejects counts as absent, and is listed in `undecodable`.
@@ -156,5 +153,5 @@ class MirrorView(Mapping[str, V]):
             return _Undecodable(item.value, error.reason, item.revision)
 
 
-def _revisions(entries: Iterable[tuple[str, _Entry[V]]]) -> dict[str, int]:
+def _revisions[V](entries: Iterable[tuple[str, _Entry[V]]]) -> dict[str, int]:
     return {key: entry.revision for key, entry in entries}

@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable, Iterable
 from typing import IO
 
+from google.protobuf.message import Message
+
 from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client._core.cluster import Alarm, AlarmKind, KeyHash, Member, Snapshot, Status
@@ -18,7 +20,7 @@ from raftkv.client._core.tls import File
 from raftkv.client._sync.runtime import run_blocking
 from raftkv.client._sync.session import Session
 from raftkv.client.errors import Unavailable
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.status import Code
 from raftkv.system import files
@@ -361,7 +363,9 @@ class Admin:
             raise Unavailable(Code.DATA_LOSS, "the snapshot does not match its SHA-256 checksum: save it again")
         return Snapshot(size, last.version, may_be_stale=last.HasField("header"))
 
-    def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None, endpoint: str | None = None) -> A:
+    def _call[Q: Message, A: Message](
+        self, rpc: Rpc[Q, A], request: Q, timeout: float | None, endpoint: str | None = None
+    ) -> A:
         return self._session.connections.call(rpc, request, timeout, endpoint)
 
 

@@ -3,11 +3,13 @@
 
 from typing import get_args
 
+from google.protobuf.message import Message
+
 from raftkv.client import rpcs
 from raftkv.client._core.cluster import Access, AuthStatus, Permission
 from raftkv.client._core.scope import AnyKey, key_range
 from raftkv.client._sync.session import Session
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 
@@ -315,5 +317,5 @@ class Auth:
         request = pb.AuthRoleRevokePermissionRequest(role=role, key=first, range_end=range_end)
         self._call(rpcs.ROLE_REVOKE_PERMISSION, request, timeout)
 
-    def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None) -> A:
+    def _call[Q: Message, A: Message](self, rpc: Rpc[Q, A], request: Q, timeout: float | None) -> A:
         return self._session.connections.call(rpc, request, timeout)

@@ -5,6 +5,8 @@ import contextlib
 from collections.abc import Generator, Iterable
 from typing import NoReturn, Self
 
+from google.protobuf.message import Message
+
 from raftkv.client import codecs
 from raftkv.client._core.scope import Scope
 from raftkv.client._core.settings import configure
@@ -13,7 +15,7 @@ from raftkv.client._sync.admin import Admin
 from raftkv.client._sync.auth import Auth
 from raftkv.client._sync.namespace import Namespace
 from raftkv.client._sync.session import Session
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 
 
 class Client(Namespace[bytes]):
@@ -137,7 +139,9 @@ class Client(Namespace[bytes]):
         """
         self._session.close()
 
-    def call(self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None) -> A:
+    def call[Q: Message, A: Message](
+        self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None
+    ) -> A:
         """Call any unary RPC of etcd's API, and return the protobuf response.
 
         Args:
@@ -158,7 +162,7 @@ class Client(Namespace[bytes]):
         """
         return self._session.connections.call(rpc, _checked(rpc, request), timeout, endpoint)
 
-    def call_stream(
+    def call_stream[Q: Message, A: Message](
         self, rpc: Rpc[Q, A], request: Q, *, endpoint: str | None = None, timeout: float | None = None
     ) -> Generator[A]:
         """Call an RPC whose response is a stream, and yield the protobuf responses.
@@ -183,7 +187,7 @@ class Client(Namespace[bytes]):
             yield from responses
 
 
-def _checked(rpc: Rpc[Q, A], request: Q) -> Q:
+def _checked[Q: Message, A: Message](rpc: Rpc[Q, A], request: Q) -> Q:
     # Check the type here, because the server cannot: it would decode any message as the expected one, by field number.
     if not isinstance(request, rpc.request):
         raise TypeError(f"{rpc.path} takes a {rpc.request.__name__} of raftkv.pb, not {type(request).__name__}")

@@ -7,7 +7,8 @@ import os
 import time
 from collections.abc import Callable, Generator
 from dataclasses import replace
-from typing import TypeVar
+
+from google.protobuf.message import Message
 
 from raftkv.client import rpcs
 from raftkv.client._core import causes, endpoints
@@ -20,11 +21,9 @@ from raftkv.client._sync.login import LOGIN_RETRIES, Login
 from raftkv.client._sync.runtime import Background, Signal, run_blocking, sleep
 from raftkv.client._sync.transport import BidiStream, Transport
 from raftkv.client.errors import ClientError, Closed, OutcomeUnknown, classify
-from raftkv.client.rpcs import A, Metadata, Q, Rpc
+from raftkv.client.rpcs import Metadata, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-
-T = TypeVar("T")
 
 CLOSED = "the client is closed"
 MEMBER_LIST_SECONDS = 5.0
@@ -103,7 +102,9 @@ class Connections:
         self._transport.close()
         self._follower.join(deadline)
 
-    def call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None) -> A:
+    def call[Q: Message, A: Message](
+        self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None
+    ) -> A:
         """Make a unary call.
 
         Args:
@@ -122,7 +123,7 @@ class Connections:
                 return rpc.response.FromString((self.call(relay, call, timeout, endpoint)).response)
         return self._send(self._transport.call, rpc, request, self._attempts(rpc.repeatable, timeout, endpoint))
 
-    def call_stream(
+    def call_stream[Q: Message, A: Message](
         self, rpc: Rpc[Q, A], request: Q, timeout: float | None = None, endpoint: str | None = None
     ) -> Generator[A]:
         """Make a call whose response is a stream.
@@ -168,7 +169,7 @@ class Connections:
         """
         return self._prepare(self._attempts(True, timeout, None))
 
-    def open(
+    def open[Q: Message, A: Message](
         self, target: str, rpc: Rpc[Q, A], token: str, deliver: Callable[[BidiStream[Q, A], A | StatusError], None]
     ) -> BidiStream[Q, A]:
         """Open a bidirectional stream to an endpoint that `connect` has returned.
@@ -219,7 +220,7 @@ class Connections:
             dial_timeout=settings.dial_timeout,
         )
 
-    def _send(
+    def _send[Q: Message, A: Message, T](
         self,
         send: Callable[[str, Rpc[Q, A], Q, float, Metadata], T],
         rpc: Rpc[Q, A],

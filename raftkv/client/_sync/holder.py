@@ -11,7 +11,7 @@ to any endpoint, until the lease is lost.
 """
 
 import contextlib
-from typing import ClassVar, Generic, Never, Self, TypeVar
+from typing import ClassVar, Never, Self
 
 from raftkv import errors
 from raftkv.client import codecs, rpcs
@@ -26,8 +26,6 @@ from raftkv.client._sync.watch import Watch
 from raftkv.client.errors import ClientError, Closed, Lost, Refused, WatchCompacted, is_transient
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
-
-V = TypeVar("V")
 
 CHECK_SECONDS = 0.5
 """Time between checks of the lease while a thread waits for the deletion of a key."""
@@ -44,7 +42,7 @@ def _within(lease: Lease, seconds: float) -> float:
     return min(seconds, max(lease.remaining, MIN_REQUEST_SECONDS))
 
 
-class Holder(Generic[V]):
+class Holder[V]:
     """A held lock or term. It ends with `release`, at the end of a `with` block, or with its lease.
 
     After a loss, another client may take over before this one notices. To be safe, pass the holder as the `fence` of

@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Callable, Generator, Iterable
 from enum import Enum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from raftkv import errors
 from raftkv.client import codecs, rpcs
@@ -42,9 +42,6 @@ from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, Conflict, DecodeError, Refused
 from raftkv.pb import rpc_pb2
 
-T = TypeVar("T")
-V = TypeVar("V")
-
 MAX_BACKOFF_SECONDS = 0.5
 """Maximum pause before `update` or `stm` runs its function again."""
 
@@ -53,7 +50,7 @@ class _Default(Enum):
     NONE = "no default"
 
 
-class Keyspace(Generic[V]):
+class Keyspace[V]:
     """The keys under a prefix, with values of type `V`.
 
     `timeout` is in seconds, and None means that of the client, unless a method says otherwise. A write with a `fence`
@@ -524,7 +521,7 @@ class Keyspace(Generic[V]):
         """
         return self._txn(Txn(when=when, then=then, otherwise=otherwise), self._scope, fence, timeout)
 
-    def stm(
+    def stm[T](
         self,
         function: Callable[[Transaction[V]], T],
         *,
@@ -795,7 +792,7 @@ def drop_lease(lease: Lease) -> None:
         lease.revoke()
 
 
-def _plain(result: T, method: str) -> T:
+def _plain[T](result: T, method: str) -> T:
     """Return the result of the function that was given to `method`, unless it is a coroutine."""
     if inspect.iscoroutine(result):
         result.close()

@@ -10,12 +10,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from raftkv.client._process.threads import spawn
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 FINALIZERS_CAN_WAIT = True
 """Whether the cleanup of a dropped generator can wait. It runs in the thread that drops the generator."""
@@ -34,7 +31,7 @@ def sleep(seconds: float) -> None:
     time.sleep(seconds)
 
 
-def run_blocking(function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
+def run_blocking[**P, T](function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
     """Call a function that may block."""
     return function(*arguments, **options)
 

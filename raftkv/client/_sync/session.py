@@ -4,7 +4,7 @@
 import weakref
 from collections.abc import Callable, Iterable, MutableMapping
 from dataclasses import replace
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.endpoints import targets
@@ -17,8 +17,6 @@ from raftkv.client._sync.lease_stream import LeaseStream
 from raftkv.client._sync.runtime import running_loop, sleep
 from raftkv.client._sync.watch_stream import WatchStream
 from raftkv.client.errors import ClientError, is_transient
-
-T = TypeVar("T")
 
 
 class _Link:
@@ -149,7 +147,7 @@ class Session:
         """Return the deadline of an operation that repeats its requests. The default allows for a failover."""
         return Deadline(3 * self.timeout if timeout is None else timeout)
 
-    def repeat(self, operation: Callable[[float], T], deadline: Deadline) -> T:
+    def repeat[T](self, operation: Callable[[float], T], deadline: Deadline) -> T:
         """Repeat an idempotent operation until there is a definite response. It receives its timeout in seconds.
 
         Raises:

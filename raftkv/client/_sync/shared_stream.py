@@ -10,7 +10,8 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
-from typing import Generic
+
+from google.protobuf.message import Message
 
 from raftkv.client._core import causes
 from raftkv.client._core.channels import FORKING
@@ -21,7 +22,7 @@ from raftkv.client._sync.login import LOGIN_RETRIES
 from raftkv.client._sync.runtime import Background, Signal
 from raftkv.client._sync.transport import BidiStream
 from raftkv.client.errors import ClientError, classify, is_transient
-from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.client.rpcs import Rpc
 from raftkv.protocol.status import Code, StatusError
 
 BROKEN = (Code.INTERNAL, Code.UNKNOWN)
@@ -29,7 +30,7 @@ BROKEN = (Code.INTERNAL, Code.UNKNOWN)
 status if that arrives during a write."""
 
 
-class SharedStream(ABC, Generic[Q, A]):
+class SharedStream[Q: Message, A: Message](ABC):
     """Opens a stream when there is work it again after a failure, and closes it when it has no users."""
 
     def __init__(self, connections: Connections, rpc: Rpc[Q, A], name: str) -> None:

@@ -7,7 +7,7 @@ the function runs again. Committed transactions are therefore serializable: each
 its commit. A transaction without writes needs no commit.
 """
 
-from typing import Any, Generic, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 
 from raftkv import errors
 from raftkv.client import rpcs
@@ -19,16 +19,13 @@ from raftkv.client._sync.session import Session
 from raftkv.client.codecs import Value
 from raftkv.pb import kv_pb2, rpc_pb2
 
-T = TypeVar("T")
-V = TypeVar("V")
-
 
 class _Written(NamedTuple):
     encoded: bytes
     lease: int
 
 
-class Transaction(Generic[V]):
+class Transaction[V]:
     """The reads and writes of one run of the function given to `Client.stm`.
 
     A plain key belongs to the namespace that runs `stm`, and a `BoundKey` to its own.
@@ -52,7 +49,7 @@ class Transaction(Generic[V]):
     def get(self, key: AnyKey) -> V | None: ...
 
     @overload
-    def get(self, key: BoundKey[T]) -> T | None: ...
+    def get[T](self, key: BoundKey[T]) -> T | None: ...
 
     def get(self, key: AnyKey | BoundKey[Any]) -> object:
         """Return a key's value, or None. It stays the same until this transaction writes the key.
@@ -85,7 +82,7 @@ class Transaction(Generic[V]):
     def put(self, key: AnyKey, value: Value[V], *, lease: AnyLease = None) -> None: ...
 
     @overload
-    def put(self, key: BoundKey[T], value: Value[T], *, lease: AnyLease = None) -> None: ...
+    def put[T](self, key: BoundKey[T], value: Value[T], *, lease: AnyLease = None) -> None: ...
 
     def put(self, key: AnyKey | BoundKey[Any], value: object, *, lease: AnyLease = None) -> None:
         """Write a key when the transaction commits.

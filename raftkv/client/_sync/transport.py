@@ -10,9 +10,10 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Generator
-from typing import Any, Generic
+from typing import Any
 
 import grpc
+from google.protobuf.message import Message
 
 from raftkv.client._core.channels import (
     ChannelSettings,
@@ -26,7 +27,7 @@ from raftkv.client._core.channels import (
 from raftkv.client._process import forks, gates, greenlets, interrupts
 from raftkv.client._process.threads import POLL_SECONDS, are_greenlets, run_all, spawn
 from raftkv.client._sync.runtime import Signal
-from raftkv.client.rpcs import A, Metadata, Q, Rpc
+from raftkv.client.rpcs import Metadata, Rpc
 from raftkv.protocol.status import Code, StatusError
 from raftkv.system import processes
 
@@ -91,7 +92,7 @@ class _Channel:
         self.grpc.close()
 
 
-class BidiStream(Generic[Q, A]):
+class BidiStream[Q: Message, A: Message]:
     """A bidirectional stream that passes its responses to a callback.
 
     Args:
@@ -226,7 +227,9 @@ class Transport:
             if self._closed:
                 self.abandon()
 
-    def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
+    def call[Q: Message, A: Message](
+        self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
+    ) -> A:
         """Make a unary call.
 
         Args:
@@ -256,7 +259,9 @@ class Transport:
                 self._release(channel, call)
             seconds = max(seconds - (time.monotonic() - begun), min(seconds, _RESEND_SECONDS))
 
-    def read(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> Generator[A]:
+    def read[Q: Message, A: Message](
+        self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
+    ) -> Generator[A]:
         """Make a call whose response is a stream.
 
         Args:
@@ -292,7 +297,7 @@ class Transport:
             responses.resume.put(None)
             responses.cancel_soon()
 
-    def open(
+    def open[Q: Message, A: Message](
         self,
         target: str,
         rpc: Rpc[Q, A],

@@ -5,7 +5,7 @@ import copy
 import itertools
 import weakref
 from collections.abc import Callable, Sequence
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.scope import Scope
@@ -17,13 +17,10 @@ from raftkv.client.errors import ClientError, Closed, DecodeError, Unavailable
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code
 
-T = TypeVar("T")
-V = TypeVar("V")
-
 _NO_EVENT = "the watch had no event"
 
 
-class Watch(Generic[V]):
+class Watch[V]:
     """The changes of some keys: in order and each exactly once, even if connections break or members fail.
 
     Iterate over it, or call `next`. A wait that times out or is interrupted loses nothing. Only one thread at a time
@@ -210,7 +207,7 @@ class Watch(Generic[V]):
     def _has_ended(self) -> bool:
         return bool(self._watcher.error or self._stream.connections.ended) or self._closed
 
-    def _read(self, take: Callable[[], T], deadline: Deadline, *, progress: bool) -> T:
+    def _read[T](self, take: Callable[[], T], deadline: Deadline, *, progress: bool) -> T:
         """Wait for unread events, or with `progress` for any response, and return the result of `take`.
 
         A signal handler can raise an exception after any call. So events are removed last, and without a call.

@@ -18,13 +18,11 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from raftkv.load.fair_queue import FairQueue
 from raftkv.replica.runtime.background import Blocking
 from raftkv.store.auth import passwords
-
-T = TypeVar("T")
 
 MAX_REMEMBERED_USERS = 100_000
 """Maximum number of users whose last valid password is remembered, in about 200 bytes each."""
@@ -124,7 +122,7 @@ class PasswordChecker:
     def _is_valid(self, user: str | None, digest: bytes) -> bool:
         return user is not None and hmac.compare_digest(self._valid.get(user, b""), digest)
 
-    async def _run(self, work: Callable[[], T], origin: Origin, user: str | None, digest: bytes) -> T:
+    async def _run[T](self, work: Callable[[], T], origin: Origin, user: str | None, digest: bytes) -> T:
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         job = _Job(work, result, user, origin.logged_in, digest)
         self._by_user.add(job, (origin.group, user, origin.port))

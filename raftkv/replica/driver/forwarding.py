@@ -4,14 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from raftkv import errors
 from raftkv.raft import NodeId
 from raftkv.replica.runtime.protocols import RaftView, Until
 from raftkv.transport.peer.client import NoAnswer
 
-T = TypeVar("T")
 TIMER_SECONDS = 0.001
 """Resolution of the event loop's timers. A shorter wait may end before its clock has advanced."""
 RETRY_SECONDS = 0.05
@@ -31,7 +29,7 @@ class Forwarder:
         self._attempts: dict[asyncio.Timeout, NodeId] = {}
         """Repeatable calls in progress, each as the timeout that ends it, and the leader that was called."""
 
-    async def at_leader(
+    async def at_leader[T](
         self, here: Callable[[], Awaitable[T]], there: Callable[[NodeId, float], Awaitable[T]], *, repeatable: bool
     ) -> T:
         """Return the leader's answer to a request. After NotLeader, which means that nothing was done, try again.
@@ -76,7 +74,7 @@ class Forwarder:
         left = deadline - self._loop.time()
         await self.until(lambda: self.node.leader != asked, min(left, RETRY_SECONDS) if asked else left)
 
-    async def _while_leading(self, leader: NodeId, call: Awaitable[T], deadline: float) -> T:
+    async def _while_leading[T](self, leader: NodeId, call: Awaitable[T], deadline: float) -> T:
         """Await a call. Raise TimeoutError at the deadline, or when another member leads."""
         async with asyncio.timeout_at(deadline) as attempt:
             self._attempts[attempt] = leader

@@ -50,7 +50,6 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.runtime.background import Blocking, in_thread
@@ -63,7 +62,6 @@ from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 End = Callable[[Exception], None]
 
 RESERVE_BYTES = 64 << 20
@@ -107,7 +105,7 @@ class Reader:
         """Record that the other side has taken data."""
         self.progressed_at = self._clock()
 
-    async def during(self, work: Awaitable[T]) -> T:
+    async def during[T](self, work: Awaitable[T]) -> T:
         """Wait for work of this member, which never counts as a stall."""
         self.progressed_at = math.inf
         try:

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from raftkv import errors
 from raftkv.replica.persistence.disk_space import DiskSpace
@@ -18,8 +17,6 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import View
 from raftkv.store.mvcc import EtcdHash, HistoryHash, hash_as_etcd, hash_history
 from raftkv.system.histogram import Histogram
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False, repr=False)
@@ -39,7 +36,7 @@ class Maintenance:
     timings: Timings
     clock: Callable[[], float]
 
-    def in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def in_thread[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run blocking work in the background thread, as `BackgroundJobs.in_thread` does."""
         return self.jobs.in_thread(self.thread, work)
 
@@ -94,14 +91,14 @@ class Maintenance:
         """
         return await self._hash(hash_as_etcd, revision, self.timings.hash_kv)
 
-    async def _hash(self, compute: Callable[[View, int], T], revision: int, seconds: Histogram) -> T:
+    async def _hash[T](self, compute: Callable[[View, int], T], revision: int, seconds: Histogram) -> T:
         self.state.store.check_revision(revision)
         started = self.clock()
         found = await self.read_view(lambda view: compute(view, revision))
         seconds.observe(self.clock() - started)
         return found
 
-    async def read_view(self, compute: Callable[[View], T]) -> T:
+    async def read_view[T](self, compute: Callable[[View], T]) -> T:
         """Compute a hash from a `settled_view` in the thread. It waits for no client, so it cannot stall."""
         view = await self.settled_view()
 

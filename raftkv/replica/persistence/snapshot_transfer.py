@@ -14,7 +14,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from raftkv.load.memory import Holding, MemoryBudget
 from raftkv.protocol.compression import decompress
@@ -36,7 +35,6 @@ from raftkv.transport.peer.snapshot import Chunk, Read, SnapshotService, Transfe
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RETRY_SECONDS = (1.0, 30.0)
 HOLD_SECONDS = 30.0
@@ -333,7 +331,7 @@ class IncomingSnapshot:
             self._index.resize(0)
             self._owner.idle.set()
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         try:
             return await in_thread(self._owner.thread, work)
         except (OSError, ValueError, StoreDamaged, UnsupportedFormat) as error:

@@ -9,12 +9,9 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue
-from typing import TypeVar
 
 from raftkv import errors
 from raftkv.replica.runtime.fail_stop import FailStop
-
-T = TypeVar("T")
 
 Done = Callable[[BaseException | None], None]
 Work = Callable[[], None]
@@ -57,7 +54,7 @@ class WorkerThread:
             del item, work, done, error
 
 
-def in_thread(run: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
+def in_thread[T](run: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
     """Run work in another thread. The future returns its result or raises its error."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     results: list[T] = []
@@ -95,7 +92,7 @@ class BackgroundJobs:
 
         self._run_counted(run, work, done)
 
-    def in_thread(self, run: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
+    def in_thread[T](self, run: Blocking, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run work in another thread. The future returns its result or raises its error.
 
         Raises:

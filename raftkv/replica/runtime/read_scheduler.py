@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv.load.accounts import Account
 from raftkv.load.allocations import ResponseAllocation
@@ -22,7 +22,6 @@ from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.store.mvcc import StoreReplacedError
 
-T = TypeVar("T")
 Owner = ResponseAllocation | Account
 """Holds the memory of a read. An allocation keeps it for the response, and an account only until the read ends."""
 
@@ -99,7 +98,7 @@ class ReadScheduler:
         """Number of reads that wait for memory."""
         return len(self._starved)
 
-    def run(self, begin: Callable[[], Task[T]], owner: Owner) -> asyncio.Future[T]:
+    def run[T](self, begin: Callable[[], Task[T]], owner: Owner) -> asyncio.Future[T]:
         """Run the task that `begin` returns. Return a future for its result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
@@ -128,7 +127,7 @@ class ReadScheduler:
         """
         self._begin(_Read(begin, future, _use(owner), required), self.groups.new_reads)
 
-    def run_check(self, begin: Callable[[], Task[T]]) -> asyncio.Future[T]:
+    def run_check[T](self, begin: Callable[[], Task[T]]) -> asyncio.Future[T]:
         """Like `run`, for the check of a transaction. Checks have a share of their own, which no read can spend.
 
         A check reserves no memory, so it needs no owner.

@@ -9,7 +9,7 @@ replica's scheduler.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from raftkv import errors
 from raftkv.load.tasks import finish
@@ -22,8 +22,6 @@ from raftkv.server.api.messages import RequestLimits, decode
 from raftkv.server.api.range_stream import range_stream
 from raftkv.store.mvcc import validate
 from raftkv.transport.grpc import Context, Deferred, Response
-
-T = TypeVar("T")
 
 SMALL_TXN_BYTES: Final = 512
 """Size up to which a transaction is checked without the scheduler."""
@@ -97,7 +95,9 @@ class KVService:
             return self._run_txn(proposal, len(request), checked.result(), context)
         return self._run_txn_later(proposal, len(request), checked, context)
 
-    async def _when_room(self, handle: Callable[[bytes, Context], Awaitable[T]], request: bytes, context: Context) -> T:
+    async def _when_room[T](
+        self, handle: Callable[[bytes, Context], Awaitable[T]], request: bytes, context: Context
+    ) -> T:
         """Wait for memory before a request is prepared, which triples its size."""
         account, size = context.account, len(request)
         await account.wait_until(partial(self._consensus.has_room, size), 3 * size, "bytes of proposals are waiting")

@@ -16,7 +16,6 @@ import sys
 from collections import deque
 from collections.abc import Iterator
 from functools import partial
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -37,8 +36,6 @@ from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.responses import without_value
 from raftkv.transport.grpc import ChunkedMessage, Context
 from raftkv.transport.grpc.framing import Deframer
-
-M = TypeVar("M", bound=Message)
 
 logger = logging.getLogger(__name__)
 
@@ -321,7 +318,7 @@ def encode_response(replica: ReplicaApi, response: Message, revision: int) -> by
     return replica.status.header(revision) + response.SerializeToString()
 
 
-def decode_bounded(kind: type[M], request: bytes, limits: RequestLimits) -> M:
+def decode_bounded[M: Message](kind: type[M], request: bytes, limits: RequestLimits) -> M:
     """Decode a request that leads to a proposal.
 
     Raises:

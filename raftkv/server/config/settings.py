@@ -8,13 +8,10 @@ import os
 import re
 from dataclasses import dataclass, field
 from ipaddress import ip_address
-from typing import TypeVar
 
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.urls import listen_address
 from raftkv.server.config import flag_types as kinds
-
-T = TypeVar("T")
 
 MAX_ELECTION_TIMEOUT_MS = 50_000
 MAX_RETENTION_HOURS = 2_562_047
@@ -35,7 +32,7 @@ class ConfigError(StartError):
     """A setting is refused."""
 
 
-def _setting(default: T, help: str, kind: kinds.FlagType | None = None, *, shown: str = "", group: str = "") -> T:
+def _setting[T](default: T, help: str, kind: kinds.FlagType | None = None, *, shown: str = "", group: str = "") -> T:
     """Define a field of `Config`.
 
     Args:

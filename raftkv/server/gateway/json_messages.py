@@ -17,7 +17,7 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import cache
 from itertools import groupby
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
@@ -28,9 +28,6 @@ from raftkv.protocol.wire import field_at, run_end
 from raftkv.server.gateway.json_encoder import encode
 from raftkv.server.gateway.json_text import TOO_DEEP, InvalidJson, JsonNumber, dumps, parse_first_value
 from raftkv.server.gateway.rope import Rope
-
-M = TypeVar("M", bound=Message)
-T = TypeVar("T")
 
 CHUNK_BYTES = 32 << 10
 """Size of the encoded fields that are converted to JSON at once."""
@@ -103,7 +100,7 @@ def _runs(encoded: Rope) -> Iterator[tuple[int, Rope]]:
         start = end
 
 
-def decode(kind: type[M], body: bytes) -> M:
+def decode[M: Message](kind: type[M], body: bytes) -> M:
     """Decode a message from the first JSON value of a body. An empty body is an empty message.
 
     Raises:
@@ -184,6 +181,6 @@ def _token(value: Any) -> str:
     return value if type(value) is JsonNumber else dumps(value).decode()
 
 
-async def convert(size: int, conversion: Callable[[], T]) -> T:
+async def convert[T](size: int, conversion: Callable[[], T]) -> T:
     """Run a conversion of `size` bytes from or to JSON; in a thread if it is large."""
     return conversion() if size < LARGE_BYTES else await asyncio.to_thread(conversion)

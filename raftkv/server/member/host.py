@@ -7,7 +7,7 @@ member does.
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.raft import NodeId
@@ -32,7 +32,6 @@ from raftkv.transport.peer.client import CallUrl
 if TYPE_CHECKING:
     from raftkv.backup.archive import Bucket
 
-T = TypeVar("T")
 
 Remember = Callable[[NodeId], Awaitable[None]]
 """Records durably that messages of a member are accepted.
@@ -113,7 +112,7 @@ class Host(Storage, Protocol):
     rng: random.Random
     """The source of nonces and IDs."""
 
-    async def blocking(self, work: Callable[[], T]) -> T:
+    async def blocking[T](self, work: Callable[[], T]) -> T:
         """Run blocking work outside the event loop, and return its result.
 
         A cancelled caller still waits for the work, so the work can safely add callbacks to `ResourceScope.closing`.

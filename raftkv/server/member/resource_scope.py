@@ -7,11 +7,9 @@ between two replicas.
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from raftkv import errors
-
-T = TypeVar("T")
 
 
 class ResourceScope:
@@ -25,7 +23,7 @@ class ResourceScope:
         """Close everything, even if the caller is cancelled meanwhile."""
         await completed(self.closing.aclose())
 
-    def task(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def task[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a task until the end of the resource scope. If it fails, the event loop reports the error at once."""
         task = asyncio.get_running_loop().create_task(work)
         task.add_done_callback(_raise_failure)
@@ -33,13 +31,13 @@ class ResourceScope:
         return task
 
 
-def _raise_failure(task: asyncio.Task[T]) -> None:
+def _raise_failure[T](task: asyncio.Task[T]) -> None:
     # Stopped is expected: a replica stops before its resource scope cancels the tasks that use it.
     with contextlib.suppress(asyncio.CancelledError, errors.Stopped):
         task.result()
 
 
-async def completed(work: Awaitable[T]) -> T:
+async def completed[T](work: Awaitable[T]) -> T:
     """Wait for work that must not be left half done, even if the caller is cancelled."""
     task = asyncio.ensure_future(work)
     try:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from raftkv import __version__
 from raftkv.load.memory import MemoryBudget
@@ -40,7 +40,6 @@ from raftkv.transport.peer.unary import ConnectionPool
 if TYPE_CHECKING:
     from raftkv.backup.archive import Bucket
 
-T = TypeVar("T")
 
 PASSWORD_THREADS = 4
 READ_THREADS = 4
@@ -104,7 +103,7 @@ class SystemHost:
         self.accept_clients = client_port.accept
         self.collect_garbage = collect_garbage
 
-    async def blocking(self, work: Callable[[], T]) -> T:
+    async def blocking[T](self, work: Callable[[], T]) -> T:
         worker = WorkerThread("open")
         try:
             return await completed(in_thread(worker.run, work))

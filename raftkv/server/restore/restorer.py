@@ -27,7 +27,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv import errors
 from raftkv.backup.archive import ArchiveError, Bucket, Target, format_time
@@ -47,7 +47,6 @@ from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 Ask = Callable[[], Awaitable[Offers]]
 """Asks all other members once."""
 
@@ -70,7 +69,7 @@ class RestoreHost(Protocol):
     def open_bucket(self, url: str) -> Bucket:
         """Return the archive at a URL."""
 
-    async def blocking(self, work: Callable[[], T]) -> T:
+    async def blocking[T](self, work: Callable[[], T]) -> T:
         """Run work that even a stopping member waits for."""
 
     def repair_thread(self) -> Blocking:

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftkv.backup.archive import Bucket
 from raftkv.pb import peer_pb2
@@ -56,8 +56,6 @@ from raftkv.testing.checkers.violation import Violation
 from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Metadata
-
-T = TypeVar("T")
 
 LOSSES = (Case.LOST, Case.RAN_BEFORE, Case.TOOK_PART)
 """The refusals of a member that has lost its data."""
@@ -465,7 +463,7 @@ class Process(SimulatedHost):
 
     # The host
 
-    async def blocking(self, work: Callable[[], T]) -> T:
+    async def blocking[T](self, work: Callable[[], T]) -> T:
         machine, store = self.machine, self.machine.data_dir.store
         differing = None
         if markers.DIFFERS in machine.disk.list(store):

@@ -1,12 +1,9 @@
 """Lets a fault wait for a moment in a run, such as an election or a vote."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Trigger(Generic[T]):
+class Trigger[T]:
     """A hook for one kind of event, with at most one callback at a time."""
 
     def __init__(self) -> None:

@@ -7,9 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, chain, compress, count, islice, pairwise, repeat
 from operator import add, and_, eq, ne, sub
-from typing import TypeVar, overload
-
-T = TypeVar("T")
+from typing import overload
 
 _RUN_ROWS = 16
 """Mean length from which runs take less than a byte per row."""
@@ -17,7 +15,7 @@ _SUM_ROWS = 32
 """Distance between two stored sums of `Sums`."""
 
 
-class _Column(Sequence[T]):
+class _Column[T](Sequence[T]):
     """A column whose values are computed when they are read. Its slices are lists."""
 
     @abstractmethod
@@ -56,7 +54,7 @@ class Computed(_Column[int]):
         return map(self._function, self._rows[rows])
 
 
-class Shared(_Column[T]):
+class Shared[T](_Column[T]):
     """Values that are stored once for several rows (dictionary encoding)."""
 
     def __init__(self, places: Sequence[int], values: Sequence[T]) -> None:

@@ -1,15 +1,12 @@
 """The recent events of a large group of watchers, which each watcher receives when its turn comes."""
 
 from bisect import bisect_left
-from typing import Generic, TypeVar
 
 from raftkv.store.watch.event import EventBatch, Response
 from raftkv.store.watch.queue import WatchMemory
 
-T = TypeVar("T")
 
-
-class Backlog(Generic[T]):
+class Backlog[T]:
     """Responses that some watchers of one interval, with the same options, have not received.
 
     Adding a response costs the same for any number of watchers. They are visited in rounds, and each one receives all

@@ -5,7 +5,7 @@ prefix length in use. All other intervals are in an interval tree, or, without a
 """
 
 import random
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from sortedcontainers import SortedDict
 
@@ -15,10 +15,8 @@ from raftkv.store.mvcc.interval import Interval, interval
 MAX_PREFIX_BYTES: Final = 128
 """Maximum length of prefixes found by hash. Otherwise a client could make every change cost a thousand lookups."""
 
-T = TypeVar("T")
 
-
-class WatcherGroup(Generic[T]):
+class WatcherGroup[T]:
     """Watchers of one interval, by options."""
 
     __slots__ = ("watchers",)
@@ -27,7 +25,7 @@ class WatcherGroup(Generic[T]):
         self.watchers: dict[int, dict[T, None]] = {}
 
 
-class WatcherIndex(Generic[T]):
+class WatcherIndex[T]:
     """Watchers by interval and options."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -104,7 +102,7 @@ class WatcherIndex(Generic[T]):
         return [watcher for group in groups for watchers in group.watchers.values() for watcher in watchers]
 
 
-class _Node(Generic[T]):
+class _Node[T]:
     __slots__ = ("left", "max_end", "priority", "right", "span", "value")
 
     def __init__(self, span: tuple[bytes, bytes], value: T, priority: float) -> None:
@@ -122,7 +120,7 @@ class _Node(Generic[T]):
         self.max_end = max(end, left.max_end if left else b"", right.max_end if right else b"")
 
 
-class IntervalTree(Generic[T]):
+class IntervalTree[T]:
     """A map from half-open intervals [first, end) to values: a treap, augmented as in Cormen et al., "Interval trees".
 
     Adding, removing and each interval found cost O(log n). Clients choose the intervals, but not the random priorities
@@ -171,7 +169,7 @@ class IntervalTree(Generic[T]):
         return found
 
 
-def _split(node: _Node[T] | None, span: tuple[bytes, bytes]) -> tuple[_Node[T] | None, _Node[T] | None]:
+def _split[T](node: _Node[T] | None, span: tuple[bytes, bytes]) -> tuple[_Node[T] | None, _Node[T] | None]:
     """Split a subtree into the intervals before `span` and the others."""
     if node is None:
         return None, None
@@ -184,7 +182,7 @@ def _split(node: _Node[T] | None, span: tuple[bytes, bytes]) -> tuple[_Node[T] |
     return low, node
 
 
-def _join(low: _Node[T] | None, high: _Node[T] | None) -> _Node[T] | None:
+def _join[T](low: _Node[T] | None, high: _Node[T] | None) -> _Node[T] | None:
     """Join two subtrees, of which the first has all the lower intervals."""
     if low is None or high is None:
         return high if low is None else low

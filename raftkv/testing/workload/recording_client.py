@@ -3,6 +3,8 @@
 import random
 import time
 
+from google.protobuf.message import Message
+
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused, rpcs
 from raftkv.protocol.status import StatusError
 from raftkv.testing.checkers.history import ClientOperation, marked
@@ -34,8 +36,8 @@ class RecordingClient:
         self.pinned = pinned
         self.client = AsyncClient(endpoints, timeout=CALL_SECONDS)
 
-    async def call(
-        self, kind: str, rpc: rpcs.Rpc[rpcs.Q, rpcs.A], request: rpcs.Q, timeout: float = CALL_SECONDS
+    async def call[Q: Message, A: Message](
+        self, kind: str, rpc: rpcs.Rpc[Q, A], request: Q, timeout: float = CALL_SECONDS
     ) -> ClientOperation:
         """Make a call and record it, whatever its outcome.
 
@@ -57,7 +59,7 @@ class RecordingClient:
             self._failed(operation, error)
         return operation
 
-    def _begin(self, kind: str, request: rpcs.Q) -> ClientOperation:
+    def _begin(self, kind: str, request: Message) -> ClientOperation:
         """Record a request that is about to be sent."""
         operations = self.recording.history.operations
         member = self.member if self.pinned else -1

@@ -3,7 +3,7 @@
 import struct
 import zlib
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import DecodeError, Message
 
@@ -11,8 +11,6 @@ from raftkv.protocol.chunked import CHUNK_BYTES as CHUNK_BYTES
 from raftkv.protocol.chunked import ChunkedMessage as ChunkedMessage
 from raftkv.protocol.shared import SharedMessage
 from raftkv.protocol.status import Code, StatusError
-
-M = TypeVar("M", bound=Message)
 
 _PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = 5
@@ -182,7 +180,7 @@ def _too_large(what: str, size: int, max_bytes: int) -> StatusError:
     return StatusError(Code.RESOURCE_EXHAUSTED, f"grpc: {what} than max ({size} vs. {max_bytes})")
 
 
-def decode(kind: type[M], message: bytes) -> M:
+def decode[M: Message](kind: type[M], message: bytes) -> M:
     """Decode a request message.
 
     Raises:

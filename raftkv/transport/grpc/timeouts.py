@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from raftkv.load.policy import BODY_SECONDS
 from raftkv.protocol.status import Code, StatusError
@@ -11,15 +10,13 @@ from raftkv.transport.http.exchange import Exchange
 
 MAX_DISCARDED_BYTES = 1 << 20
 
-T = TypeVar("T")
-
 
 def body_deadline() -> float:
     """Return the loop time by which a message that starts to arrive now must be complete."""
     return asyncio.get_running_loop().time() + BODY_SECONDS
 
 
-async def within(seconds: float, work: Awaitable[T]) -> T:
+async def within[T](seconds: float, work: Awaitable[T]) -> T:
     """Wait up to `seconds` for `work`. This replaces `asyncio.timeout` in compiled modules, which cannot use
     `async with`.
 
@@ -30,7 +27,7 @@ async def within(seconds: float, work: Awaitable[T]) -> T:
         return await work
 
 
-async def in_time(deadline: float, part: Awaitable[T]) -> T:
+async def in_time[T](deadline: float, part: Awaitable[T]) -> T:
     """Wait for a part of a request message until `deadline` (loop time, seconds).
 
     Raises:

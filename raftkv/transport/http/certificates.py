@@ -3,13 +3,12 @@
 import datetime
 from collections.abc import Iterable
 from ipaddress import ip_address
-from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-Key: TypeAlias = ec.EllipticCurvePrivateKey
+Key = ec.EllipticCurvePrivateKey
 
 CLOCK_SKEW = datetime.timedelta(hours=1)
 """Time by which a certificate is backdated, so that a machine with a slow clock accepts it."""

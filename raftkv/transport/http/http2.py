@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftkv.load.accounts import Account
 from raftkv.load.policy import FRAMES_PER_WORK, MAX_OUTPUT_BYTES, SETTINGS_BYTES_PER_WORK
@@ -42,10 +42,7 @@ class SendQueue:
         """Continue after queued data was sent."""
 
 
-StreamT = TypeVar("StreamT", bound=SendQueue)
-
-
-class Http2Connection(asyncio.Protocol, Generic[StreamT]):
+class Http2Connection[StreamT: SendQueue](asyncio.Protocol):
     """Processes frames, sends the data of streams as windows and the socket allow, and joins small frames into a write.
 
     The methods that process frames raise `ProtocolError` if the connection must end.

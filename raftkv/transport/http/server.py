@@ -5,7 +5,7 @@ import logging
 import socket
 from collections.abc import Sequence
 from functools import partial
-from typing import TypeAlias, cast
+from typing import cast
 
 from raftkv.load.accounts import Account
 from raftkv.load.connections import ConnectionBudget
@@ -37,7 +37,7 @@ _WRITE_BUFFER_BYTES = 8 << 10
 """Output that the kernel has not taken, above which writing pauses and the buffer is counted."""
 
 
-ServerConnection: TypeAlias = "Connection | Http1 | WebSocket | _NewConnection"
+type ServerConnection = Connection | Http1 | WebSocket | _NewConnection
 """Any connection of a server. Its `shutdown` lets running requests finish before the connection closes, `abort` cancels
 them."""
 

@@ -3,13 +3,13 @@
 from collections.abc import Callable
 from typing import Protocol
 
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
 from raftkv import errors
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import NodeId
 from raftkv.transport.peer.connection import Metadata
-from raftkv.transport.peer.rpcs import A, Q, Rpc
+from raftkv.transport.peer.rpcs import Rpc
 
 
 class CallUrl(Protocol):
@@ -52,14 +52,18 @@ class PeerClient:
         self._metadata = metadata
         self._url = url
 
-    async def call(self, peer: NodeId, rpc: Rpc[Q, A], request: Q, *, timeout: float, url: str | None = None) -> A:
+    async def call[Q: Message, A](
+        self, peer: NodeId, rpc: Rpc[Q, A], request: Q, *, timeout: float, url: str | None = None
+    ) -> A:
         """Call a member as a member of its cluster, at `url` or otherwise at its known URL."""
         url = url or self._url(peer)
         if url is None:
             raise NoAnswer(f"the URL of member {peer:x} is not known")
         return await self.call_at(url, rpc, request, timeout=timeout, metadata=self._metadata(peer))
 
-    async def call_at(self, url: str, rpc: Rpc[Q, A], request: Q, *, timeout: float, metadata: Metadata = ()) -> A:
+    async def call_at[Q: Message, A](
+        self, url: str, rpc: Rpc[Q, A], request: Q, *, timeout: float, metadata: Metadata = ()
+    ) -> A:
         """Call the process at a URL, which may belong to any cluster."""
         try:
             response = await self._call_url(url, rpc.path, request.SerializeToString(), metadata, timeout=timeout)

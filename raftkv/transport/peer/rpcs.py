@@ -1,7 +1,7 @@
 """The RPCs of the peer port, which proto/raftkv/pb/peer.proto describes."""
 
 from collections.abc import Callable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
@@ -11,11 +11,8 @@ from raftkv.pb.members_pb2 import ReconcileRequest
 from raftkv.pb.rpc_pb2 import LeaseTimeToLiveRequest
 from raftkv.transport.peer import codec
 
-Q = TypeVar("Q", bound=Message)
-A = TypeVar("A")
 
-
-class Rpc(NamedTuple, Generic[Q, A]):
+class Rpc[Q: Message, A](NamedTuple):
     """A method of the peer port, with the types of its request and its response."""
 
     name: str

@@ -6,7 +6,7 @@ import threading
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 from unittest import mock
 
 from raftkv.client import AsyncWatch, Client, Item, Namespace, Watch
@@ -14,10 +14,8 @@ from raftkv.testing import until
 from tests.support.blocking import EventLoop
 from tests.support.programs.processes import CALL_SECONDS
 
-T = TypeVar("T")
 
-
-def background(function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
+def background[T](function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
     """Call a function in a thread. If the test fails, closing the client ends it."""
     future: Future[T] = Future()
 

@@ -1,9 +1,6 @@
 """Draws choices from the bytes of an input, so that changing one byte changes one choice."""
 
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Choices:
@@ -17,7 +14,7 @@ class Choices:
         self._at += 1
         return self._data[self._at - 1] if self._at <= len(self._data) else 0
 
-    def choose(self, options: Sequence[T]) -> T:
+    def choose[T](self, options: Sequence[T]) -> T:
         return options[self.byte() % len(options)]
 
     def text(self) -> bytes:

@@ -4,7 +4,7 @@ import contextlib
 import functools
 import logging
 from collections.abc import AsyncGenerator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from raftkv.client import rpcs
 from raftkv.client._async.holder import AsyncHolder, oldest
@@ -22,12 +22,10 @@ from raftkv.client._results import Batch, Item, Range
 from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, LeadershipLost, Lost, is_transient
 
-V = TypeVar("V")
-
 log = logging.getLogger("raftkv.client")
 
 
-class AsyncTerm(AsyncHolder[V]):
+class AsyncTerm[V](AsyncHolder[V]):
     """One period of leadership, with its own lease and fencing token. Its loss raises `LeadershipLost`."""
 
     LOST = LeadershipLost
@@ -54,7 +52,7 @@ class AsyncTerm(AsyncHolder[V]):
         await AsyncKeyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
 
 
-class _Terms(AsyncGenerator[AsyncTerm[V]]):
+class _Terms[V](AsyncGenerator[AsyncTerm[V]]):
     """A generator of terms that shows when a loop over it has ended, even if the program keeps it in a variable.
 
     Each loop gets an iterator of its own, which Python frees when the loop ends in any way.
@@ -84,7 +82,7 @@ class _Terms(AsyncGenerator[AsyncTerm[V]]):
             term.end_with(self)
 
 
-class AsyncElection(Generic[V]):
+class AsyncElection[V]:
     """An election to campaign in or to observe, compatible with `etcdctl elect`. Several tasks may share it."""
 
     def __init__(self, session: AsyncSession, scope: Scope[V], name: AnyKey, ttl: int) -> None:

@@ -1,7 +1,6 @@
 """Follow the keys with a prefix: list them, watch from that revision, and list them again after a compaction."""
 
 import contextlib
-from typing import Generic, TypeVar
 
 from raftkv import errors
 from raftkv.client._async.keyspace import AsyncKeyspace
@@ -12,10 +11,8 @@ from raftkv.client._core.scope import AnyKey, Scope
 from raftkv.client._results import Batch, Range
 from raftkv.client.errors import WatchCompacted
 
-V = TypeVar("V")
 
-
-class AsyncFollower(Generic[V]):
+class AsyncFollower[V]:
     """The listings and changes of a prefix, without gaps. Only one task may read them."""
 
     def __init__(self, session: AsyncSession, scope: Scope[V], prefix: AnyKey) -> None:

@@ -4,7 +4,7 @@ import copy
 import logging
 import os
 from collections.abc import AsyncGenerator, ItemsView, Iterator, KeysView, Mapping, ValuesView
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftkv.client import codecs
 from raftkv.client._async.keyspace import AsyncKeyspace
@@ -20,8 +20,6 @@ from raftkv.client._process import uwsgi
 from raftkv.client.errors import ClientError, Closed, Unavailable, is_transient
 from raftkv.protocol.status import Code
 
-V = TypeVar("V")
-
 PROGRESS_SECONDS = 1.0
 """Time for which `catch_up` waits for the watch to advance, before the keys are listed instead."""
 _CLOSED = "it is closed"
@@ -29,7 +27,7 @@ _CLOSED = "it is closed"
 log = logging.getLogger("raftkv.client")
 
 
-class _Copier(AsyncKeeper, Generic[V]):
+class _Copier[V](AsyncKeeper):
     """The background task of a mirror. It reads the watch, and replaces `view` after each change."""
 
     def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
@@ -115,7 +113,7 @@ class _Copier(AsyncKeeper, Generic[V]):
         await self.follower.close()
 
 
-class AsyncMirror(Mapping[str, V]):
+class AsyncMirror[V](Mapping[str, V]):
     """A read-only copy of the keys with a prefix, which follows the store. Its keys are given without the prefix.
 
     Each lookup or iteration sees the store at one revision, and sends no request. Use `view` for several lookups at

@@ -6,7 +6,7 @@ depends on what was just read, so a delayed one cannot overwrite a successor: a 
 """
 
 import logging
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftkv import errors
 from raftkv.client import codecs
@@ -21,8 +21,6 @@ from raftkv.client._core.operations import Put
 from raftkv.client._core.scope import AnyKey, Scope, key_text
 from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, Conflict, Refused, WatchCompacted
-
-V = TypeVar("V")
 
 log = logging.getLogger("raftkv.client")
 
@@ -141,7 +139,7 @@ class _Registrar(AsyncKeeper):
         self._problem = problem
 
 
-class AsyncRegistration(Generic[V]):
+class AsyncRegistration[V]:
     """A key that is written again after a lost lease, an outage or a deletion.
 
     If another client registers or overwrites the key, this registration stands by until the key is deleted. It ends

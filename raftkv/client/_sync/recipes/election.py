@@ -5,7 +5,7 @@ import contextlib
 import functools
 import logging
 from collections.abc import Generator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from raftkv.client import rpcs
 from raftkv.client._core.candidates import Candidates
@@ -23,12 +23,10 @@ from raftkv.client._sync.session import Session
 from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, LeadershipLost, Lost, is_transient
 
-V = TypeVar("V")
-
 log = logging.getLogger("raftkv.client")
 
 
-class Term(Holder[V]):
+class Term[V](Holder[V]):
     """One period of leadership, with its own lease and fencing token. Its loss raises `LeadershipLost`."""
 
     LOST = LeadershipLost
@@ -55,7 +53,7 @@ class Term(Holder[V]):
         Keyspace(self._session, self._scope.showing_recipes()).txn(then=[put], fence=self, timeout=timeout)
 
 
-class _Terms(Generator[Term[V]]):
+class _Terms[V](Generator[Term[V]]):
     """A generator of terms that shows when a loop over it has ended, even if the program keeps it in a variable.
 
     Each loop gets an iterator of its own, which Python frees when the loop ends in any way.
@@ -85,7 +83,7 @@ class _Terms(Generator[Term[V]]):
             term.end_with(self)
 
 
-class Election(Generic[V]):
+class Election[V]:
     """An election to campaign in or to observe, compatible with `etcdctl elect`. Several threads may share it."""
 
     def __init__(self, session: Session, scope: Scope[V], name: AnyKey, ttl: int) -> None:

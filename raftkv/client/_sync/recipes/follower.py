@@ -2,7 +2,6 @@
 """Follow the keys with a prefix: list them, watch from that revision, and list them again after a compaction."""
 
 import contextlib
-from typing import Generic, TypeVar
 
 from raftkv import errors
 from raftkv.client._core.deadline import Deadline
@@ -13,10 +12,8 @@ from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
 from raftkv.client.errors import WatchCompacted
 
-V = TypeVar("V")
 
-
-class Follower(Generic[V]):
+class Follower[V]:
     """The listings and changes of a prefix, without gaps. Only one thread may read them."""
 
     def __init__(self, session: Session, scope: Scope[V], prefix: AnyKey) -> None:

@@ -5,7 +5,7 @@ import copy
 import logging
 import os
 from collections.abc import Generator, ItemsView, Iterator, KeysView, Mapping, ValuesView
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftkv.client import codecs
 from raftkv.client._core.deadline import Deadline
@@ -21,8 +21,6 @@ from raftkv.client._sync.session import Session
 from raftkv.client.errors import ClientError, Closed, Unavailable, is_transient
 from raftkv.protocol.status import Code
 
-V = TypeVar("V")
-
 PROGRESS_SECONDS = 1.0
 """Time for which `catch_up` waits for the watch to advance, before the keys are listed instead."""
 _CLOSED = "it is closed"
@@ -30,7 +28,7 @@ _CLOSED = "it is closed"
 log = logging.getLogger("raftkv.client")
 
 
-class _Copier(Keeper, Generic[V]):
+class _Copier[V](Keeper):
     """The background thread of a mirror. It reads the watch, and replaces `view` after each change."""
 
     def __init__(self, session: Session, scope: Scope[V]) -> None:
@@ -116,7 +114,7 @@ class _Copier(Keeper, Generic[V]):
         self.follower.close()
 
 
-class Mirror(Mapping[str, V]):
+class Mirror[V](Mapping[str, V]):
     """A read-only copy of the keys with a prefix, which follows the store. Its keys are given without the prefix.
 
     Each lookup or iteration sees the store at one revision, and sends no request. Use `view` for several lookups at

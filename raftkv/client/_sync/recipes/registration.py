@@ -7,7 +7,7 @@ depends on what was just read, so a delayed one cannot overwrite a successor: a 
 """
 
 import logging
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from raftkv import errors
 from raftkv.client import codecs
@@ -22,8 +22,6 @@ from raftkv.client._sync.session import Session
 from raftkv.client._sync.watch import Watch
 from raftkv.client.codecs import Value
 from raftkv.client.errors import ClientError, Conflict, Refused, WatchCompacted
-
-V = TypeVar("V")
 
 log = logging.getLogger("raftkv.client")
 
@@ -142,7 +140,7 @@ class _Registrar(Keeper):
         self._problem = problem
 
 
-class Registration(Generic[V]):
+class Registration[V]:
     """A key that is written again after a lost lease, an outage or a deletion.
 
     If another client registers or overwrites the key, this registration stands by until the key is deleted. It ends

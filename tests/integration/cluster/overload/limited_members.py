@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -16,8 +16,6 @@ from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.overload.large_txns import nested
 from tests.support.faults.cgroups import CONFINED, MemoryGroup, memory_group
 from tests.support.programs.processes import STABLE_LEADER, Cluster, Process
-
-T = TypeVar("T")
 
 MIB = 1 << 20
 SECONDS = 600.0
@@ -62,7 +60,7 @@ def call(member: Process, method: str, request: Any) -> bytes:
                 time.sleep(0.05)
 
 
-def at_once(calls: list[Callable[[], T]]) -> list[T]:
+def at_once[T](calls: list[Callable[[], T]]) -> list[T]:
     with ThreadPoolExecutor(len(calls)) as pool:
         return [future.result() for future in [pool.submit(one) for one in calls]]
 

@@ -6,7 +6,7 @@ import functools
 from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Concatenate, Literal, ParamSpec
+from typing import Any, Concatenate, Literal
 
 from raftkv.admin.doctor.pages import MetricsPage
 from raftkv.supervision.program import RAFTKV, Program
@@ -16,8 +16,6 @@ from tests.integration.cluster.overload.limited_members import MIB
 from tests.integration.cluster.store_files import flush
 from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, Cluster
 from tests.support.users import set_up
-
-P = ParamSpec("P")
 
 SAFE_LIMIT_MIB = 192
 """The lowest memory limit within which a member promises to stay."""
@@ -85,7 +83,7 @@ class Scene:
 Step = Callable[[Scene], Coroutine[Any, Any, None]]
 
 
-def step(function: Callable[Concatenate[Scene, P], Coroutine[Any, Any, None]]) -> Callable[P, Step]:
+def step[**P](function: Callable[Concatenate[Scene, P], Coroutine[Any, Any, None]]) -> Callable[P, Step]:
     """Let a row give a function all its arguments except the scene."""
 
     @functools.wraps(function)

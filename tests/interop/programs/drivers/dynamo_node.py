@@ -3,11 +3,9 @@
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.runtime import Client, DistributedRuntime, Endpoint
-
-T = TypeVar("T")
 
 _loop = asyncio.new_event_loop()
 threading.Thread(target=_loop.run_forever, daemon=True).start()
@@ -15,7 +13,7 @@ _endpoint: Endpoint
 _client: Client
 
 
-def _run(coroutine: Coroutine[Any, Any, T]) -> T:
+def _run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     return asyncio.run_coroutine_threadsafe(coroutine, _loop).result()
 
 

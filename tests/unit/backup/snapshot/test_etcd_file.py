@@ -6,7 +6,6 @@ Guarantees: exact-restores.
 import struct
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -17,7 +16,6 @@ from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.builders.etcd_files import database, range_of_file, revision, signed
 
-T = TypeVar("T")
 State = tuple[list[EtcdRecord], list[LeaseRecord], int]
 SETTINGS = settings(
     deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.data_too_large]
@@ -76,7 +74,7 @@ def test_a_truncated_file_is_detected(tmp_path: Path, length: int, skip_hash_che
         state(tmp_path / "s", signed(VALID)[:length], skip_hash_check=skip_hash_check)
 
 
-def result_or_none(work: Callable[[], T]) -> T | None:
+def result_or_none[T](work: Callable[[], T]) -> T | None:
     try:
         return work()
     except OfflineError:

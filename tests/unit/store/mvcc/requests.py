@@ -2,14 +2,13 @@
 
 import random
 from collections.abc import Sequence
-from typing import TypeVar, cast
+from typing import cast
 
 from raftkv.pb import rpc_pb2 as pb
 
 KEYS = [b"a", b"ab", b"b", b"c", b"d", b"\xff", b"k" * 600]
 ENDS = [b"", b"", b"", b"\0", b"b", b"c", b"d", b"\xff"]
 OPS = ("put", "put", "put", "delete", "range", "txn")
-T = TypeVar("T")
 
 
 class Requests:
@@ -23,7 +22,7 @@ class Requests:
     def chance(self, probability: float) -> bool:
         return self._random.random() < probability
 
-    def pick(self, items: Sequence[T]) -> T:
+    def pick[T](self, items: Sequence[T]) -> T:
         return self._random.choice(items)
 
     def key(self) -> bytes:
