@@ -13,7 +13,7 @@ from tests.support.load.machine import describe
 
 CONTENDERS = (ETCD, PLAIN)
 
-Report = tuple[dict[str, Any], list[str]]
+type Report = tuple[dict[str, Any], list[str]]
 """The results as fields of a JSON object, and as lines of text."""
 
 

@@ -13,7 +13,7 @@ import griffe
 
 from raftkv.client import rpcs
 
-Definition = griffe.Object | griffe.Alias
+type Definition = griffe.Object | griffe.Alias
 
 _INTERNAL = (
     "LOST, NOUN, after, compacted, compare, end_with, fence, finish, grant, kept, next_response, of, outcome, "

@@ -33,7 +33,7 @@ _UNITS = {
     _REPLACED: "ms",
 }
 
-Figures = dict[str, list[float]]
+type Figures = dict[str, list[float]]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -16,7 +16,7 @@ from tests.support.load.errors import CheckFailed
 from tests.support.load.tls import certificates, member_flags
 from tests.support.programs.control_plane import STORE_FLAGS
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 
 class Members:

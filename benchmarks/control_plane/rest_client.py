@@ -11,7 +11,7 @@ from tests.support.load.errors import CheckFailed
 
 PATIENCE_SECONDS = 300.0
 
-Send = Callable[..., str]
+type Send = Callable[..., str]
 """Sends a method, a path and an optional object. Returns the body of the response, or raises CheckFailed."""
 
 

@@ -26,7 +26,7 @@ QUIET_WRITES = 3
 PODS = "/api/v1/namespaces/default/pods"
 DEPLOYMENTS_PATH = "/apis/apps/v1/namespaces/default/deployments"
 
-Measuring = Callable[[str], contextlib.AbstractContextManager[Figures]]
+type Measuring = Callable[[str], contextlib.AbstractContextManager[Figures]]
 """Measures the phase with a name. The caller adds its own figures to the dictionary."""
 
 

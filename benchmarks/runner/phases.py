@@ -73,7 +73,7 @@ stores half as many."""
 PYTHON_CALLS_PER_SECOND = 1000
 """Number of calls that `python` makes for each second of a run."""
 
-Phase = Callable[[Runner, list[str]], Iterator[Cell]]
+type Phase = Callable[[Runner, list[str]], Iterator[Cell]]
 """Measures the scenarios with these names on new clusters."""
 
 

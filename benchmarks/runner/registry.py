@@ -30,7 +30,7 @@ _WORDS = (
 _NAMESPACE = "/api/v1/namespaces/default"
 _END = "/registry/~"
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 
 def record(file: Path) -> None:

@@ -17,7 +17,7 @@ class Target(NamedTuple):
         return f"{'≥' if self.is_minimum else '≤'} {self.ratio:g}"
 
 
-Rows = dict[str, Target | None]
+type Rows = dict[str, Target | None]
 """The names of figures, with their targets."""
 
 INCIDENTS = ("elections", "failed requests", "lost sessions")

@@ -20,8 +20,8 @@ KEYS, VALUE_BYTES = 1000, 256
 BATCH = 20
 """Number of calls after which the other side has its turn, so that changes of the machine affect both alike."""
 
-Call = Callable[[str], Any]
-Result = tuple[str, dict[str, float]]
+type Call = Callable[[str], Any]
+type Result = tuple[str, dict[str, float]]
 """The name of a method, and the microseconds of CPU time per call of both sides, including all threads."""
 
 

@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2 as pb
 
-Metadata = tuple[tuple[str, str], ...]
+type Metadata = tuple[tuple[str, str], ...]
 
 
 @dataclass(frozen=True)

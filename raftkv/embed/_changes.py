@@ -22,7 +22,7 @@ _SAFEGUARDS = ("--backup-", "--audit-log", "--auto-compaction-", "--quota-backen
 """Prefixes of the settings that last until a process states another value."""
 _RETENTION, _MODE = "--auto-compaction-retention", "--auto-compaction-mode"
 
-ListedUrls = Callable[[], list[str] | None]
+type ListedUrls = Callable[[], list[str] | None]
 """Asks the member for its peer URLs in the cluster. Empty: it has no other member. None: it does not respond."""
 
 

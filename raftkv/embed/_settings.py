@@ -19,7 +19,7 @@ from raftkv.server.config.settings import check_first_start
 from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.system import processes
 
-File = str | os.PathLike[str]
+type File = str | os.PathLike[str]
 
 _PACKAGES = Path(__file__).resolve().parents[2]
 """Directory from which raftkv was imported."""

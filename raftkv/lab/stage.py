@@ -15,7 +15,7 @@ STEP_SECONDS = 30.0
 ATTEMPTS = 3
 """Maximum runs of a scene. On an overloaded machine, an unplanned election can prevent the expected events."""
 
-Observations = Generator[str | tuple[str, float]]
+type Observations = Generator[str | tuple[str, float]]
 """A running script. It yields a text for each observed event, optionally with its time in the log (default: now)."""
 
 

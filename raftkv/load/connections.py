@@ -37,7 +37,7 @@ _LARGE_BYTES = 1 << 20
 _CANDIDATES = 64
 """Number of the oldest unauthenticated connections among which an idle one is looked for."""
 
-Origin = tuple[str, str]
+type Origin = tuple[str, str]
 """The address of a listener, and the host that has connected to it."""
 
 

@@ -4,7 +4,7 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Any
 
-_Group = OrderedDict[Any, Any]
+type _Group = OrderedDict[Any, Any]
 """The subgroups of a group by their names, or at the last level its items, in the order of their turns."""
 
 

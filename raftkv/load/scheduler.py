@@ -21,7 +21,7 @@ RENEWAL_COST: Final = 320
 """Cost that a group spends before its share is renewed. A callback for each request would add latency."""
 
 
-Step = Callable[[], int]
+type Step = Callable[[], int]
 """Does some work and returns its cost."""
 
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
-Job = Callable[[], None]
+type Job = Callable[[], None]
 """Blocking work that the next step needs."""
 type Task[T] = Generator[int | Job, None, T]
 """A cooperative task. It yields the cost of each step, or a job, and returns a `T`. Close it if it does not finish."""

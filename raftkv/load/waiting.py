@@ -17,7 +17,7 @@ _ATTEMPT_SECONDS = 0.000_05
 _ROUND_CALLS = ENDINGS.cost // END_COST
 """Maximum number of calls that one round serves. Their tasks all run in the next iteration."""
 
-Outcome = bool | Exception
+type Outcome = bool | Exception
 """How a wait has ended: whether an attempt has succeeded, or the error that an attempt or an eviction has raised."""
 
 

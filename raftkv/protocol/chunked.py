@@ -12,7 +12,7 @@ streams of its connection."""
 _SMALL_BYTES: Final = 4 << 10
 """Size below which a part is joined with the next one, instead of being sent alone."""
 
-Part = tuple[list[bytes], int]
+type Part = tuple[list[bytes], int]
 
 
 class ChunkedMessage:

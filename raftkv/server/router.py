@@ -14,7 +14,7 @@ from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.requests import Request
 from raftkv.transport.http.websocket import WebSocket
 
-Query = Mapping[str, list[str]]
+type Query = Mapping[str, list[str]]
 
 _CORS = [
     (b"access-control-allow-headers", b"accept, content-type, authorization"),
@@ -30,7 +30,7 @@ class PageResponse(NamedTuple):
     headers: Headers = TEXT
 
 
-Page = Callable[[Query], Awaitable[PageResponse]]
+type Page = Callable[[Query], Awaitable[PageResponse]]
 
 _ANY_METHOD = "/metrics"
 _MAX_REDIRECTED_LENGTH = 1 << 10

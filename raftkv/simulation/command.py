@@ -44,7 +44,7 @@ SPARE_RUNS = 2
 PROGRESS_SECONDS = 60.0
 """Interval between two lines of progress, if stderr is not a terminal."""
 
-DrawOptions = Callable[[int], Options]
+type DrawOptions = Callable[[int], Options]
 """Returns the options of a seed."""
 
 

@@ -15,7 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, SignatureAlgorithmOID
 
 from raftkv.system import pem
 
-Role = Literal["server", "client"]
+type Role = Literal["server", "client"]
 
 MIN_RSA_BITS = 2048
 _USAGES = {"server": ExtendedKeyUsageOID.SERVER_AUTH, "client": ExtendedKeyUsageOID.CLIENT_AUTH}

@@ -23,8 +23,8 @@ from raftkv.system.text import InputError, decode, read_bytes
 if TYPE_CHECKING:
     from cryptography import x509
 
-File = str | os.PathLike[str]
-Kind = Literal["certificate", "private key", "public key", "revocation list"]
+type File = str | os.PathLike[str]
+type Kind = Literal["certificate", "private key", "public key", "revocation list"]
 
 MAX_BYTES = 16 << 20
 """Maximum size of a file of certificates or keys. A system's bundle of all public CAs has about 200 KiB."""

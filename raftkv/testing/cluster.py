@@ -28,7 +28,7 @@ from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 HEARTBEAT_MS, ELECTION_MS = 50, 500
 """Default timeouts: half of those in production, so that tests wait less."""
 
-Parties = MemberRef | Iterable[MemberRef]
+type Parties = MemberRef | Iterable[MemberRef]
 """A member, its name, `CLIENTS`, or several of these."""
 _QUORUM_SECONDS = 10.0
 """Timeout of a step that needs a quorum, while other active faults may prevent a quorum."""

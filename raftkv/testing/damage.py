@@ -31,7 +31,7 @@ _END_BYTES = 256
 _FILE_SECONDS = 30.0
 """Time to wait for a file to damage. A new member has no segment before its first flush."""
 
-Copy = Mapping[Path, bytes]
+type Copy = Mapping[Path, bytes]
 """The contents of a member's files at one time, without the zeros at their ends."""
 
 

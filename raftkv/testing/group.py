@@ -24,7 +24,7 @@ from raftkv.testing.links import Loopback, NetworkLayout
 from raftkv.testing.process import MemberProcess, reported_leader
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 
-MemberRef = MemberProcess | str
+type MemberRef = MemberProcess | str
 """A member or its name."""
 
 

@@ -12,12 +12,12 @@ CLIENTS = "clients"
 MEMBERS = "members"
 """Stands for every member in a link, including those that are added later."""
 
-Link = tuple[str, str]
+type Link = tuple[str, str]
 """One direction between two parties: the names of the source and the target, or `MEMBERS` or `CLIENTS`."""
-Undo = Callable[[], None]
+type Undo = Callable[[], None]
 
 
-MemberFactory = Callable[[Address], MemberProcess]
+type MemberFactory = Callable[[Address], MemberProcess]
 
 
 class NetworkLayout(Protocol):

@@ -19,7 +19,7 @@ from raftkv.testing.process import MemberProcess
 from raftkv.testing.remote import Connection
 from raftkv.transport.peer import codec
 
-Fate = Literal["delivered", "cut", "lost", "held", "duplicated", "late"]
+type Fate = Literal["delivered", "cut", "lost", "held", "duplicated", "late"]
 
 
 @dataclass(frozen=True)
@@ -48,7 +48,7 @@ class Envelope:
         return self.fate in ("cut", "lost")
 
 
-Selector = Callable[[Envelope], object]
+type Selector = Callable[[Envelope], object]
 
 
 def any_message(envelope: Envelope) -> bool:
@@ -75,7 +75,7 @@ class Captured(NamedTuple):
         return self.sender, self.receiver, base64.b64encode(self.wire.SerializeToString()).decode(), self.serial
 
 
-_Packed = tuple[str, str, str, int]
+type _Packed = tuple[str, str, str, int]
 """The fields of `Captured`, with the message in Base64."""
 
 

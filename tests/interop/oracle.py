@@ -14,7 +14,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.store.mvcc import Store, validate
 from tests.support.programs.etcd_programs import etcd_cluster
 
-Response = pb.RangeResponse | pb.TxnResponse | pb.CompactionResponse
+type Response = pb.RangeResponse | pb.TxnResponse | pb.CompactionResponse
 METHODS: dict[type[Message], rpcs.Rpc[Any, Any]] = {
     pb.RangeRequest: rpcs.RANGE,
     pb.TxnRequest: rpcs.TXN,

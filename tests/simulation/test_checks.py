@@ -33,7 +33,7 @@ from tests.support.builders.raft_messages import accepted
 from tests.support.builders.store_steps import apply_put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
-Change = Callable[[Simulation], None]
+type Change = Callable[[Simulation], None]
 
 
 def started(faults: frozenset[str] = frozenset(), seed: int = 1) -> Iterator[Simulation]:

@@ -21,7 +21,7 @@ from tests.simulation.calls import get, put, wait_serving
 
 pytestmark = pytest.mark.plain_python("replaces a method")
 
-Request = Callable[[SimulatedCluster, int], object]
+type Request = Callable[[SimulatedCluster, int], object]
 
 IDLE_SECOND = Counter({"Heartbeat": 20, "HeartbeatResponse": 20})
 WRITE = Counter(

@@ -16,7 +16,7 @@ from raftkv.simulation.world.scheduler import SECOND
 from tests.simulation.calls import RANGE, begin, put, wait_serving
 from tests.simulation.mutants import MUTANTS
 
-Read = asyncio.Task[bytes]
+type Read = asyncio.Task[bytes]
 
 
 def read(cluster: SimulatedCluster, member: int) -> Read:

@@ -83,7 +83,7 @@ class Stage(StallTrial):
         return max([probe.stop() for probe in probes])
 
 
-Start = Callable[..., Stage]
+type Start = Callable[..., Stage]
 
 
 @pytest.fixture

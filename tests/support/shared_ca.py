@@ -24,7 +24,7 @@ from tests.support.certificates import Authority, trusting
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, free_ports, wait_log
 from tests.support.users import CHEAP, PASSWORD
 
-Pair = tuple[Path, Path]
+type Pair = tuple[Path, Path]
 CLIENT_ONLY = [ExtendedKeyUsageOID.CLIENT_AUTH]
 BOTH = [ExtendedKeyUsageOID.SERVER_AUTH, *CLIENT_ONLY]
 USERS = ("root", "ann", "m1")

@@ -12,7 +12,7 @@ from raftkv.pb import rpc_pb2 as pb
 PATH = "/etcdserverpb.Watch/Watch"
 SECONDS = 90.0
 
-Answer = pb.WatchResponse | grpc.RpcError
+type Answer = pb.WatchResponse | grpc.RpcError
 
 
 class Stream:

@@ -32,7 +32,7 @@ class Stored(NamedTuple):
     lease: int
 
 
-Call = Callable[[Any, Stored], Any]
+type Call = Callable[[Any, Stored], Any]
 """Receives a client. Its result, which may be awaitable, is a number of keys or changes, or else true."""
 
 

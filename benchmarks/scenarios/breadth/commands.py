@@ -30,7 +30,7 @@ _POLL_SECONDS = 0.02
 _NAME_BYTES = 9
 """Length of the number at the end of the name of an object, such as `-n0000042`."""
 
-Words = Sequence[str | bytes | Path]
+type Words = Sequence[str | bytes | Path]
 
 
 class Job(NamedTuple):

@@ -11,8 +11,8 @@ from benchmarks.scenarios.breadth.row import RAFTKV, Round, Row, Sample, require
 from benchmarks.scenarios.breadth.rpcs import ANY, FAST, watch_request
 from benchmarks.scenarios.breadth.stores import LEASE, TIMEOUT_SECONDS, Store, below, count_keys
 
-Body = Callable[[Store], dict[str, Any]]
-Check = Callable[[Store, bytes], object]
+type Body = Callable[[Store], dict[str, Any]]
+type Check = Callable[[Store, bytes], object]
 
 
 def _seconds(store: Store, path: str, body: Body | None, check: Check, calls: int) -> float:

@@ -8,7 +8,7 @@ from benchmarks.scenarios.breadth.stores import Store
 from tests.support.load.errors import CheckFailed
 
 RAFTKV = "raftkv"
-Sample = dict[str, float]
+type Sample = dict[str, float]
 """Seconds of CPU time for one operation: of `RAFTKV`, and of each peer by its name."""
 
 

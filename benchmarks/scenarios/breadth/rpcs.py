@@ -26,9 +26,9 @@ _SORT_FIELDS = {
     "VERSION": "version",
 }
 
-Fields = Callable[[Store], dict[str, Any]]
+type Fields = Callable[[Store], dict[str, Any]]
 """Prepares one call, which is not measured, and returns the fields of its request."""
-Check = Callable[[Store, Any], object]
+type Check = Callable[[Store, Any], object]
 """Returns whether a response is right."""
 
 

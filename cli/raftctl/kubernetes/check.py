@@ -34,7 +34,7 @@ from raftkv.client import Client
 
 _DEFINITIONS = b"apiextensions.k8s.io/customresourcedefinitions/"
 
-Broken = Iterator[tuple[Rule, str]]
+type Broken = Iterator[tuple[Rule, str]]
 """The rules that one key breaks, each with the reason."""
 
 

@@ -35,8 +35,8 @@ _RUNTIME, META = "k8s.io/apimachinery/pkg/runtime", "k8s.io/apimachinery/pkg/api
 CLAIM_KIND = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
 """Fields that the API server adds to the volumeClaimTemplates of a StatefulSet. protobuf does not hold them."""
 
-Json = dict[str, Any]
-Convert = Callable[[Any], Any]
+type Json = dict[str, Any]
+type Convert = Callable[[Any], Any]
 
 EPOCH = datetime(1970, 1, 1)
 

@@ -16,7 +16,7 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.system.terminal import one_line
 
-Row = tuple[str, ...]
+type Row = tuple[str, ...]
 _WRITE_BYTES = 64 << 10
 
 

@@ -15,7 +15,7 @@ from raftctl.printers import event_type, write, write_all
 from raftctl.printers.view import ViewPrinter
 from raftkv.pb import kv_pb2, rpc_pb2
 
-Record = dict[str, Any]
+type Record = dict[str, Any]
 _ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False)
 """Escapes all but ASCII, which keeps control characters and halves of surrogate pairs out of the output."""
 

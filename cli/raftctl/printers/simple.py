@@ -8,7 +8,7 @@ from raftctl import golang
 from raftctl.printers import Printer, Row, event_type, in_line, write_all, write_lines
 from raftkv.pb import kv_pb2, rpc_pb2
 
-Encode = Callable[[kv_pb2.KeyValue], bytes]
+type Encode = Callable[[kv_pb2.KeyValue], bytes]
 
 
 class SimplePrinter(Printer):

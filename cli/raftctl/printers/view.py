@@ -17,7 +17,7 @@ from raftkv.pb.kv_pb2 import Event, KeyValue
 _SECRET_KIND = re.compile(rb'"kind":\s*"Secret"|[\x06Ff]Secret')
 """The kind of a Secret in JSON, or after its length in protobuf and CBOR."""
 
-Render = Callable[[KeyValue], list[str]]
+type Render = Callable[[KeyValue], list[str]]
 """Returns the lines of a value that is no Kubernetes object."""
 
 

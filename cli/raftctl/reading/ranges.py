@@ -34,9 +34,9 @@ SWITCH_SECONDS = 0.0001
 """Python's switch interval while pages are formatted. A request takes the interpreter lock several times, so with the
 default of 5 ms, the request would be sent only after the formatting."""
 
-Format = Callable[[RangeResponse], bytes]
-Call = Callable[[RangeRequest], RangeResponse]
-_Encoded = tuple[RangeResponse, bytes]
+type Format = Callable[[RangeResponse], bytes]
+type Call = Callable[[RangeRequest], RangeResponse]
+type _Encoded = tuple[RangeResponse, bytes]
 
 
 class Range(NamedTuple):

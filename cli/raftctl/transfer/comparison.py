@@ -33,7 +33,7 @@ class Action(enum.StrEnum):
 
 WRITES = (Action.CREATE, Action.OVERWRITE, Action.DELETE)
 
-Step = tuple[Action, Change, str]
+type Step = tuple[Action, Change, str]
 """The action for a key, and the reason if a difference is left alone."""
 
 

@@ -16,7 +16,7 @@ from raftkv.store.mvcc.interval import interval
 from raftkv.system import quoting
 from raftkv.system.quoting import Operand
 
-Span = tuple[bytes, bytes]
+type Span = tuple[bytes, bytes]
 """The `key` and `range_end` of a request."""
 GRANTS_SECONDS = 2.0
 """Time for which the user's permissions are cached, because etcd appends each read of them to its log."""

@@ -38,7 +38,7 @@ from raftkv.transport.http.frames import Headers
 from raftkv.transport.http.requests import Request
 from raftkv.transport.http.websocket import WebSocket
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 MAX_BODY_BYTES = 32 << 20
 """Maximum size of a call. The editor needs three characters for each byte of a binary value."""

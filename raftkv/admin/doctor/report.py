@@ -5,7 +5,7 @@ from typing import Literal
 
 from raftkv.admin.doctor.remedies import Advice
 
-Severity = Literal["critical", "warning", "note"]
+type Severity = Literal["critical", "warning", "note"]
 """critical: requests fail or data is at risk. warning: act soon. note: not a problem."""
 SEVERITIES: tuple[Severity, ...] = ("critical", "warning", "note")
 

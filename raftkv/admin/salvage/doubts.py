@@ -17,7 +17,7 @@ from raftkv.store.engine.files import quoted
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import Interval, interval
 
-Write = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest
+type Write = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest
 
 
 class Doubt(Flag):

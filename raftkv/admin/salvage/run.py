@@ -35,7 +35,7 @@ from raftkv.store.wal import UnsupportedLog
 from raftkv.system import resources
 from raftkv.system.disk import OsDisk
 
-Progress = Callable[[str, int, int], None]
+type Progress = Callable[[str, int, int], None]
 """Called with the current activity, the bytes that it has processed, and their total."""
 _EXISTS = "{} exists, and may be a better backup: choose another FILE"
 

@@ -11,7 +11,7 @@ from raftkv.backup.archive.errors import Damaged, ObjectMissing
 from raftkv.backup.archive.names import LABEL, ManifestName
 from raftkv.pb.archive_pb2 import ArchiveLabel, TimelineManifest
 
-Manifests = Mapping[str, TimelineManifest]
+type Manifests = Mapping[str, TimelineManifest]
 """Manifests by the ID of their timeline."""
 GRACE_SECONDS = 5.0
 """Time for an election or a slow upload, which is added to the longest pause of a healthy cluster."""

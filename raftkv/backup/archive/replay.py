@@ -32,7 +32,7 @@ from raftkv.store.mvcc.importer import Importer
 from raftkv.store.mvcc.records import COMPACTED, NUMBER
 from raftkv.system.disk import Disk
 
-Progress = Callable[[str, int, int], None]
+type Progress = Callable[[str, int, int], None]
 """Called with the name of a stage, the bytes that it has processed so far, and their total."""
 LISTINGS = 5
 """Maximum attempts of a replay, each with a new listing, because a running cluster may merge objects meanwhile."""

@@ -23,7 +23,7 @@ _RETRY_SECONDS = 5
 """Time after which a failed request is no longer repeated. The default of three minutes would hide an outage."""
 _BATCH = 1000
 """Maximum number of objects in one DeleteObjects request."""
-Checksum = Literal["none", "sha256", "md5"]
+type Checksum = Literal["none", "sha256", "md5"]
 _CHECKSUMS: tuple[Checksum, ...] = ("none", "sha256", "md5")
 """The checksum headers of an upload, in the order in which they are tried. Object Lock needs one, but some stores
 refuse SHA-256. MD5 comes last, because it takes a new client for each object."""

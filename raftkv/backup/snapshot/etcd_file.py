@@ -51,7 +51,7 @@ _SUB_MAX: Final = (1 << 32) - 1
 _PROGRESS_RECORDS: Final = 1000
 _decode_kv: Final = kv_pb2.KeyValue.FromString
 
-EtcdRecord = tuple[int, int, bool, kv_pb2.KeyValue]
+type EtcdRecord = tuple[int, int, bool, kv_pb2.KeyValue]
 """One change of one key: main and sub revision, whether it is a deletion, and the new version or only the deleted key.
 
 It is a plain tuple, because compiled code would call the interpreter to create each named one."""

@@ -30,7 +30,7 @@ from raftkv.store.mvcc import etcd_history, etcd_history_sizes, stored_compactio
 from raftkv.store.mvcc.gaps import encode_gaps, stored_gaps
 from raftkv.system import files
 
-Items = Iterator[tuple[bytes, bytes]]
+type Items = Iterator[tuple[bytes, bytes]]
 STORAGE_VERSION = b"3.6.0"
 """The storage version that files declare. etcd's schema has not changed since 3.6. etcd 3.6 refuses files of later
 versions, while later versions upgrade this one."""

@@ -28,7 +28,7 @@ _META_OFFSETS = (0, *(1 << bits for bits in range(9, 25)))
 _TAR_MAGIC_OFFSET = 257
 
 
-Progress = Callable[[int, int], None]
+type Progress = Callable[[int, int], None]
 """Called with the number of bytes processed so far, and their total."""
 
 

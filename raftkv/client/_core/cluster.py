@@ -6,7 +6,7 @@ from typing import Literal
 from raftkv.client._core.scope import key_text
 from raftkv.pb import auth_pb2, rpc_pb2
 
-AlarmKind = Literal["NOSPACE", "CORRUPT"]
+type AlarmKind = Literal["NOSPACE", "CORRUPT"]
 Access = Literal["read", "write", "readwrite"]
 
 

@@ -13,7 +13,7 @@ from raftkv.client.codecs import Value
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.descriptors import MAX_TXN_NESTING, NESTING_REMEDY
 
-SortBy = Literal["key", "value", "version", "revision", "create_revision"]
+type SortBy = Literal["key", "value", "version", "revision", "create_revision"]
 _SORT_TARGETS = {
     "key": pb.RangeRequest.KEY,
     "value": pb.RangeRequest.VALUE,
@@ -32,7 +32,7 @@ class LeaseHandle(Protocol):
     def check(self) -> None: ...
 
 
-AnyLease = LeaseHandle | int | None
+type AnyLease = LeaseHandle | int | None
 """A lease, its ID, or None."""
 
 

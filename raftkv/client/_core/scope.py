@@ -13,7 +13,7 @@ from raftkv.client.errors import DecodeError
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.prefix import prefix_end
 
-AnyKey = str | bytes
+type AnyKey = str | bytes
 """A key. Text is encoded as UTF-8."""
 NO_END = b"\0"
 """The end of a range that includes all keys from the first one on."""

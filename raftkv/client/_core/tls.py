@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
-File = str | os.PathLike[str]
+type File = str | os.PathLike[str]
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ LONG_QUEUE: Final = 256
 """Length of the queue beyond which a Ready is dropped if it has only messages. The leader probes a lagging follower in
 every ReadIndex round, so a stalled log would otherwise keep a response for each. Raft repeats what is lost."""
 
-Unsynced = tuple[Ready | SnapshotMetadata, RecordGroup | None]
+type Unsynced = tuple[Ready | SnapshotMetadata, RecordGroup | None]
 """A Ready, or a point up to which the log will be compacted, and its records if it has any."""
 
 

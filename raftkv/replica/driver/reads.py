@@ -23,7 +23,7 @@ from raftkv.load.scheduler import Scheduler
 from raftkv.raft import RaftNode, ReadState
 from raftkv.replica.runtime.timings import Timings
 
-Waiter = tuple[float, "asyncio.Future[None]"]
+type Waiter = tuple[float, "asyncio.Future[None]"]
 """Deadline of the wait (loop time, seconds), and the future to complete."""
 RETRY_SECONDS = 0.5
 """Time after which a round without a response is repeated."""

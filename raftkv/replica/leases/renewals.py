@@ -25,7 +25,7 @@ COLLECT_SECONDS = 0.1
 RETRY_SECONDS = 0.1
 """Pause after the log has failed a batch."""
 
-Batch = dict["asyncio.Future[int]", tuple[int, Callable[[], None] | None]]
+type Batch = dict["asyncio.Future[int]", tuple[int, Callable[[], None] | None]]
 """Renewals by their futures: the lease ID, and what to call if the renewal needs the log."""
 
 

@@ -62,7 +62,7 @@ from raftkv.system.resources import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
-End = Callable[[Exception], None]
+type End = Callable[[Exception], None]
 
 RESERVE_BYTES = 64 << 20
 """Least free disk space that writes may not use. It is needed for a flush, for the log of requests that free space, and

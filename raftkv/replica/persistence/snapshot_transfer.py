@@ -46,7 +46,7 @@ _OUTGROWN = (
     "raise --snapshot-send-bytes-per-second, or give the leader more disk space or memory"
 )
 
-SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Read], Awaitable[None]]
+type SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Read], Awaitable[None]]
 """Transfers one snapshot over the network."""
 
 

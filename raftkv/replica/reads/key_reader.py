@@ -29,9 +29,9 @@ from raftkv.store.mvcc.responses import KEY_ONLY_BYTES, VERSION_BYTES
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
 
-Read = RangeRequest | TxnRequest
+type Read = RangeRequest | TxnRequest
 """A range, or a transaction without writes."""
-Encoded = list[bytes] | ChunkedMessage | SharedMessage
+type Encoded = list[bytes] | ChunkedMessage | SharedMessage
 
 
 @dataclass(eq=False, repr=False)

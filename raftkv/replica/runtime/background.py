@@ -13,9 +13,9 @@ from queue import SimpleQueue
 from raftkv import errors
 from raftkv.replica.runtime.fail_stop import FailStop
 
-Done = Callable[[BaseException | None], None]
-Work = Callable[[], None]
-Blocking = Callable[[Work, Done], None]
+type Done = Callable[[BaseException | None], None]
+type Work = Callable[[], None]
+type Blocking = Callable[[Work, Done], None]
 """Runs the first function in another thread, then calls the second in the event loop with the error, or None."""
 
 

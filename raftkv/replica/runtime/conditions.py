@@ -4,7 +4,7 @@ import asyncio
 import math
 from collections.abc import Callable
 
-Condition = Callable[[], object]
+type Condition = Callable[[], object]
 """A cheap test without side effects. It holds if its result is true."""
 
 

@@ -8,9 +8,9 @@ from raftkv.load.tasks import Job
 from raftkv.raft import ConfState, NodeId, Role
 from raftkv.store.auth import Caller
 
-RunJob = Callable[[Job, Callable[[], None]], None]
+type RunJob = Callable[[Job, Callable[[], None]], None]
 """Runs the job of a step in a thread, and then the second function in the event loop."""
-Linearizable = Callable[[], asyncio.Future[None]]
+type Linearizable = Callable[[], asyncio.Future[None]]
 """`Consensus.linearizable`: the future completes when a read of the local state is linearizable."""
 
 

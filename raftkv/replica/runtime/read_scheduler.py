@@ -22,7 +22,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.store.mvcc import StoreReplacedError
 
-Owner = ResponseAllocation | Account
+type Owner = ResponseAllocation | Account
 """Holds the memory of a read. An allocation keeps it for the response, and an account only until the read ends."""
 
 MAX_JOBS = 64

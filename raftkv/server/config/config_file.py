@@ -16,7 +16,7 @@ from raftkv.system.yaml_reader import Node
 MAX_BYTES = 2 << 20
 """Maximum size of a file. At the reader's own limit, refusing one long value could take over 200 MiB."""
 
-TypeOfKey = Callable[[str], FlagType]
+type TypeOfKey = Callable[[str], FlagType]
 """Returns the type of a flag, or raises ValueError if a file cannot have such a key."""
 
 

@@ -31,7 +31,7 @@ OBSOLETE_CIPHERS = (
 CIPHERS_13 = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
 """The cipher suites of TLS 1.3. As in etcd, they cannot be disabled."""
 
-Port = Literal["client", "peer"]
+type Port = Literal["client", "peer"]
 PREFIXES: dict[Port, str] = {"client": "", "peer": "peer-"}
 """Prefixes of the flags for certificates."""
 

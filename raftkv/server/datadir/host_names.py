@@ -18,7 +18,7 @@ RESOLVE_SECONDS = 30.0
 """Time to wait for a name that does not resolve yet, as in etcd. The name of a pod appears after its start."""
 PAUSE_SECONDS = 1.0
 
-LookUp = Callable[[str], Awaitable[list[str]]]
+type LookUp = Callable[[str], Awaitable[list[str]]]
 """Returns the addresses of a host name, as `raftkv.transport.peer.resolver.look_up` does."""
 
 

@@ -15,7 +15,7 @@ from raftkv.pb import kv_pb2
 from raftkv.pb.descriptors import is_repeated
 from raftkv.server.gateway.json_text import dumps
 
-_Encoder = Callable[[Any], bytes]
+type _Encoder = Callable[[Any], bytes]
 
 
 def encode(message: Message) -> bytes:

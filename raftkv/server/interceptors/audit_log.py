@@ -33,9 +33,9 @@ RATION_SECONDS = 10.0
 """Interval of its further lines, and of the lines that count those left out."""
 _MODE = 0o600
 
-Record = Mapping[str, object]
+type Record = Mapping[str, object]
 
-Run = Callable[[Callable[[], None], Callable[[BaseException | None], None]], None]
+type Run = Callable[[Callable[[], None], Callable[[BaseException | None], None]], None]
 """Runs a blocking function in a thread, then calls the second function in the event loop with its exception or None."""
 
 

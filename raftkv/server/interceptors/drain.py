@@ -62,7 +62,7 @@ QUORUM_SECONDS = 2.0
 REMEMBERED_CALLS = 1 << 14
 """Number of calls whose refusals are counted."""
 
-Refusal = Callable[[], Awaitable[NoReturn]]
+type Refusal = Callable[[], Awaitable[NoReturn]]
 """A function that ends a drained call with its status, possibly after a delay."""
 
 

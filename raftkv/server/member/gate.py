@@ -48,7 +48,7 @@ GRACE_SECONDS = 3.0
 DURATION_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper bounds of the buckets of grpc_server_handling_seconds."""
 
-ClientInterceptor = Callable[[str, Method, ReplicaApi, ClientDrain], Method]
+type ClientInterceptor = Callable[[str, Method, ReplicaApi, ClientDrain], Method]
 """Wraps the method of a replica that has this path."""
 
 

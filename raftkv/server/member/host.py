@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from raftkv.backup.archive import Bucket
 
 
-Remember = Callable[[NodeId], Awaitable[None]]
+type Remember = Callable[[NodeId], Awaitable[None]]
 """Records durably that messages of a member are accepted.
 
 Raises:

@@ -52,7 +52,7 @@ ANNOUNCEMENT_SECONDS = 30.0
 MAX_ANNOUNCEMENTS = 64
 """Number of callers' announcements that are remembered. The one that was repeated longest ago is dropped first."""
 
-PeerHook = Callable[[Mapping[str, Method]], Mapping[str, Method]]
+type PeerHook = Callable[[Mapping[str, Method]], Mapping[str, Method]]
 """Wraps the methods of a replica, by path."""
 
 

@@ -14,7 +14,7 @@ from raftkv.replica.api import ReplicaApi
 
 logger = logging.getLogger(__name__)
 
-Check = Callable[[], Awaitable[None]]
+type Check = Callable[[], Awaitable[None]]
 """A health check.
 
 Raises:

@@ -38,10 +38,10 @@ from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.http import ServerLoad
 from raftkv.transport.peer import PeerTransport
 
-Labels = Mapping[str, str]
-Samples = Iterable[tuple[Labels, float]]
+type Labels = Mapping[str, str]
+type Samples = Iterable[tuple[Labels, float]]
 """Values with their labels."""
-LabelledHistograms = Iterable[tuple[Labels, Histogram]]
+type LabelledHistograms = Iterable[tuple[Labels, Histogram]]
 
 _ETCD_OPERATIONS = {
     "log_in": "Authenticate",

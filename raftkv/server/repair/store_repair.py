@@ -50,7 +50,7 @@ from raftkv.transport.peer.authentication import REMOVED
 from raftkv.transport.peer.client import CallUrl, PeerClient
 
 logger = logging.getLogger(__name__)
-Ask = Callable[[], Awaitable[Mapping[str, peer_pb2.Description]]]
+type Ask = Callable[[], Awaitable[Mapping[str, peer_pb2.Description]]]
 
 REPAIR_TIMEOUT_SECONDS = 15.0
 """Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""

@@ -47,7 +47,7 @@ from raftkv.system.disk import Disk
 from raftkv.system.failpoints import failpoint
 
 logger = logging.getLogger(__name__)
-Ask = Callable[[], Awaitable[Offers]]
+type Ask = Callable[[], Awaitable[Offers]]
 """Asks all other members once."""
 
 POLL_SECONDS = 0.25

@@ -30,7 +30,7 @@ from raftkv.system.disk import Disk
 
 logger = logging.getLogger(__name__)
 
-Rebuilt = tuple[RestoredState, KeyIndex]
+type Rebuilt = tuple[RestoredState, KeyIndex]
 """The state of a rebuilt store, and its key index."""
 
 

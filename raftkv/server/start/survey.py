@@ -27,7 +27,7 @@ from raftkv.transport.peer.addresses import AddressBook, Announcement
 from raftkv.transport.peer.client import NoAnswer, PeerClient
 from raftkv.transport.peer.histories import is_agreed, same_history
 
-Callers = Sequence[tuple[NodeId, Announcement]]
+type Callers = Sequence[tuple[NodeId, Announcement]]
 """The members that have called the peer port, and the URLs that they have announced."""
 
 

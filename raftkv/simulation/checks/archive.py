@@ -27,7 +27,7 @@ PATIENT = 0.125
 """Share of those runs that wait until times are resolved again. That may take longer than all the rest of the run."""
 COUNTS = ("restores", "verified_restores", "exact_times", "refused_times", "archived_hashes")
 """Statistics of the restores. `archived_hashes` counts the state hashes that the final verification has matched."""
-Goal = Callable[[ArchiveStatus, str], bool]
+type Goal = Callable[[ArchiveStatus, str], bool]
 """A condition on the status and the timeline of the leader."""
 
 

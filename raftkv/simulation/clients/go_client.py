@@ -21,7 +21,7 @@ _IDEMPOTENT = ("/Range", "/LeaseGrant", "/LeaseRevoke")
 _NO_CONNECTION = ("there is no address available", "there is no connection available")
 _LEARNER = (Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
 
-Failure = StatusError | ConnectionError
+type Failure = StatusError | ConnectionError
 
 
 def assumes_no_effect(path: str, failure: Failure) -> bool:

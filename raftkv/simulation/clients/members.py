@@ -30,7 +30,7 @@ MOVES = 0.5
 SETTLE_SECONDS = 8.0
 """Time after which a change with an unknown outcome can no longer take effect."""
 
-Members = Sequence[rpc_pb2.Member]
+type Members = Sequence[rpc_pb2.Member]
 
 
 class Operator:

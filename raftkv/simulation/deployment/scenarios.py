@@ -41,7 +41,7 @@ MISTAKE_SECONDS = 7.0
 """Time until the operator notices a mistake. It is enough for a founding, or for the replacement of a member."""
 MAX_SCENARIOS = 4
 """Maximum number of scenarios in one run, which limits its cost."""
-Scenario = Callable[[Deployment], None]
+type Scenario = Callable[[Deployment], None]
 SCENARIOS: dict[str, Scenario] = {}
 """The scenarios, by the name of their fault type."""
 

@@ -11,7 +11,7 @@ from raftkv.simulation.world.disk import SECTOR_BYTES
 from raftkv.simulation.world.machine import Process
 from raftkv.simulation.world.network import Link
 
-FaultMethod = Callable[[Any, random.Random, float], int]
+type FaultMethod = Callable[[Any, random.Random, float], int]
 """Starts a fault that lasts some seconds. Returns the number of the member it affects, or -1 for several."""
 FAULTS: dict[str, FaultMethod] = {}
 """Name of each fault type and the method that implements it."""

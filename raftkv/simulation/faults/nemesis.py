@@ -33,7 +33,7 @@ the runs of existing seeds."""
 KINDS = (*sorted(FAULTS), *sorted(STATIC))
 """All fault types."""
 
-OnFault = Callable[[str, int, float], None]
+type OnFault = Callable[[str, int, float], None]
 """Called with the type of a fault, the affected member (-1: several) and the duration (s)."""
 
 

@@ -28,9 +28,9 @@ CANCELED = "the stream is reset with CANCEL"
 _MAX_BYTES = 1 << 30
 _HEADERS = ((b":method", b"POST"), (b":scheme", b"http"))
 
-Metadata = Sequence[tuple[str, str]]
-OnMessage = Callable[[bytes], None]
-OnEnd = Callable[[int | None, str], None]
+type Metadata = Sequence[tuple[str, str]]
+type OnMessage = Callable[[bytes], None]
+type OnEnd = Callable[[int | None, str], None]
 """Called with the gRPC status and its message, or with None and a reason if there was no response."""
 
 

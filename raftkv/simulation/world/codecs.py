@@ -17,8 +17,8 @@ from raftkv.server.gateway.json_paths import gateway_paths, json_routes
 from raftkv.testing.checkers.violation import Violation
 from raftkv.transport.grpc.framing import Deframer
 
-Fields = dict[bytes, bytes]
-Status = tuple[int | None, str]
+type Fields = dict[bytes, bytes]
+type Status = tuple[int | None, str]
 """A gRPC status and its message, or None and a reason if there was no response."""
 
 _PREFIX = struct.Struct(">BI")

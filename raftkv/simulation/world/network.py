@@ -17,7 +17,7 @@ from raftkv.simulation.world.scheduler import SECOND, Scheduler
 MIN_RETRY_NS, MAX_RETRY_NS = 20_000_000, 160_000_000
 """Delay until a stream retries a cut link; it doubles with each attempt."""
 
-Link = tuple[int, int]
+type Link = tuple[int, int]
 """Source and target of messages."""
 
 

@@ -16,9 +16,9 @@ from raftkv.store.auth.permissions import Permissions
 from raftkv.store.auth.store import AuthStore
 from raftkv.store.mvcc.interval import Interval, interval
 
-LeaseKeys = Callable[[int], Iterable[bytes]]
+type LeaseKeys = Callable[[int], Iterable[bytes]]
 """Returns the keys attached to a lease, or nothing if the lease does not exist."""
-LeaseSpan = Callable[[int], Interval]
+type LeaseSpan = Callable[[int], Interval]
 """Returns an interval that contains all keys attached to a lease."""
 
 _INTERNAL = frozenset({"member_attributes", "lease_expiry", "lease_checkpoints", "log_in"})

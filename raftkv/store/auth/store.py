@@ -30,7 +30,7 @@ _NUMBER = struct.Struct(">Q")
 _key = attrgetter("key")
 _bounds = attrgetter("key", "range_end")
 
-RevocationListener = Callable[[Collection[str] | None], None]
+type RevocationListener = Callable[[Collection[str] | None], None]
 """Called with the users that may have lost a permission to read, or with None if any caller may have."""
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-Clock = Callable[[], float]
+type Clock = Callable[[], float]
 Key = Any
 """A key object of `cryptography`, or the secret (bytes) of an HS method."""
 

@@ -35,7 +35,7 @@ from raftkv.store.engine.view import META, Tables, View
 from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint, inject
 
-TableChange = tuple[bytes, bytes, bytes | None, int]
+type TableChange = tuple[bytes, bytes, bytes | None, int]
 """Table, key, new value or None for a deletion, and the number of a journal's records that came before it."""
 
 

@@ -20,7 +20,7 @@ DEAD_SHARE = 1 / 2
 LOW_DISK_SHARE = 1 / 10
 """Dead share of a segment from which it is rewritten: normally, and when disk space is low."""
 
-Fits = Callable[[Sequence[Segment]], bool]
+type Fits = Callable[[Sequence[Segment]], bool]
 
 
 def choose(

@@ -27,7 +27,7 @@ CHUNK_BYTES = 1 << 20
 _BATCH_ROWS = 2048
 """Maximum number of values of one read. Compiled code verifies them, and keeps the GIL for about half a millisecond."""
 
-Source = tuple[Segment, bytes]
+type Source = tuple[Segment, bytes]
 """A segment, and a flag for each row: whether it is wanted."""
 
 

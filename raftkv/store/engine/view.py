@@ -15,9 +15,9 @@ LEASES: Final = b"leases"
 AUTH: Final = b"auth"
 TABLES: Final = (META, LEASES, AUTH)
 
-Record = tuple[int, int, bytes, bytes]
+type Record = tuple[int, int, bytes, bytes]
 """Main revision, sub revision, key and value. The value of a deletion is empty."""
-Batch = tuple[list[int], list[int], list[bytes], list[bytes]]
+type Batch = tuple[list[int], list[int], list[bytes], list[bytes]]
 """Successive records, as one list for each field of `Record`."""
 
 _NO_END = 1 << 63

@@ -41,7 +41,7 @@ LOOK_LEASES = 500
 OUTDATED = 1000
 """Outdated entries that a heap may hold in addition to one per lease."""
 
-Due = tuple[float, int]
+type Due = tuple[float, int]
 """A time, and the lease to look at then."""
 
 

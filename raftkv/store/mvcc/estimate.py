@@ -14,7 +14,7 @@ from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.ranges import read_range
 from raftkv.store.mvcc.view import ReadView
 
-Authorize = Callable[[rpc_pb2.RangeRequest], None]
+type Authorize = Callable[[rpc_pb2.RangeRequest], None]
 
 
 def response_bytes(keyspace: Keyspace, request: rpc_pb2.TxnRequest, authorize: Authorize) -> Task[int]:

@@ -1,6 +1,6 @@
 """Key intervals, as requests write them: `key` and `range_end` (etcd's KV API)."""
 
-Interval = tuple[bytes, bytes | None]
+type Interval = tuple[bytes, bytes | None]
 """Half-open: first key and end; an end of None means unbounded."""
 
 EVERYTHING = b"\0"

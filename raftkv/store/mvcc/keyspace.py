@@ -38,7 +38,7 @@ A revision with several changes loses its previous values if it exceeds either l
 and compacting would free nothing.
 """
 
-VersionBatch = tuple[list[int], Interval | None, int]
+type VersionBatch = tuple[list[int], Interval | None, int]
 """Numbers of records, the rest of their interval (None if nothing is left), and the cost of finding them."""
 
 

@@ -22,7 +22,7 @@ from raftkv.store.mvcc.validate import CompareAndPut, as_compare_and_put, is_pla
 from raftkv.store.mvcc.view import ReadView
 from raftkv.store.mvcc.writer import DELETE_COST, Writer
 
-Body = bytes | Callable[[ChunkedMessage], Task[None]]
+type Body = bytes | Callable[[ChunkedMessage], Task[None]]
 """The body of the response to a write, or a function whose task reads the body and appends it to a message.
 
 The task's first step must run before anything else happens to the store. Later writes need not wait for its remaining

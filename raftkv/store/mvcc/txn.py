@@ -48,7 +48,7 @@ PUT: Final = field_tag(rpc_pb2.ResponseOp, "response_put")
 _DELETE: Final = field_tag(rpc_pb2.ResponseOp, "response_delete_range")
 _TXN: Final = field_tag(rpc_pb2.ResponseOp, "response_txn")
 
-Branch = tuple[bool, list[tuple[bytes, Any]]]
+type Branch = tuple[bool, list[tuple[bytes, Any]]]
 """Whether the compares hold, and the operations that will run: a tag, with the request or the nested branch."""
 
 

@@ -15,7 +15,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.testing.checkers.history import ClientOperation, History
 from raftkv.testing.checkers.linearizability import FOREVER, Access
 
-Operation = Callable[[], Awaitable[object]]
+type Operation = Callable[[], Awaitable[object]]
 
 
 class Observed(Protocol):

@@ -14,7 +14,7 @@ from raftkv.transport.http.stream import Stream
 
 logger = logging.getLogger(__name__)
 
-UnaryResult = Response | StatusError | None
+type UnaryResult = Response | StatusError | None
 """The response of a unary call, or its error; None if the client has disconnected."""
 
 

@@ -20,7 +20,7 @@ COPIED_BYTES: Final = 4 << 10
 _GZIP: Final = 31
 _UNITS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 
-Response = bytes | list[bytes] | ChunkedMessage | SharedMessage
+type Response = bytes | list[bytes] | ChunkedMessage | SharedMessage
 """A response message as handlers return it: whole, in chunks, or with a body that other calls share."""
 
 

@@ -138,12 +138,12 @@ def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[str, str
             yield name.decode("latin-1"), value.decode("latin-1")
 
 
-Unary = Callable[[bytes, Context], Awaitable[Response]]
+type Unary = Callable[[bytes, Context], Awaitable[Response]]
 """The handler of a unary method. Like all handlers, it receives and returns encoded messages."""
-ServerStream = Callable[[bytes, Context], AsyncIterator[bytes]]
-ClientStream = Callable[[Requests, Context], Awaitable[Response]]
-Bidi = Callable[[Requests, Context], AsyncIterator[bytes]]
-Handler = Unary | ServerStream | ClientStream | Bidi
+type ServerStream = Callable[[bytes, Context], AsyncIterator[bytes]]
+type ClientStream = Callable[[Requests, Context], Awaitable[Response]]
+type Bidi = Callable[[Requests, Context], AsyncIterator[bytes]]
+type Handler = Unary | ServerStream | ClientStream | Bidi
 
 
 class Method:

@@ -24,7 +24,7 @@ class Admission(NamedTuple):
     """Whether it counts as an open stream: it is a WebSocket, or its body was still arriving."""
 
 
-HttpHandler = Callable[[Exchange, Admission], Awaitable[None]]
+type HttpHandler = Callable[[Exchange, Admission], Awaitable[None]]
 
 
 class Multiplexer:

@@ -18,7 +18,7 @@ from raftkv.transport.grpc.method import Context, Method
 from raftkv.transport.http.exchange import Disconnected
 from raftkv.transport.http.limits import ServerLoad
 
-Create = Callable[[], Response | asyncio.Future[Response]]
+type Create = Callable[[], Response | asyncio.Future[Response]]
 
 
 class Deferred:

@@ -10,7 +10,7 @@ from raftkv.transport.http.requests import Request
 
 logger = logging.getLogger(__name__)
 
-Work = Coroutine[Any, Any, None]
+type Work = Coroutine[Any, Any, None]
 
 BODILESS = frozenset((204, 304))
 """Statuses whose responses have no body."""

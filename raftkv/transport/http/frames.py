@@ -8,7 +8,7 @@ from typing import Final
 
 from raftkv.protocol.wire import varint
 
-Headers = tuple[tuple[bytes, bytes], ...]
+type Headers = tuple[tuple[bytes, bytes], ...]
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 

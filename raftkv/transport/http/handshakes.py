@@ -32,7 +32,7 @@ MAX_WAITING_BYTES = 2 * RECORD_BYTES
 _RECORD_HEADER_BYTES = 5
 _HANDSHAKE_RECORD = 22
 _CHECK_SECONDS = 0.1
-Refuse = Callable[[tuple[str, int] | None, str], None]
+type Refuse = Callable[[tuple[str, int] | None, str], None]
 
 
 class Handshakes:

@@ -10,7 +10,7 @@ import hpack
 
 from raftkv.transport.http.frames import DEFAULT_TABLE_BYTES, ErrorCode, ProtocolError
 
-Header = tuple[bytes, bytes]
+type Header = tuple[bytes, bytes]
 
 ENTRY_BYTES: Final = 32
 """Overhead of a table entry, in addition to its name and value (RFC 7541, section 4.1)."""

@@ -24,7 +24,7 @@ from raftkv.transport.http.http2 import Http2Connection, SendQueue
 from raftkv.transport.http.limits import ServerLoad
 from raftkv.transport.http.requests import DecodedBlock
 
-BodyCallback = Callable[[bytes, bool], None]
+type BodyCallback = Callable[[bytes, bool], None]
 """Called with a chunk of a request's body and whether it is the last one. Must not raise."""
 
 _JOINED_BYTES: Final = 1 << 10

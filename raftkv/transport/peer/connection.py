@@ -50,7 +50,7 @@ _UNLIMITED_WORK: Final = 1 << 30
 _LOST: Final = "the connection was lost"
 _CODES: Final = {b"%d" % code: code.value for code in Code}
 
-Metadata = Sequence[tuple[str, str]]
+type Metadata = Sequence[tuple[str, str]]
 
 
 class PeerStream(SendQueue):

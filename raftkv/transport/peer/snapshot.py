@@ -90,13 +90,13 @@ class Call(Protocol):
         """End the call."""
 
 
-Connect = Callable[[Callable[[bytes], None]], Awaitable[Call]]
+type Connect = Callable[[Callable[[bytes], None]], Awaitable[Call]]
 """Opens a call that passes each response to the given function.
 
 Raises:
     OSError: the receiver is unreachable.
 """
-Read = Callable[[int, int], Awaitable[list[Chunk]]]
+type Read = Callable[[int, int], Awaitable[list[Chunk]]]
 """Returns `chunks_of` the next bytes of the store, given their offset and maximum length. No byte is read twice."""
 
 

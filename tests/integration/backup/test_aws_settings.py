@@ -27,7 +27,7 @@ from tests.support.programs.s3_mock import error as s3_error
 from tests.support.programs.s3_mock import s3_mock
 from tests.support.programs.s3_proxy import serving
 
-Configure = Callable[..., None]
+type Configure = Callable[..., None]
 KEY = {"ACCESS_KEY_ID": "variable", "SECRET_ACCESS_KEY": "s3cret"}
 ROLE = "arn:aws:iam::123456789012:role/backup"
 TEMPORARY = {"SecretAccessKey": "s3cret", "SessionToken": "s3cret-token", "Expiration": "2999-01-01T00:00:00Z"}

@@ -17,7 +17,7 @@ from tests.support.faults.faulty import blackhole, empty, faulty, silence
 from tests.support.programs.processes import free_ports
 from tests.support.programs.servers import serve
 
-Connect = Callable[..., Client]
+type Connect = Callable[..., Client]
 
 ARGUMENTS: dict[str, Any] = {
     **dict.fromkeys(("key", "value", "expected", "user", "password", "role", "peer_urls", "version"), "x"),

@@ -16,8 +16,8 @@ from tests.support.certificates import Authority
 from tests.support.faults.faulty import blackhole, empty, faulty, refusing
 from tests.support.programs.servers import serve_members
 
-Connect = Callable[..., Client]
-Secured = tuple[str, ClientTls, Proxies]
+type Connect = Callable[..., Client]
+type Secured = tuple[str, ClientTls, Proxies]
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from raftkv.testing import until
 from tests.integration.client.streams import background, compacting_before_the_next_watch, queued
 from tests.support.programs.processes import CALL_SECONDS
 
-Keys = Namespace[bytes]
+type Keys = Namespace[bytes]
 
 
 def test_a_leader_campaigns_proclaims_and_resigns(keys: Keys) -> None:

@@ -36,7 +36,7 @@ from tests.support.faults.faulty import (
     silence,
 )
 
-Connect = Callable[..., Client]
+type Connect = Callable[..., Client]
 
 BROKEN = {
     "closed": close,

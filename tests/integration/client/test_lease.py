@@ -8,7 +8,7 @@ from raftkv.testing import until
 from tests.integration.client.streams import background, both_clients
 from tests.support.programs.processes import CALL_SECONDS
 
-Keys = Namespace[bytes]
+type Keys = Namespace[bytes]
 
 
 def test_a_lease_outlives_its_ttl_only_inside_a_block(live: str) -> None:

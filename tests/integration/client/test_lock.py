@@ -23,7 +23,7 @@ from tests.integration.client.streams import (
 )
 from tests.support.programs.processes import CALL_SECONDS
 
-Keys = Namespace[bytes]
+type Keys = Namespace[bytes]
 
 
 def take_away(keys: Keys, what: str, key: str, lease: int) -> None:

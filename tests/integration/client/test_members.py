@@ -16,7 +16,7 @@ from raftkv.testing import MemberGroup, until
 from tests.support.programs.processes import CALL_SECONDS, cluster
 from tests.support.programs.servers import serve_members
 
-Connect = Callable[..., Client]
+type Connect = Callable[..., Client]
 
 
 @pytest.fixture(scope="module")

@@ -25,7 +25,7 @@ from tests.integration.client.streams import background, compact, gauge, values,
 from tests.support.faults.faulty import refusing
 from tests.support.programs.processes import CALL_SECONDS
 
-Keys = Namespace[bytes]
+type Keys = Namespace[bytes]
 MIB = 1 << 20
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.support.programs.processes import START_SECONDS
 
-Line = dict[str, Any]
+type Line = dict[str, Any]
 
 
 def lines(path: Path) -> list[Line]:

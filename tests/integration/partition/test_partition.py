@@ -165,7 +165,7 @@ def can_be_damaged(recorder: Recorder) -> bool:
     return recorder.loses() and bool(ended_under_one_leader(recorder)) and min(map(len, kinds)) >= 2
 
 
-Seen = tuple[History, dict[bytes, list[Access]], set[int], Settled]
+type Seen = tuple[History, dict[bytes, list[Access]], set[int], Settled]
 
 
 def copied(history: History, accesses: dict[bytes, list[Access]], definite: set[int], settled: Settled) -> Seen:

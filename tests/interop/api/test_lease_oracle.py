@@ -23,7 +23,7 @@ STEPS = 400
 IDS = (1, 2, 3, 0x7FFFFFFFFFFFFFFF, -1, 12)
 KEYS = (b"a", b"b", b"c", b"d")
 TTLS = (1000, 5000, 9_000_000_000, 9_000_000_001, 1 << 62)
-Call = Callable[[Client], Message]
+type Call = Callable[[Client], Message]
 
 
 class Requests:

@@ -32,7 +32,7 @@ SPANS = [
     *((b"b", b"a"), (b"a", b"a")),
 ]
 STEPS = 150
-Answers = list[pb.WatchResponse]
+type Answers = list[pb.WatchResponse]
 
 
 class Side:

@@ -29,9 +29,9 @@ from tests.support.watching import SECONDS, Stream
 REVISIONS = 40
 """Revisions of a burst. etcd merges responses once 128 wait for one stream."""
 
-Next = Callable[[], pb.WatchResponse]
-Watch = Callable[..., AbstractContextManager[Next]]
-Shape = tuple[int, list[int]]
+type Next = Callable[[], pb.WatchResponse]
+type Watch = Callable[..., AbstractContextManager[Next]]
+type Shape = tuple[int, list[int]]
 """The revision in the header of a response, and those of its events."""
 
 

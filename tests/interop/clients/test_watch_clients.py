@@ -17,7 +17,7 @@ from tests.integration.cli.streaming import Running
 from tests.support.programs.processes import START_SECONDS, Cluster, cluster
 
 END = b"end"
-Received = tuple[int, bytes, bytes]
+type Received = tuple[int, bytes, bytes]
 """Revision, value and previous value of an event."""
 
 pytestmark = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")

@@ -15,8 +15,8 @@ from tests.support.programs.processes import CALL_SECONDS, cluster, free_ports
 
 pytestmark = required
 
-Pair = tuple[Path, Path]
-Answer = tuple[int, dict[str, str], bytes]
+type Pair = tuple[Path, Path]
+type Answer = tuple[int, dict[str, str], bytes]
 
 INCIDENTAL = {"date", "content-length", "transfer-encoding", "x-raftkv-version"}
 """Headers that depend on the time or on the transfer of the body, and the one with raftkv's version."""

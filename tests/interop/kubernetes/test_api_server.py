@@ -40,7 +40,7 @@ kind: StorageCompressionConfiguration
 compressionResources: [{resources: ["*.*"], algorithm: Deflate, minSize: 64}]
 """
 END = "end"
-Change = tuple[int, str, int]
+type Change = tuple[int, str, int]
 """Resource version, name and size of a widget."""
 TIMING = ("--heartbeat-interval", "300", "--election-timeout", "3000")
 """Watches end after three election timeouts without a leader. A busy machine elects one within this time."""

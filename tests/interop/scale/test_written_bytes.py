@@ -30,7 +30,7 @@ LEASES = 100_000
 DAY_SECONDS = 86_400
 CALL_SECONDS = 300.0
 CONCURRENT_CALLS = 64
-Call = tuple[str, Any]
+type Call = tuple[str, Any]
 """The name of a method, and its request."""
 
 

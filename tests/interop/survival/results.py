@@ -39,7 +39,7 @@ class Result:
 
 
 FLAWLESS = Result()
-Results = dict[Subject, Result]
+type Results = dict[Subject, Result]
 """The results of a run. Flawless ones may be missing."""
 
 

@@ -24,7 +24,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-Tool = Callable[..., Result]
+type Tool = Callable[..., Result]
 
 
 def run_raw(tool: Tool, arguments: str, endpoints: str, stdin: bytes = b"") -> Result:

@@ -30,7 +30,7 @@ from tests.support.paths import ROOT
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
 
 DIRECTORY = ROOT / "deploy/prometheus"
-Query = Callable[[str], list[dict[str, str]]]
+type Query = Callable[[str], list[dict[str, str]]]
 
 
 def test_each_alert_links_to_the_section_that_names_it() -> None:

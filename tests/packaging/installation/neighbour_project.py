@@ -18,7 +18,7 @@ from raftkv.pb import health_pb2, kv_pb2, reflection_pb2, rpc_pb2
 from raftkv.testing import Cluster, HostedMember
 
 TIMEOUT_SECONDS = 60
-Put = Callable[[str, int], object]
+type Put = Callable[[str, int], object]
 
 
 def check_both_clients(put: Put, server: HostedMember | Cluster) -> None:

@@ -11,7 +11,7 @@ from raftkv.client import Client
 from tests.packaging.ui.browser import CHROMIUM, MISSING, chromium, console, relay_requests, tab
 from tests.support.programs.servers import serve
 
-Start = Callable[[str], tuple[Client, str]]
+type Start = Callable[[str], tuple[Client, str]]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -15,7 +15,7 @@ from raftkv.testing import until
 from tests.packaging.ui.browser import named
 from tests.support.websocket import first_message
 
-Event = dict[str, Any]
+type Event = dict[str, Any]
 SMALL_LAPTOP: ViewportSize = {"width": 1366, "height": 650}
 """The part of a screen of 768 rows that a browser leaves to the page."""
 

@@ -25,7 +25,7 @@ from tests.packaging.ui.browser import (
 from tests.packaging.ui.lab import play
 from tests.support.paths import ROOT
 
-Scheme = Literal["light", "dark"]
+type Scheme = Literal["light", "dark"]
 
 
 def save(page: Page, name: str, scheme: Scheme = "light", *, whole: bool = True) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-Mutation = Callable[[Any], Any]
+type Mutation = Callable[[Any], Any]
 """A function that takes an attribute and returns its faulty replacement. Its docstring describes the bug."""
 
 

@@ -13,9 +13,9 @@ KEYS = (b"a", b"a\0", b"ab", b"b", b"ba", b"c", b"d", b"\xff", b"\0")
 ENDS = (b"", b"", b"", b"a\0", b"b", b"c", b"d", b"\xff", b"\xff\xff", b"\0")
 LEASES = (0, 0, 1, 2, 3, 99)
 Permission = auth_pb2.Permission
-Request = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest | pb.LeaseRevokeRequest
-Granted = Sequence[Permission]
-Attached = Mapping[int, Iterable[bytes]]
+type Request = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest | pb.TxnRequest | pb.LeaseRevokeRequest
+type Granted = Sequence[Permission]
+type Attached = Mapping[int, Iterable[bytes]]
 
 
 def allowed(granted: Granted, request: Request, attached: Attached) -> bool:
@@ -23,7 +23,7 @@ def allowed(granted: Granted, request: Request, attached: Attached) -> bool:
     return all(_covered(granted, *need) for need in _needs(request, attached))
 
 
-Need = tuple[str, bytes, bytes]
+type Need = tuple[str, bytes, bytes]
 
 
 def _needs(request: Request, attached: Attached) -> Iterator[Need]:

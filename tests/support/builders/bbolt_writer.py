@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from raftkv.backup.snapshot.bbolt.pages import fnv1a
 
 PAGE = 4096
-Items = Sequence[tuple[bytes, bytes]]
+type Items = Sequence[tuple[bytes, bytes]]
 
 
 def meta(transaction: int, root: int, high_water: int, *, page_bytes: int = PAGE, place: int = 0) -> bytes:

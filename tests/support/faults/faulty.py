@@ -13,7 +13,7 @@ import h2.exceptions
 from raftkv.client import rpcs
 from raftkv.protocol.status import Code
 
-Fault = Callable[["FaultyServer", h2.connection.H2Connection, int], bool]
+type Fault = Callable[["FaultyServer", h2.connection.H2Connection, int], bool]
 """Handles a complete request on a stream; returns False to close the connection."""
 
 

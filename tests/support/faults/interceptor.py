@@ -11,7 +11,7 @@ import grpc
 
 from raftkv.client import rpcs
 
-Send = Callable[[], object]
+type Send = Callable[[], object]
 """Sends an intercepted request to the server."""
 
 

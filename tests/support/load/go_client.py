@@ -14,7 +14,7 @@ SOURCES = Path(__file__).with_name("storage_client")
 FLAGS = (f"--quota-backend-bytes={32 * 2**30}",)
 """The flags that a member needs for this workload, which exceeds the default quota."""
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 """The results of a step. Each name includes its unit."""
 
 

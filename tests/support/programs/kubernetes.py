@@ -41,8 +41,8 @@ AMBIGUOUS_TEXTS = (
 PREFIX = "/registry/apiextensions.kubernetes.io"
 """The start of every key that a server stores."""
 
-Object = dict[str, Any]
-Release = Callable[[Path, str, str], list[str]]
+type Object = dict[str, Any]
+type Release = Callable[[Path, str, str], list[str]]
 """Returns a server's program and the flags that only it needs, given its directory and its two TLS files."""
 
 

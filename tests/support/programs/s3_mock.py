@@ -12,9 +12,9 @@ from urllib.parse import parse_qs, urlsplit
 
 from tests.support.programs.s3_proxy import serving
 
-Reply = tuple[int, str]
+type Reply = tuple[int, str]
 """A status and a body."""
-Rule = Callable[[str, Message], Reply | None]
+type Rule = Callable[[str, Message], Reply | None]
 """Gets the method and the headers of a request, and may reply in the place of the store."""
 CHECKSUMS = {"Content-MD5": "md5", "x-amz-checksum-sha256": "sha256"}
 

@@ -47,7 +47,7 @@ class FakeStream:
         self.close()
 
 
-Serve = Callable[[FakeStream, Any], None]
+type Serve = Callable[[FakeStream, Any], None]
 
 
 class FakeTransport(Transport):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 EDGES = (0, 1, 2, 0x7F, 0x80, 0xFF, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0xFFFFFFFF, 0x7FFFFFFFFFFFFFFF, 0xFFFFFFFFFFFFFFFF)
 CHUNK_BYTES = 40
 
-Change = Callable[[bytearray, int, random.Random, Sequence[bytes]], None]
+type Change = Callable[[bytearray, int, random.Random, Sequence[bytes]], None]
 
 
 def _flip(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) -> None:

@@ -16,7 +16,7 @@ few kilobytes, a third of the file would be padding."""
 ELEMENT_BYTES: Final = pages.LEAF_ELEMENT.size
 """Size of an element without its key and value, in leaf and branch pages alike."""
 
-Leaf = tuple[bytes, int, list[Any]]
+type Leaf = tuple[bytes, int, list[Any]]
 """The first key, the number of elements, and the parts of the page after its header."""
 
 

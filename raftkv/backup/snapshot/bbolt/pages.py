@@ -46,7 +46,7 @@ class Meta(NamedTuple):
     transaction: int
 
 
-Element = tuple[bool, bytes, bytes]
+type Element = tuple[bool, bytes, bytes]
 """An element of a leaf page: whether it is a bucket, its key and its value."""
 
 

@@ -16,7 +16,7 @@ PAGE_BYTES = 4096
 _FREE_LIST_PAGE = 2
 _ROOM = PAGE_BYTES - pages.HEADER.size
 
-Buckets = Iterable[tuple[bytes, Iterable[tuple[bytes, Sized]]]]
+type Buckets = Iterable[tuple[bytes, Iterable[tuple[bytes, Sized]]]]
 """The name of each bucket, and its keys and values. Names and keys ascend."""
 
 

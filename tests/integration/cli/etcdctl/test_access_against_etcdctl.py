@@ -125,7 +125,7 @@ CASES = [
     Case(f"{ROOT} role list"),
     Case(f"{ROOT} user get root"),
 ]
-Results = list[Result]
+type Results = list[Result]
 
 
 def _run_all(tool: Callable[..., Result], kind: str, directory: Path, ports: tuple[int, int]) -> Results:

@@ -379,7 +379,7 @@ def identity(case: Case) -> str:
     return f"{case.line} <<< {case.stdin!r}" if case.stdin else case.line
 
 
-Runs = dict[int, tuple[Result, Result]]
+type Runs = dict[int, tuple[Result, Result]]
 
 
 @pytest.fixture(scope="module")

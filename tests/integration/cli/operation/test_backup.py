@@ -468,7 +468,7 @@ def flip_a_bit(path: Path, other: Path) -> None:
     path.write_bytes(data)
 
 
-Damage = Callable[[Path, Path], object]
+type Damage = Callable[[Path, Path], object]
 DAMAGES: dict[str, tuple[Damage, str]] = {
     "missing": (lambda path, other: path.unlink(), "missing|no base backup"),
     "flipped": (flip_a_bit, "is damaged"),

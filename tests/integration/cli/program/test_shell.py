@@ -22,7 +22,7 @@ from tests.support.programs.etcd_programs import required
 from tests.support.programs.raftctl import run
 from tests.support.programs.servers import serve
 
-Shell = Callable[..., contextlib.AbstractContextManager[Script]]
+type Shell = Callable[..., contextlib.AbstractContextManager[Script]]
 CTRL_C, CTRL_Z = "\x03", "\x1a"
 WORKER = """
 trap 'echo stopping; sleep 0.3 && echo cleaned >>log; exit 0' TERM

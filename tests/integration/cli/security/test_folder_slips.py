@@ -20,7 +20,7 @@ from raftkv.testing import until
 from tests.integration.cli.security.secure_site import KEY, VALUE, Site, founded
 from tests.support.programs.processes import START_SECONDS
 
-Slip = Callable[[Site], None]
+type Slip = Callable[[Site], None]
 
 
 def replace(site: Site, user: str, *informed: str) -> None:

@@ -78,7 +78,7 @@ async def hold_by_client(client: AsyncClient, endpoint: str, holder: Holder) -> 
             lock.check()
 
 
-Hold = Callable[[AsyncClient, str, Holder], Awaitable[None]]
+type Hold = Callable[[AsyncClient, str, Holder], Awaitable[None]]
 
 
 async def work(hold: Hold, endpoints: list[str], place: int, holder: Holder) -> None:

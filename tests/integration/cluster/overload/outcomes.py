@@ -13,7 +13,7 @@ from grpc import StatusCode
 from tests.integration.cluster.overload.connections import CallFailed
 from tests.integration.cluster.overload.scenes import Scene, Step, step, until
 
-Outcome = Callable[[Scene, Step], Coroutine[Any, Any, None]]
+type Outcome = Callable[[Scene, Step], Coroutine[Any, Any, None]]
 """A function that makes a call, and checks what happens to it."""
 
 NO_EFFECT = "^raftkv: too many |^REFUSED_STREAM$"

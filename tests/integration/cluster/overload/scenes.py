@@ -80,7 +80,7 @@ class Scene:
         return int(page.total("raftkv_memory_budget_bytes") - page.total("raftkv_memory_used_bytes"))
 
 
-Step = Callable[[Scene], Coroutine[Any, Any, None]]
+type Step = Callable[[Scene], Coroutine[Any, Any, None]]
 
 
 def step[**P](function: Callable[Concatenate[Scene, P], Coroutine[Any, Any, None]]) -> Callable[P, Step]:

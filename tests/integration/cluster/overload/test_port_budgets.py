@@ -105,7 +105,7 @@ LOADS: dict[str, tuple[str, int, Callable[[], bytes]]] = {
     "peer requests": ("peer", 60, lambda: unfinished(DESCRIBE.path, GRPC, body=(4 * MIB).to_bytes(5) + bytes(3 * MIB))),
 }
 """The port, the number of connections, and what each of them sends."""
-Target = tuple[Process, str, str]
+type Target = tuple[Process, str, str]
 """A member, its metrics URL, and the user of its clients."""
 
 

@@ -16,7 +16,7 @@ from tests.support.programs import etcd_programs
 from tests.support.programs.processes import CALL_SECONDS, Cluster, wait_log
 from tests.support.programs.raftctl import etcdctl, raftctl
 
-Files = tuple[Path, Path, Path]
+type Files = tuple[Path, Path, Path]
 
 BOTH_PORTS = {
     "rsa-1024": "RSA key of only 1024 bits",

@@ -31,7 +31,7 @@ with_each_client = pytest.mark.parametrize(
     [pytest.param("etcdctl", marks=pytest.mark.skipif(NO_ETCDCTL, reason="etcdctl is not installed")), "raftctl"],
 )
 
-Pair = tuple[Path, Path]
+type Pair = tuple[Path, Path]
 
 
 class Secured:
@@ -192,7 +192,7 @@ def accepts_grpc(port: int, pair: Pair | None, ca: Path, path: str) -> bool:
     return True
 
 
-Attempt = Callable[[int, Pair | None, Path], bool]
+type Attempt = Callable[[int, Pair | None, Path], bool]
 
 
 def http(request: bytes) -> Attempt:

@@ -16,7 +16,7 @@ from tests.support.remedies import check_healthy, refusal, write
 soak = pytest.mark.soak
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 
-Mistake = Callable[[Path], Iterator[str]]
+type Mistake = Callable[[Path], Iterator[str]]
 """Writes `member.pem`, `member.key` and `trusted.pem` into a directory, yields the expected advice, and follows it."""
 
 

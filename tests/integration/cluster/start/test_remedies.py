@@ -75,7 +75,7 @@ def roll_back_log(member: Process) -> None:
     roll_back(member, "member/wal")
 
 
-Loss = Callable[[Process], None]
+type Loss = Callable[[Process], None]
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from tests.support.watching import SECONDS, Stream
 WATCHERS = 24
 PREFIXES = [b"p%d/" % number for number in range(10)]
 END = b"~end"
-Encoded = tuple[int, bytes]
+type Encoded = tuple[int, bytes]
 """Revision and encoded event."""
 
 

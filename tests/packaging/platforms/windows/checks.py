@@ -99,7 +99,7 @@ class Running:
         self.process.wait()
 
 
-Start = Callable[..., Running]
+type Start = Callable[..., Running]
 
 
 @pytest.fixture

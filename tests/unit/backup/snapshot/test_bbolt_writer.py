@@ -12,7 +12,7 @@ from raftkv.backup.snapshot.bbolt.database import Database
 from raftkv.backup.snapshot.bbolt.writer import PAGE_BYTES
 from tests.support.builders.etcd_files import write_buckets
 
-Buckets = dict[bytes, list[tuple[bytes, bytes]]]
+type Buckets = dict[bytes, list[tuple[bytes, bytes]]]
 
 
 def random_buckets(rng: random.Random) -> Buckets:

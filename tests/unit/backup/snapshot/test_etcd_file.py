@@ -16,7 +16,7 @@ from raftkv.backup.snapshot.snapshot_file import OfflineError
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support.builders.etcd_files import database, range_of_file, revision, signed
 
-State = tuple[list[EtcdRecord], list[LeaseRecord], int]
+type State = tuple[list[EtcdRecord], list[LeaseRecord], int]
 SETTINGS = settings(
     deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.data_too_large]
 )

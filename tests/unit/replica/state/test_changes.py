@@ -17,7 +17,7 @@ from raftkv.store.mvcc.importer import Importer
 from tests.support.builders.store_steps import open_backend, reclaim
 from tests.support.replica.controlled import ALL, ColdDisk, put
 
-Operations = list[log_pb2.Proposal] | log_pb2.ConfChange
+type Operations = list[log_pb2.Proposal] | log_pb2.ConfChange
 
 
 def member(number: int) -> rpc_pb2.Member:

@@ -9,7 +9,7 @@ import pytest
 from raftkv.server.config import Config, ConfigError, config_file, generated
 from raftkv.server.config.flags import FLAGS, PUBLIC, SETTINGS, parse
 
-Read = Callable[[str | bytes], Config]
+type Read = Callable[[str | bytes], Config]
 DURATIONS = [flag for flag in PUBLIC if FLAGS[flag].metavar == "DURATION"]
 
 

@@ -42,7 +42,7 @@ class Asked(MemoryExchange):
         return self.status, body
 
 
-Ask = Callable[..., Asked]
+type Ask = Callable[..., Asked]
 
 
 @asynccontextmanager

@@ -7,7 +7,7 @@ from raftkv.store.mvcc import Store
 from tests.support.builders.store_steps import apply_delete, apply_put, compact, open_backend
 
 DIRECTORY = "store"
-State = tuple[list[Record], list[tuple[bytes, bytes]]]
+type State = tuple[list[Record], list[tuple[bytes, bytes]]]
 
 
 def open_store(disk: FaultyDisk) -> Store:

@@ -3,7 +3,7 @@
 from raftkv.pb import kv_pb2, rpc_pb2
 
 KV = kv_pb2.KeyValue
-Space = dict[bytes, KV]
+type Space = dict[bytes, KV]
 
 
 class ModelError(Exception):

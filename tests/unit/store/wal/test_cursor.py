@@ -9,7 +9,7 @@ from raftkv.simulation.world.disk import FaultyDisk
 from raftkv.store.wal import EntriesUnavailable, Wal
 
 SEGMENT_BYTES = 2048
-Record = tuple[int, int, int, bytes]
+type Record = tuple[int, int, int, bytes]
 
 
 def written(disk: FaultyDisk, rng: random.Random, scale: int = 1) -> tuple[Wal, list[Record]]:

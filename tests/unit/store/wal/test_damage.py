@@ -18,7 +18,7 @@ from raftkv.store.wal.format import SECTOR_BYTES
 BLOCK_BYTES = 4096
 SEGMENT_BYTES = 4 * BLOCK_BYTES
 FIRST = "wal/0000000000000000.wal"
-Files = dict[str, bytes]
+type Files = dict[str, bytes]
 
 
 def files(disk: FaultyDisk) -> Files:
@@ -115,7 +115,7 @@ def in_value(data: bytes) -> int:
 
 
 SECOND, LAST = (f"wal/{number:016x}.wal" for number in (1, 2))
-Fault = Callable[[bytes, bytes], bytes | None]
+type Fault = Callable[[bytes, bytes], bytes | None]
 """Returns the damaged file, given the intact one and its version before the last group."""
 OUTCOMES: dict[str, tuple[str, Fault, str]] = {
     "last marker": (LAST, lambda data, _: replaced(data, end_of(data) - 4, b"junk"), "recovering"),

@@ -22,7 +22,7 @@ from raftkv.system.disk import File, OsDisk
 from tests.support.faults.disk import WrappedDisk
 
 SEGMENT = 8 << 10
-Groups = list[list[Entry]]
+type Groups = list[list[Entry]]
 LIMITS = settings(
     max_examples=150,
     deadline=None,

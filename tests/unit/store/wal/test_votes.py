@@ -19,7 +19,7 @@ IDENTITY = b"identity"
 COPIES = ("wal/vote.0", "wal/vote.1")
 SEGMENT = "wal/0000000000000000.wal"
 SEGMENT_BYTES = 4096
-Damage = Callable[[FaultyDisk, str], object]
+type Damage = Callable[[FaultyDisk, str], object]
 DAMAGES: dict[str, Damage] = {
     "missing": lambda disk, path: disk.remove(path),
     "empty": lambda disk, path: disk.restore(path, b""),

@@ -18,7 +18,7 @@ from tests.support.steps import assert_grows_with_sum, count_steps
 from tests.unit.store.watch.world import Client, WatchedStore, flat, watching
 
 pytestmark = pytest.mark.plain_python("counts the lines that are executed")
-NewWorld = Callable[[], WatchedStore]
+type NewWorld = Callable[[], WatchedStore]
 
 
 @pytest.fixture

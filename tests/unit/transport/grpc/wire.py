@@ -14,7 +14,7 @@ import h2.errors
 import h2.events
 import h2.settings
 
-Headers = list[tuple[str, str]]
+type Headers = list[tuple[str, str]]
 WAIT_SECONDS = 90.0
 
 

@@ -15,7 +15,7 @@ from tests.unit.transport.http.tls_server import WAIT_SECONDS, ask, serving
 
 pytestmark = pytest.mark.loop("asyncio", "uvloop")
 
-Pair = tuple[Path, Path]
+type Pair = tuple[Path, Path]
 
 
 class TlsEndpoints:

@@ -481,7 +481,7 @@ async def begun() -> AsyncIterator[tuple[SnapshotService, list[Sink], Caller]]:
     service.abandon()
 
 
-Begun = tuple[SnapshotService, list[Sink], Caller]
+type Begun = tuple[SnapshotService, list[Sink], Caller]
 OTHER_TRANSFERS: list[dict[str, Any]] = [
     {"transfer_id": 2},
     {"size": 7},
