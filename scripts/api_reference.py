@@ -124,11 +124,12 @@ def _entry(level: str, name: str, found: Any) -> Iterator[str]:
         yield _attribute(found)
 
 
-def _attribute(found: griffe.Attribute) -> str:
-    """Return a field, property or constant as an item of a list."""
+def _attribute(found: griffe.Attribute | griffe.TypeAlias) -> str:
+    """Return a field, property, constant or type alias as an item of a list."""
     # Other values are details of the implementation.
     shown = re.fullmatch(r"""[\d._-]+|b?'.*'|".*"|True|False|None|\(\)|Code\.\w+""", str(found.value or ""))
-    code = found.name + (f": {found.annotation}" if found.annotation else "") + (f" = {found.value}" if shown else "")
+    annotation = getattr(found, "annotation", None)
+    code = found.name + (f": {annotation}" if annotation else "") + (f" = {found.value}" if shown else "")
     return f"- `{code}`" + (f": {textwrap.indent(_text(found), '  ').lstrip()}" if found.docstring else "")
 
 

@@ -1,11 +1,6 @@
 """zstd frames (RFC 8878) with a declared size and a checksum. Other threads run while these functions work."""
 
-import sys
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from compression import zstd
 
 _OPTIONS: dict[int, int] = {zstd.CompressionParameter.compression_level: 1, zstd.CompressionParameter.checksum_flag: 1}
 

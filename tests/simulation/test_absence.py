@@ -4,13 +4,13 @@ import contextlib
 import errno
 import random
 from collections.abc import Iterator
+from compression import zstd
 from unittest.mock import Mock, patch
 
 import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol import compression
-from raftkv.protocol.compression import zstd
 from raftkv.raft import AppendEntries, Message
 from raftkv.replica.driver import log_retention
 from raftkv.replica.runtime.background import Done, Work

@@ -95,9 +95,9 @@ class _Path:
 def _with_stored_forms(shown: Any, stored: Any) -> Any:
     """Return `shown` with the stored form of each unchanged value. YAML shows 1.0 as 1, for example."""
     if isinstance(shown, dict) and isinstance(stored, dict):
-        return dict(zip(shown, map(_with_stored_forms, shown.values(), map(stored.get, shown)), strict=True))
+        return {name: _with_stored_forms(value, stored.get(name)) for name, value in shown.items()}
     if isinstance(shown, list) and isinstance(stored, list):
-        return [*map(_with_stored_forms, shown, stored), *shown[len(stored) :]]
+        return [*map(_with_stored_forms, shown, stored, strict=False), *shown[len(stored) :]]
     if isinstance(stored, str):
         return stored if shown == without_surrogates(stored) else shown
     return stored if is_same_number(shown, stored) else shown

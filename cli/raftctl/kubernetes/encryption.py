@@ -167,7 +167,7 @@ def _entry(entry: Any, where: str) -> tuple[list[str], list[Provider]]:
     match entry:
         case {"resources": [_, *_] as names, "providers": [_, *_] as listed}:
             places = (f"{where}.providers[{number}]" for number in range(len(listed)))
-            return list(map(str, names)), [one for found in map(_providers, listed, places) for one in found]
+            return list(map(str, names)), [*found for found in map(_providers, listed, places, strict=True)]
     raise ValueError(f"{where} needs resources and providers")
 
 

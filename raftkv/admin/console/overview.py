@@ -43,7 +43,7 @@ class Overview:
             for one in report.findings
             if one.severity != "note"
         ]
-        members = list(map(_member, facts.members, report.members))
+        members = list(map(_member, facts.members, report.members, strict=True))
         return {"health": report.health, "problems": problems, "members": members, "listed": not facts.unlisted}
 
 

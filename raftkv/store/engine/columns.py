@@ -143,7 +143,7 @@ class _Clustered(_Column[int]):
         return self._highs[self._places[row]] + self._lows[row]
 
     def _many(self, rows: slice) -> Iterator[int]:
-        return map(add, map(self._highs.__getitem__, self._places[rows]), self._lows[rows])
+        return map(add, map(self._highs.__getitem__, self._places[rows]), self._lows[rows], strict=True)
 
 
 class Sums:
@@ -169,7 +169,7 @@ def compressed(values: Sequence[int]) -> Sequence[int]:
     [0, 1099511627776, -5]
     """
     values = narrowest(values)
-    differences = list(map(sub, values[1:], values))
+    differences = list(map(sub, values[1:], values, strict=False))
     for step in (0, 1):
         if (len(values) - differences.count(step)) * _RUN_ROWS <= len(values):
             return _Runs(values, [0, *compress(count(1), map(ne, differences, repeat(step)))], step)
@@ -187,7 +187,7 @@ def ascending(values: Sequence[int]) -> Sequence[int]:
     (range(7, 10), [7, 7, 9])
     """
     consecutive = range(values[0], values[0] + len(values))
-    return consecutive if all(map(eq, values, consecutive)) else _Relative(values)
+    return consecutive if all(map(eq, values, consecutive, strict=True)) else _Relative(values)
 
 
 def narrowest(integers: Iterable[int]) -> array[int]:

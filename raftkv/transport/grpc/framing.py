@@ -134,7 +134,7 @@ class Deframer:
                 flags.append(compressed)
                 offset = end
         del buffer[:offset]
-        return map(self._inflate, messages, flags) if any(flags) else messages
+        return map(self._inflate, messages, flags, strict=True) if any(flags) else messages
 
     @property
     def inflates(self) -> bool:

@@ -12,7 +12,6 @@ import asyncio
 import json
 import logging
 import ssl
-import sys
 import warnings
 from collections.abc import Callable
 from pathlib import Path
@@ -227,7 +226,7 @@ def _read(path: Path) -> set[_Serial]:
 
 def _chain(connection: ssl.SSLObject) -> list[_Serial]:
     """Return the serial numbers of the other side's certificate, and of the CAs that vouch for it."""
-    leaf, *authorities = map(_serial, _verified_chain(connection))
+    leaf, *authorities = map(_serial, connection.get_verified_chain())
     leaf = leaf or _Serial(int(str((connection.getpeercert() or {})["serialNumber"]), 16), None)
     return [leaf, *filter(None, authorities)]
 
@@ -247,14 +246,3 @@ def _serial(der: bytes) -> _Serial | None:
         return _Serial(number, None)
     # The number of a root does not come from its counter, so a certificate that it has issued may have the same.
     return None if issuer == subject else _Serial(number, issuer.rfc4514_string())
-
-
-def _verified_chain(connection: ssl.SSLObject) -> list[bytes]:
-    """Return the certificates in DER, from the leaf to the trusted one."""
-    if sys.version_info >= (3, 13):
-        return connection.get_verified_chain()
-    # Older versions have this method only under a private name. They get only security fixes, so it will stay there.
-    # No public name can replace it: `getpeercert` returns only the leaf, and the CA file lacks the intermediate CAs
-    # that the other side presents, so a revoked one would pass.
-    chain = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]
-    return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]

@@ -3,12 +3,12 @@
 import random
 import shutil
 import subprocess
+from compression import zstd
 from pathlib import Path
 
 import pytest
 
 from raftkv.backup.archive.block_codec import BlockDecoder, BlockEncoder, read_identities
-from raftkv.protocol.compression import zstd
 from tests.support.builders.blocks import chunks, framed
 
 

@@ -2,6 +2,7 @@
 
 import random
 import sys
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -21,11 +22,6 @@ from raftkv.backup.archive.limits import MAX_MANIFEST_BYTES
 from raftkv.backup.archive.names import LABEL, ManifestName
 from raftkv.backup.archiver import ArchiveOptions
 from tests.support.builders.blocks import HEADER_BYTES, block, chunks, framed, trailer
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 KEY, OTHER_KEY = x25519.Identity.generate(), x25519.Identity.generate()
 PRIVATE, PUBLIC = str(KEY), str(KEY.to_public())

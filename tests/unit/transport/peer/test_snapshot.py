@@ -4,6 +4,7 @@ import asyncio
 import random
 import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable
+from compression import zstd
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -15,7 +16,7 @@ import pytest
 
 from raftkv.pb import peer_pb2
 from raftkv.protocol.checksum import crc32c
-from raftkv.protocol.compression import compress, decompress, zstd
+from raftkv.protocol.compression import compress, decompress
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConfState, InstallSnapshot, SnapshotMetadata
 from raftkv.system.listening import listen
