@@ -18,16 +18,15 @@ A wait that runs out of time, for an event or a lock for example, raises Python'
 """
 
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftkv import errors
 from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.overload import LOGIN_SUFFIX, OVERLOAD_PREFIX
 from raftkv.protocol.status import Code
 
-if TYPE_CHECKING:
-    # Creating these dataclasses would slow down the start of raftctl.
-    from raftkv.client._results import Header, Item
+# Creating these dataclasses would slow down the start of raftctl.
+lazy from raftkv.client._results import Header, Item
 
 
 class ClientError(Exception):

@@ -23,14 +23,16 @@ MESSAGES = "raftkv.pb.rpc_pb2"
 
 
 def exported(module: ModuleType) -> list[str]:
-    """Return `__all__`, or else the names without an underscore that a module defines, except type variables."""
+    """Return `__all__`, or else the names without an underscore that a module defines."""
     if hasattr(module, "__all__"):
         return module.__all__
     names = []
     for node in ast.parse(Path(module.__file__).with_suffix(".py").read_text()).body:
-        targets = getattr(node, "targets", [getattr(node, "target", node)])
+        targets = getattr(
+            node, "targets", [node.name if isinstance(node, ast.TypeAlias) else getattr(node, "target", node)]
+        )
         names += [getattr(target, "id", getattr(target, "name", "")) for target in targets]
-    return [name for name in names if len(name) > 1 and not name.startswith("_")]
+    return [name for name in names if name and not name.startswith("_")]
 
 
 def describe(name: str, value: object) -> Iterator[str]:
