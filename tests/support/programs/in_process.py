@@ -1,7 +1,7 @@
 """Runs raftctl's command line in the test's own process, for tests of its wording, arguments and formats.
 
-`zygote.raftctl` has the same interface, and a process of its own. Use that for signals, terminals, pipes, child
-processes, variables that libraries read, such as TZ, and commands that may die of a signal or leave a thread running.
+`zygote.raftctl` has the same interface, and a process of its own. Use that for signals, terminals, pipes, and variables
+that Python or the C library reads, such as TZ.
 """
 
 import contextlib
@@ -16,12 +16,20 @@ import pytest
 
 from raftctl.main import main
 from tests.support import secrets
+from tests.support.programs import zygote
 from tests.support.programs.raftctl import Result, environment
+
+_TAKING_OVER = {"elect", "lock", "watch"}
+"""The commands that adopt orphans and handle SIGCHLD."""
 
 
 def raftctl(*arguments: str, stdin: bytes = b"", **variables: str) -> Result:
-    """Run a command of raftctl, and search its errors for secrets. Call it outside of any event loop."""
-    assert threading.current_thread() is threading.main_thread(), "the standard streams belong to the main thread"
+    """Run a command of raftctl, and search its errors for secrets. Call it outside of any event loop.
+
+    A command that takes over its process is forked, as is one in another thread, which would share the streams.
+    """
+    if _TAKING_OVER.intersection(arguments) or threading.current_thread() is not threading.main_thread():
+        return zygote.raftctl(*arguments, stdin=stdin, **variables)
     secrets.check_markers(arguments)
     with contextlib.ExitStack() as stack:
         source, out, err = (stack.enter_context(tempfile.TemporaryFile(buffering=0)) for _ in range(3))
@@ -29,10 +37,13 @@ def raftctl(*arguments: str, stdin: bytes = b"", **variables: str) -> Result:
         source.seek(0)
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         for name, file in (("stdin", source), ("stdout", out), ("stderr", err)):
+            file.name = f"<{name}>"
             patch.setattr(sys, name, stack.enter_context(io.TextIOWrapper(file, "utf-8")))
         patch.setattr(sys, "argv", ["raftctl", *map(os.fspath, arguments)])
         # A copy, because a change of the real environment would race with the threads of gRPC that read it.
         patch.setattr(os, "environ", environment(**{"GRPC_VERBOSITY": "NONE"} | variables))
+        if "TMPDIR" in variables:
+            patch.setattr(tempfile, "tempdir", None)
         patch.setattr(logging.root, "handlers", [*logging.root.handlers, _printing_warnings()])
         with pytest.raises(SystemExit) as ended:
             main()
