@@ -1,4 +1,4 @@
-"""Runs a command with stderr on a pseudo-terminal, where it shows its progress, or with stdin on one."""
+"""Runs a command with stderr on a pseudo-terminal, where it shows its progress."""
 
 import contextlib
 import os
@@ -7,11 +7,10 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from tests.support.programs.processes import START_SECONDS
-from tests.support.programs.raftctl import BOUND_SECONDS, environment
+from tests.support.programs.raftctl import environment
 
 TERMINAL = {"TERM": "xterm", "COLUMNS": "100", "NO_COLOR": "1", "PYTHONIOENCODING": "utf-8"}
 """Variables that make the output independent of the terminal in which the tests run."""
@@ -49,33 +48,3 @@ def run_on_terminal(
             status = run.wait(START_SECONDS)
         stdout.seek(0)
         return Shown(status, re.sub("\x1b\\[[0-9;]*m", "", shown.decode()), stdout.read())
-
-
-@contextlib.contextmanager
-def asking(arguments: list[str]) -> Iterator[Callable[[str], tuple[int, str]]]:
-    """Run raftctl until it asks. Yield a function that answers, and returns the exit status and the rest of stderr."""
-    ours, theirs = pty.openpty()
-    command = [sys.executable, "-m", "raftctl", *arguments]
-    with (
-        open(ours, "wb", buffering=0) as keyboard,
-        open(theirs, "rb") as terminal,
-        subprocess.Popen(
-            command, stdin=terminal, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, env=environment()
-        ) as process,
-    ):
-
-        def answer(text: str) -> tuple[int, str]:
-            assert process.stderr is not None
-            keyboard.write(f"{text}\n".encode())
-            return process.wait(BOUND_SECONDS), process.stderr.read().decode()
-
-        try:
-            assert process.stderr is not None
-            shown = b""
-            while not shown.endswith(b"? [y/N] "):
-                data = os.read(process.stderr.fileno(), 4096)
-                assert data, shown
-                shown += data
-            yield answer
-        finally:
-            process.kill()

@@ -7,12 +7,13 @@ import pytest
 from raftkv.client import Client
 from tests.integration.cli.keys import Keys
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.servers import KINDS, serve
+from tests.support.programs.servers import serve
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(scope="module")
 def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
+    """The endpoint of raftkv, and also of etcd for a test with `ALSO_ON_ETCD`."""
+    with serve(getattr(request, "param", "raftkv"), tmp_path_factory.mktemp("server")) as endpoint:
         yield endpoint
 
 

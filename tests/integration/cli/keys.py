@@ -3,11 +3,12 @@
 import pytest
 
 from raftkv.client import Client
-from tests.support.programs import zygote
+from tests.support.programs import in_process
 from tests.support.programs.raftctl import LONG_TIMEOUTS, Result
+from tests.support.programs.servers import KINDS
 
-ONLY_RAFTKV = pytest.mark.parametrize("live", ["raftkv"], indirect=True)
-"""Marks a test of something that does not depend on the server."""
+ALSO_ON_ETCD = pytest.mark.parametrize("live", KINDS, indirect=True)
+"""Marks a test of something that depends on what the server responds."""
 
 
 class Keys:
@@ -32,7 +33,7 @@ class Keys:
         return {item.key.removeprefix(self.prefix): item.value for item in self.client.scan(prefix=self.prefix)}
 
     def run(self, *arguments: str, stdin: bytes = b"", endpoint: str = "") -> Result:
-        return zygote.raftctl("--endpoints", endpoint or self.endpoint, *LONG_TIMEOUTS, *arguments, stdin=stdin)
+        return in_process.raftctl("--endpoints", endpoint or self.endpoint, *LONG_TIMEOUTS, *arguments, stdin=stdin)
 
     def lines(self, result: Result) -> list[str]:
         """Return the output of a command that has succeeded, without the prefix."""

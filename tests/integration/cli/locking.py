@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 
 from raftkv.client import Client
+from tests.support.programs import stand_in
 from tests.support.programs.etcd_programs import find
 from tests.support.programs.raftctl import BOUND_SECONDS, Result, environment
 
@@ -53,8 +54,9 @@ class Running:
 
 
 @contextlib.contextmanager
-def running(endpoint: str, *arguments: str, tool: Sequence[str] = RAFTCTL) -> Iterator[Running]:
-    made = Running(endpoint, arguments, tool)
+def running(endpoint: str, *arguments: str, tool: Sequence[str] = ()) -> Iterator[Running]:
+    """Run a command of `tool`, by default of a forked raftctl, and kill it at the end."""
+    made = Running(endpoint, arguments, tool or [stand_in.raftctl()])
     try:
         yield made
     finally:

@@ -3,7 +3,6 @@
 import io
 import re
 import subprocess
-import sys
 import threading
 from collections.abc import Sequence
 from typing import IO
@@ -11,7 +10,6 @@ from typing import IO
 from tests.support.programs.raftctl import environment
 
 BOUND_SECONDS = 180.0
-RAFTCTL = (sys.executable, "-m", "raftctl")
 
 
 class Running:

@@ -14,12 +14,12 @@ import pytest
 from raftkv.client import Client
 from tests.integration.cli.output import normal
 from tests.support import secrets
-from tests.support.programs import zygote
 from tests.support.programs.etcd_programs import required
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, environment, etcdctl, shared_errors
 from tests.support.programs.servers import serve
-from tests.support.programs.zygote import raftctl
+from tests.support.users import CHEAP
 
 
 class Case(NamedTuple):
@@ -129,7 +129,7 @@ type Results = list[Result]
 
 
 def _run_all(tool: Callable[..., Result], kind: str, directory: Path, ports: tuple[int, int]) -> Results:
-    with serve(kind, directory, ports) as live:
+    with serve(kind, directory, ports, CHEAP) as live:
         return [tool("--endpoints", live, *LONG_TIMEOUTS, *shlex.split(case.line), stdin=case.stdin) for case in CASES]
 
 
@@ -144,7 +144,7 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], tuple[Resu
             directory = tmp_path_factory.mktemp(kind)
             done[kind] = (
                 _run_all(etcdctl, kind, directory / "etcdctl", (ports[0], ports[1])),
-                _run_all(zygote.raftctl, kind, directory / "raftctl", (ports[0], ports[1])),
+                _run_all(raftctl, kind, directory / "raftctl", (ports[0], ports[1])),
             )
         return done[kind]
 
@@ -163,7 +163,7 @@ def test_output_matches_etcdctl(kind: str, number: int, runs: Callable[[str], tu
 
 
 def test_a_token_replaces_the_login(tmp_path: Path) -> None:
-    with serve("raftkv", tmp_path) as live:
+    with serve("raftkv", tmp_path, flags=CHEAP) as live:
         for line in ("user add root:s3cret-r", "auth enable"):
             assert raftctl("--endpoints", live, *line.split()).status == 0
         with Client(live) as client:
@@ -203,7 +203,7 @@ def test_a_password_is_read_from_the_terminal_and_not_shown(tmp_path: Path) -> N
         os.close(terminal)
         return shown.decode()
 
-    with serve("raftkv", tmp_path) as live:
+    with serve("raftkv", tmp_path, flags=CHEAP) as live:
         assert "User root created" in at_terminal("--endpoints", live, "user", "add", "root", typed="hush\nhush\n")
         different = at_terminal("--endpoints", live, "user", "add", "ann", typed="hush\nhash\n")
         assert "the passwords do not match" in different

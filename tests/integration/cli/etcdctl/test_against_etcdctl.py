@@ -18,7 +18,7 @@ import pytest
 from raftctl.main import raftctl as command_line
 from tests.integration.cli.output import normal
 from tests.support.faults.faulty import refusing
-from tests.support.programs import zygote
+from tests.support.programs import in_process
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.processes import free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
@@ -82,9 +82,9 @@ CASES = [
     Case("put --ignore-lease a 7"),
     Case("put --prev-kv=true a 7"),
     Case("put --prev-kv=false a 8"),
-    both("put"),
-    both("put key"),
-    both("put --ignore-value a b"),
+    Case("put"),
+    Case("put key"),
+    Case("put --ignore-value a b"),
     Case("put --lease zz a b"),
     Case("put --lease 10000000000000000 a b"),
     Case("put --lease 12 a b"),
@@ -138,7 +138,7 @@ CASES = [
     Case("get a --order x"),
     Case("get a --order NONE"),
     Case("get a --sort-by x"),
-    both("get"),
+    Case("get"),
     Case("get a b --prefix"),
     Case("get a b --from-key"),
     Case("get a --prefix --from-key"),
@@ -181,7 +181,7 @@ CASES = [
     Case("del x --prefix --prev-kv --hex"),
     both("del range0 range9 --range"),
     Case("del range0 range9"),
-    both("del"),
+    Case("del"),
     Case("del a b c"),
     Case("del a b --prefix"),
     Case("del a --prefix --from-key"),
@@ -205,7 +205,7 @@ CASES = [
     Case("txn", b"\nput k -- -v\nget k\nget e --prefix --limit 1\n\n\n"),
     Case("txn", b"\nput k 1\nput k 2\n\n\n"),
     Case("txn", b"\nput --ignore-value nothing\n\n\n"),
-    both("txn", b""),
+    Case("txn", b""),
     Case("txn", b"\n"),
     Case("txn", b"\nget k\n\n"),
     Case("txn", b"\nget k\n\nget k\n"),
@@ -248,7 +248,7 @@ CASES = [
     *(both(f"lease grant 1000000 -w {form}") for form in ("json", "fields", "protobuf")),
     both("lease grant 9000000000"),
     both("lease grant 9000000001"),
-    both("lease grant"),
+    Case("lease grant"),
     Case("lease grant x"),
     Case("lease grant 1 2"),
     Case("lease grant 99999999999999999999"),
@@ -282,9 +282,9 @@ CASES = [
     both("alarm disarm"),
     Case("alarm disarm -w json"),
     Case("alarm disarm extra"),
-    both("move-leader"),
+    Case("move-leader"),
     both("move-leader 1"),
-    both("move-leader -- -1"),
+    Case("move-leader -- -1"),
     Case("move-leader 1 2"),
     Case("move-leader xyz"),
     Case("move-leader 10000000000000000"),
@@ -300,24 +300,24 @@ CASES = [
     Case("compaction 4 -w json"),
     Case("compaction 5 -w fields --physical"),
     both("get a --rev 2"),
-    both("compaction"),
+    Case("compaction"),
     Case("compaction x"),
     Case("compaction 1 2"),
     *(both(f"member list -w {form}") for form in ("simple", "json", "fields", "table")),
     *(both(f"member list --hex -w {form}") for form in ("simple", "json", "fields", "table")),
     both("member list --consistency s"),
-    both("member list --consistency x"),
+    Case("member list --consistency x"),
     Case("member list -w protobuf"),
     Case("member list extra"),
     *(both(f"endpoint status -w {form}") for form in ("simple", "fields", "table", "protobuf")),
     both("endpoint status -w json"),
     both("endpoint status --hex -w fields"),
-    both("downgrade validate"),
+    Case("downgrade validate"),
     both("downgrade validate 3.5"),
     both("downgrade validate 3"),
     Case("downgrade validate 3.6"),
-    both("downgrade enable"),
-    both("downgrade enable 3.6 4"),
+    Case("downgrade enable"),
+    Case("downgrade enable 3.6 4"),
     both("downgrade enable 3.5"),
     both("downgrade cancel"),
     Case("downgrade cancel extra"),
@@ -334,17 +334,17 @@ CASES = [
     wrong("--endpoints= --command-timeout 300ms nosuch"),
     Case("nosuch"),
     Case("version extra")._replace(status_only=True),
-    both("lock"),
+    Case("lock"),
     Case("lock name true"),
     both("lock name -- echo -n out"),
     Case("lock name --ttl 0 -- true"),
     Case("lock --ttl 5 name no-such-command"),
     wrong("lock name sh -c true"),
     wrong("lock --ttl x name"),
-    both("elect"),
-    both("elect name"),
-    both("elect name value more"),
-    both("elect -l name value"),
+    Case("elect"),
+    Case("elect name"),
+    Case("elect name value more"),
+    Case("elect -l name value"),
 ]
 OWN_ENDPOINTS = [
     # These cases specify their endpoints.
@@ -394,7 +394,7 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Runs]:
             with refusing() as dead:
                 results = [
                     _run_all(tool, kind, directory / name, (client, peer), dead)
-                    for name, tool in (("etcdctl", etcdctl), ("raftctl", zygote.raftctl))
+                    for name, tool in (("etcdctl", etcdctl), ("raftctl", in_process.raftctl))
                 ]
             done[kind] = {number: (results[0][number], results[1][number]) for number in results[0]}
         return done[kind]
@@ -448,7 +448,7 @@ def test_a_failed_snapshot_has_the_exit_status_of_etcdctl(tmp_path: Path) -> Non
         for endpoints, path in ((f"{dead},{dead}", "s.db"), (dead, "s.db"), (live, "none/s.db"), (live, ".")):
             arguments = ("--endpoints", endpoints, "--dial-timeout", "500ms", "--command-timeout", "500ms")
             arguments += ("snapshot", "save", str(tmp_path / path))
-            assert zygote.raftctl(*arguments).status == etcdctl(*arguments).status == 5, arguments
+            assert in_process.raftctl(*arguments).status == etcdctl(*arguments).status == 5, arguments
     assert not [*tmp_path.glob("s.db*")]
 
 

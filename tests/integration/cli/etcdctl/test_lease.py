@@ -5,16 +5,16 @@ import re
 import select
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
 from raftkv.client import Client
+from tests.support.programs import stand_in
 from tests.support.programs.etcd_programs import required
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import BOUND_SECONDS, environment, etcdctl
 from tests.support.programs.servers import serve
-from tests.support.programs.zygote import raftctl
 
 LEASE = 0x7B00000000001234
 FORMS = ("simple", "json", "fields", "protobuf")
@@ -68,7 +68,7 @@ def test_revoke_prints_the_same_as_etcdctl(form: str, endpoint: str) -> None:
 def test_keep_alive_renews_a_lease_until_it_is_revoked(endpoint: str) -> None:
     with Client(endpoint) as client:
         client.lease(6, lease_id=LEASE)
-        command = [sys.executable, "-m", "raftctl", "--endpoints", endpoint, "lease", "keep-alive", f"{LEASE:x}"]
+        command = [stand_in.raftctl(), "--endpoints", endpoint, "lease", "keep-alive", f"{LEASE:x}"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as running:
             try:
                 assert running.stdout is not None
@@ -87,7 +87,7 @@ def test_keep_alive_renews_a_lease_until_it_is_revoked(endpoint: str) -> None:
 def test_keep_alive_stops_immediately_when_interrupted(endpoint: str) -> None:
     with Client(endpoint) as client:
         client.lease(60, lease_id=LEASE)
-        command = [sys.executable, "-m", "raftctl", "--endpoints", endpoint, "lease", "keep-alive", f"{LEASE:x}"]
+        command = [stand_in.raftctl(), "--endpoints", endpoint, "lease", "keep-alive", f"{LEASE:x}"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as running:
             try:
                 assert running.stdout is not None

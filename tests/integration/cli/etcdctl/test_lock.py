@@ -8,7 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.client import Client
-from tests.integration.cli.locking import ETCDCTL, RAFTCTL, running, wait_queued
+from tests.integration.cli.locking import ETCDCTL, running, wait_queued
+from tests.support.programs import stand_in
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result
 from tests.support.programs.servers import serve
@@ -45,7 +46,7 @@ def normalized(text: bytes) -> bytes:
 @pytest.mark.parametrize("arguments", [["lock", "n"], ["elect", "n", "v 1"]])
 def test_output_matches_etcdctl(arguments: list[str], form: str, endpoint: str, client: Client) -> None:
     printed = []
-    for tool in (ETCDCTL, RAFTCTL):
+    for tool in (ETCDCTL, [stand_in.raftctl()]):
         with running(endpoint, *arguments, "-w", form, tool=tool) as holder:
             first = holder.line()
             ended = holder.end(signal.SIGINT)
@@ -59,7 +60,7 @@ def test_output_matches_etcdctl(arguments: list[str], form: str, endpoint: str, 
 def test_observing_an_election_prints_the_same_as_etcdctl(endpoint: str, client: Client) -> None:
     for form in ("simple", "json", "fields"):
         printed = []
-        for tool in (ETCDCTL, RAFTCTL):
+        for tool in (ETCDCTL, [stand_in.raftctl()]):
             name = f"seen-{form}"
             with (
                 running(endpoint, "elect", "-l", name, "-w", form, tool=tool) as observer,

@@ -5,9 +5,9 @@ import re
 from pathlib import Path
 
 from tests.support.programs.etcd_programs import required
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import cluster
 from tests.support.programs.raftctl import Result, etcdctl, shared_errors
-from tests.support.programs.zygote import raftctl
 
 pytestmark = required
 

@@ -1,26 +1,27 @@
-"""The commands that accept a member's name, and `endpoint health` during an election, with raftkv and etcd."""
+"""The commands that accept a member's name, and `endpoint health` during an election."""
 
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
 from raftkv.testing import MemberGroup, until
+from tests.support.programs import stand_in
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 from tests.support.programs.servers import KINDS, serve_members
-from tests.support.programs.zygote import raftctl
 from tests.support.remedies import attempt, run
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture
 def two(request: pytest.FixtureRequest, tmp_path) -> Iterator[MemberGroup]:
-    with serve_members(request.param, tmp_path, 2, "--strict-reconfig-check=false") as running:
+    with serve_members(getattr(request, "param", "raftkv"), tmp_path, 2, "--strict-reconfig-check=false") as running:
         yield running
 
 
+@pytest.mark.parametrize("two", KINDS, indirect=True)
 def test_members_are_found_by_name(two: MemberGroup) -> None:
     third = two.add_member(learner=True)
     assert f"{third.id:x} updated" in run(two, f"raftctl member update {third.name} --peer-urls {third.peer_url}")
@@ -59,7 +60,7 @@ def test_health_waits_for_an_election(two: MemberGroup) -> None:
     second.kill()
     until(lambda: not first.status().leader_id, "the survivor has no leader")
     health = ("--endpoints", first.endpoint, "endpoint", "health")
-    command = [sys.executable, "-m", "raftctl", *LONG_TIMEOUTS, *health]
+    command = [stand_in.raftctl(), *LONG_TIMEOUTS, *health]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as waiting:
         try:
             late = raftctl("--command-timeout", "3s", *health)

@@ -5,12 +5,12 @@ import http.client
 
 import pytest
 
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.programs.raftctl import LONG_TIMEOUTS
 
 
-@ONLY_RAFTKV
 def test_quoted_endpoints_and_numbers_with_a_prefix(live: str, keys: Keys) -> None:
     key = f"{keys.prefix}k"
     revision = keys.client.put(key, "old")
@@ -21,7 +21,6 @@ def test_quoted_endpoints_and_numbers_with_a_prefix(live: str, keys: Keys) -> No
     assert raftctl(*LONG_TIMEOUTS, *get, ETCDCTL_ENDPOINTS=f"\ufeff{live}\r\n\r\nhttp://{live}\r").stdout == b"new\n"
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize(
     ("words", "variables", "source"),
     [
@@ -43,6 +42,7 @@ def test_a_control_character_is_refused(
     assert "s3cret" not in done.stderr
 
 
+@ALSO_ON_ETCD
 @pytest.mark.parametrize("method", ["GET", "POST"])
 def test_an_unclean_path_is_redirected(live: str, method: str) -> None:
     locations = {

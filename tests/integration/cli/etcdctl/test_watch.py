@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from tests.integration.cli.streaming import RAFTCTL, Running
+from tests.integration.cli.streaming import Running
+from tests.support.programs import stand_in
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.raftctl import ETCDCTL, etcdctl, shared_errors
 from tests.support.programs.servers import serve
@@ -32,7 +33,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def both(live: str, *arguments: str, until: bytes) -> tuple[bytes, bytes]:
-    with Running([*RAFTCTL, "--endpoints", live, *arguments]) as ours:
+    with Running([stand_in.raftctl(), "--endpoints", live, *arguments]) as ours:
         found = ours.until(until)
     with Running([ETCDCTL, "--endpoints", live, *arguments]) as theirs:
         return found, theirs.until(until)
@@ -78,7 +79,7 @@ def test_a_command_gets_the_event_in_its_environment(live: str) -> None:
 @required
 def test_interactive_commands(live: str) -> None:
     printed = []
-    for command in ([*RAFTCTL, "--endpoints", live], [ETCDCTL, "--endpoints", live]):
+    for command in ([stand_in.raftctl(), "--endpoints", live], [ETCDCTL, "--endpoints", live]):
         with Running([*command, "watch", "-i"]) as running:
             running.write_line("")
             running.write_line("nonsense")
@@ -91,7 +92,7 @@ def test_interactive_commands(live: str) -> None:
 @required
 def test_an_interactive_watch_can_run_a_command(live: str) -> None:
     printed = []
-    for command in ([*RAFTCTL, "--endpoints", live], [ETCDCTL, "--endpoints", live]):
+    for command in ([stand_in.raftctl(), "--endpoints", live], [ETCDCTL, "--endpoints", live]):
         with Running([*command, "watch", "-i"]) as running:
             running.write_line("watch w/ --prefix --rev 2 -- printenv ETCD_WATCH_KEY")
             printed.append(running.until(rb'"w/~end"\n'))
@@ -118,7 +119,7 @@ def test_errors_match_etcdctl(live: str, line: str) -> None:
 
 
 def test_interactive_progress_requests(live: str) -> None:
-    with Running([*RAFTCTL, "--endpoints", live, "watch", "-i"]) as running:
+    with Running([stand_in.raftctl(), "--endpoints", live, "watch", "-i"]) as running:
         running.write_line("watch nothing --progress-notify")
         running.write_line("progress")
         assert re.fullmatch(rb"progress notify: \d+\n", running.until(rb"\n"))
@@ -126,7 +127,7 @@ def test_interactive_progress_requests(live: str) -> None:
 
 def test_an_interrupt_ends_a_watch_without_output(live: str) -> None:
     # With many watches, the process may end before a watch thread can print an error.
-    with Running([*RAFTCTL, "--endpoints", live, "watch", "-i"]) as running:
+    with Running([stand_in.raftctl(), "--endpoints", live, "watch", "-i"]) as running:
         for number in range(20):
             running.write_line(f"watch nothing/{number}")
         running.write_line("progress")
@@ -138,7 +139,7 @@ def test_an_interrupt_ends_a_watch_without_output(live: str) -> None:
 
 def test_keys_can_be_set_in_the_environment(live: str) -> None:
     variables = {"RAFTCTL_WATCH_KEY": "w/a", "RAFTCTL_WATCH_RANGE_END": "w/b"}
-    with Running([*RAFTCTL, "--endpoints", live, "watch", "--rev", "2"], **variables) as running:
+    with Running([stand_in.raftctl(), "--endpoints", live, "watch", "--rev", "2"], **variables) as running:
         assert running.until(rb"DELETE\n.*\n\n") == b"PUT\nw/a\n1\nPUT\nw/a\n2\nDELETE\nw/a\n\n"
     assert raftctl("watch", "k", RAFTCTL_WATCH_KEY="k").status == 128
     assert raftctl("watch", RAFTCTL_WATCH_RANGE_END="k").status == 128

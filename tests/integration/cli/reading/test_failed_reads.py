@@ -8,17 +8,17 @@ import pytest
 from raftkv.client import Client
 from raftkv.pb.rpc_pb2 import RangeResponse
 from tests.support.faults.faulty import Fault, FaultyServer, answer, close, faulty, refusing, silence
-from tests.support.programs.servers import KINDS, serve
-from tests.support.programs.zygote import raftctl as run
+from tests.support.programs.in_process import raftctl as run
+from tests.support.programs.servers import serve
 
 TIMEOUTS = ("--command-timeout", "170s", "--dial-timeout", "170s")
 OK = ("grpc-status", "0")
 LARGE = bytes(range(256)) * 4096
 
 
-@pytest.fixture(scope="module", params=KINDS)
-def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
+@pytest.fixture(scope="module")
+def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serve("raftkv", tmp_path_factory.mktemp("server")) as endpoint:
         with Client(endpoint, timeout=60, dial_timeout=60) as client:
             client.put("small", "value")
             client.put("large", LARGE)

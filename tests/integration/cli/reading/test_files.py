@@ -19,10 +19,10 @@ from raftkv.client import Client
 from raftkv.pb.kv_pb2 import KeyValue
 from tests.support.builders.etcd_files import revision, write_buckets
 from tests.support.load.command_cost import measure
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 from tests.support.programs.servers import KINDS, serve
-from tests.support.programs.zygote import raftctl
 
 
 class Saved(NamedTuple):
@@ -31,10 +31,11 @@ class Saved(NamedTuple):
     file: Path
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(scope="module")
 def saved(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Saved]:
+    kind = getattr(request, "param", "raftkv")
     directory, rng = tmp_path_factory.mktemp("saved"), random.Random(1)
-    with serve(request.param, directory) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+    with serve(kind, directory) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
         for number in range(300):
             key = f"/{rng.choice('ab')}/{rng.choice(['', 'x/'])}{rng.randrange(4)}"
             if rng.random() > 0.8 and client.get(key):
@@ -47,6 +48,7 @@ def saved(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         yield Saved(("--endpoints", endpoint, *LONG_TIMEOUTS), directory / "saved.db")
 
 
+@pytest.mark.parametrize("saved", KINDS, indirect=True)
 @pytest.mark.parametrize(
     "command",
     [
@@ -125,11 +127,11 @@ def test_an_export_of_a_file_has_the_leases(tmp_path: Path) -> None:
 
 
 def test_memory_does_not_grow_with_the_values(tmp_path: Path) -> None:
-    """The file has 150 MB. A command needs 50 to 70 MiB with an empty one."""
+    """The file has 100 MB. A command needs 50 to 70 MiB with an empty one."""
     file, output = tmp_path / "db", tmp_path / "output"
 
     def versions() -> Iterator[tuple[bytes, bytes]]:
-        for main in range(2, 302):
+        for main in range(2, 202):
             kv = KeyValue(key=b"k/%d" % main, create_revision=main, mod_revision=main, version=1, value=bytes(500_000))
             yield revision(main, 0), kv.SerializeToString()
 

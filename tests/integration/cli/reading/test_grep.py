@@ -11,10 +11,10 @@ from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.encryption import read_keyring
 from raftctl.kubernetes.objects import PROTOBUF
 from raftkv.client import Put
-from tests.integration.cli.keys import ONLY_RAFTKV
+from tests.integration.cli.keys import ALSO_ON_ETCD
+from tests.integration.cli.terminals import on_terminal
 from tests.support.builders.registry import message, provider, stored, write_configuration
 from tests.support.programs.raftctl import LONG_TIMEOUTS
-from tests.support.terminal import run_on_terminal
 
 
 def protobuf(kind, **body):
@@ -50,7 +50,6 @@ def test_text_is_found_in_every_encoding(keys):
     assert found(keys, hidden) == list(having)
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize(
     "text",
     [
@@ -64,7 +63,6 @@ def test_text_that_was_copied_from_the_output_is_found(keys, text):
     assert found(keys, text, "--match", "*[nrf]") == ["json", "protobuf"]
 
 
-@ONLY_RAFTKV
 def test_the_encoding_itself_never_matches(keys):
     keys.put(protobuf=protobuf("ConfigMap"), secret=b"k8s:enc:aescbc:v1:one:")
     done = keys.run("get", keys.prefix, "--prefix", "--grep", "k8s")
@@ -86,7 +84,6 @@ def test_encrypted_values_are_decrypted_or_counted(keys, tmp_path):
     )
 
 
-@ONLY_RAFTKV
 def test_damaged_json_is_searched_as_stored_and_counted_if_it_may_hide_the_text(keys):
     keys.put(
         escaped=json.dumps({"city": "süd"})[:-1],
@@ -102,7 +99,6 @@ def test_damaged_json_is_searched_as_stored_and_counted_if_it_may_hide_the_text(
     assert "4 values could not be decoded, and may contain the text (4 damaged or of an unknown kind)" in done.stderr
 
 
-@ONLY_RAFTKV
 def test_a_json_string_and_json_with_a_byte_order_mark_are_decoded(keys):
     keys.put(city=json.dumps("süd") + "\n", other=json.dumps("nörd"), quotation='"North" is C:\\n')
     keys.put(marked=json.dumps({"city": "süd"}).encode("utf-8-sig"))
@@ -111,7 +107,6 @@ def test_a_json_string_and_json_with_a_byte_order_mark_are_decoded(keys):
     assert done.stdout.decode().split() == [f"{keys.prefix}city", f"{keys.prefix}marked"]
 
 
-@ONLY_RAFTKV
 def test_decoded_output_and_its_search_have_the_keys_of_a_map_in_order(keys):
     names = sorted([*"zyxwvutsrq", "B", "a10", "a9", "é"])
     keys.put(map=protobuf("ConfigMap", data=dict.fromkeys(reversed(names), "")))
@@ -129,6 +124,7 @@ def test_each_format_prints_the_matches_as_if_no_other_key_existed(keys, form):
         assert keys.run("get", keys.prefix, "--prefix", "-w", form, "--grep", "needle", *flags) == expected
 
 
+@ALSO_ON_ETCD
 def test_matches_are_counted_and_limited_across_pages(keys):
     names = [f"{number:04}" for number in range(3000)]
     for start in range(0, len(names), 100):
@@ -150,9 +146,7 @@ def test_a_terminal_says_how_many_keys_begin_with_a_missing_one(keys):
     keys.put(a1="", a2="", b="")
 
     def shown(name):
-        return run_on_terminal(
-            "--endpoints", keys.endpoint, *LONG_TIMEOUTS, "get", keys.prefix + name, with_stdout=True
-        )
+        return on_terminal("--endpoints", keys.endpoint, *LONG_TIMEOUTS, "get", keys.prefix + name, with_stdout=True)
 
     assert "does not exist. 2 keys begin with it: add --prefix" in shown("a").terminal
     assert "does not exist. No key begins with it" in shown("c").terminal
@@ -160,7 +154,6 @@ def test_a_terminal_says_how_many_keys_begin_with_a_missing_one(keys):
     assert keys.run("get", keys.prefix + "a") == (0, b"", "")
 
 
-@ONLY_RAFTKV
 def test_decoded_output_and_its_search_keep_all_digits(keys):
     exact = "0.10000000000000000001,-12345678901234567890.5,1.00000000000000000001e30"
     keys.put(numbers=f'{{"a": [{exact}, 1.50], "b": ":1.50"}}')

@@ -3,24 +3,26 @@
 Guarantees: complete-reads.
 """
 
+import asyncio
 import json
 import random
 import re
 import signal
 import subprocess
-import sys
 import urllib.request
 from pathlib import Path
 
 import pytest
 
-from raftctl.reading.changes import SINGLE_READS
 from raftkv.admin.browse.history import History
 from raftkv.client import AsyncClient, Client
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
+from tests.support.programs import stand_in
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 from tests.support.programs.servers import KINDS, serve
+
+SINGLE_READS = 20
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -60,7 +62,6 @@ def test_the_last_line_says_where_the_history_ends(kind: str, tmp_path: Path) ->
             assert history()[-1] == ending
 
 
-@ONLY_RAFTKV
 def test_json_is_compared_line_by_line(keys: Keys) -> None:
     for value in ('{"limit":1.10,"tags":[]}', '{"limit":1.20,"tags":[]}', '{"limit": 1.20,"tags":[]}'):
         keys.put(k=value)
@@ -113,7 +114,9 @@ async def test_random_histories_are_found_after_any_compaction(keys: Keys) -> No
             assert (history.compacted_revision, history.confirmed) == (compacted, True)
 
 
-async def test_a_long_history_needs_few_reads_and_omits_nothing(keys: Keys) -> None:
+@ALSO_ON_ETCD
+def test_a_long_history_needs_few_reads_and_omits_nothing(keys: Keys, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftctl.reading.changes.SINGLE_READS", SINGLE_READS)
     rng, key = random.Random(2), keys.prefix + "k"
     revisions = [keys.put(k="first")]
     for number in range(4 * SINGLE_READS):
@@ -133,7 +136,7 @@ async def test_a_long_history_needs_few_reads_and_omits_nothing(keys: Keys) -> N
             counts = re.findall(r'^grpc_server_started_total\{.*"Range".*\} (\S+)', page.read().decode(), re.M)
         return sum(map(float, counts))
 
-    for compacted in (0, *(revision + beyond for revision in revisions[5:170:80] for beyond in (0, 1))):
+    for compacted in (0, *(revision + beyond for revision in revisions[5:40:17] for beyond in (0, 1))):
         if compacted:
             keys.client.admin.compact(compacted)
         before = reads()
@@ -143,7 +146,7 @@ async def test_a_long_history_needs_few_reads_and_omits_nothing(keys: Keys) -> N
         found = [
             (one["kv"]["mod_revision"], "type" in one, one.get("prev_kv", {}).get("mod_revision")) for one in events
         ]
-        assert found == await singly()
+        assert found == asyncio.run(singly())
         assert compacted or [revision for revision, _, _ in found] == revisions[::-1]
 
 
@@ -158,11 +161,10 @@ async def test_a_compaction_during_the_history_is_reported(keys: Keys) -> None:
     assert ([event.revision for event in found], history.compacted_revision) == (revisions[:2:-1], revisions[-1])
 
 
-@ONLY_RAFTKV
 def test_ctrl_c_ends_a_history_that_nobody_reads(keys: Keys) -> None:
     for letter in "ab":
         keys.put(k=letter * 60_000)
-    command = [sys.executable, "-m", "raftctl", "--endpoints", keys.endpoint, *LONG_TIMEOUTS, "history"]
+    command = [stand_in.raftctl(), "--endpoints", keys.endpoint, *LONG_TIMEOUTS, "history"]
     with subprocess.Popen(
         [*command, keys.prefix + "k"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment()
     ) as process:

@@ -3,7 +3,6 @@
 import base64
 import json
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,24 +11,23 @@ import yaml
 from raftctl.kubernetes.objects import decode
 from raftctl.kubernetes.places import storage_key
 from raftkv.client import Client
-from tests.integration.cli.streaming import RAFTCTL, Running
+from tests.integration.cli.streaming import Running
 from tests.support.paths import ROOT
+from tests.support.programs import stand_in
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import run
-from tests.support.programs.servers import serve
-from tests.support.programs.zygote import raftctl
 
 OBJECTS = json.loads((ROOT / "tests/unit/raftctl/kubernetes/data/cluster.json").read_text())
 DEPLOYMENT, GADGET = "/registry/deployments/shop/d", "/registry/example.com/gadgets/shop/g"
 WARNING = "Warning: {} bypasses the API server: the object is neither validated nor defaulted\n"
 
 
-@pytest.fixture
-def live(tmp_path: Path) -> Iterator[str]:
-    """A server with the objects of a cluster."""
-    with serve("raftkv", tmp_path / "server") as endpoint, Client(endpoint) as client:
+@pytest.fixture(autouse=True)
+def only_the_objects(live: str) -> None:
+    with Client(live, timeout=60) as client:
+        client.delete(prefix="")
         for one in OBJECTS:
             client.put(one["key"], base64.b64decode(one["value"]))
-        yield endpoint
 
 
 def expected(key: str, revision: int) -> object:
@@ -97,16 +95,18 @@ def test_other_output_formats_do_not_load_the_kubernetes_module(live: str) -> No
 
 def test_changes_are_printed_as_diffs(live: str) -> None:
     with Client(live) as client:
-        value = client.get(GADGET).value
+        gadget = client.get(GADGET)
         first = client.put("c", "1")
-        client.put(GADGET, value.replace(b'"f":1.5', b'"f":2.5'))
+        client.put(GADGET, gadget.value.replace(b'"f":1.5', b'"f":2.5'))
         client.delete("c")
         client.put("end", "x")
-    with Running([*RAFTCTL, "--endpoints", live, "watch", "", "--prefix", "--rev", str(first), "-w", "yaml"]) as watch:
+    with Running(
+        [stand_in.raftctl(), "--endpoints", live, "watch", "", "--prefix", "--rev", str(first), "-w", "yaml"]
+    ) as watch:
         printed = watch.until(rb"\n\+x\n").decode()
     assert printed == (
         f'--- /dev/null\n+++ c\trevision {first}\n@@ -0,0 +1,2 @@\n+# c: not a Kubernetes object\n+"1"\n'
-        f"--- {GADGET}\trevision 6\n+++ {GADGET}\trevision {first + 1}\n"
+        f"--- {GADGET}\trevision {gadget.revision}\n+++ {GADGET}\trevision {first + 1}\n"
         "@@ -10,7 +10,7 @@\n"
         "   namespace: shop\n   uid: 5db9b053-f126-4dd3-a598-ce5db0cf29bc\n spec:\n"
         "-  f: 1.5\n+  f: 2.5\n"
@@ -118,7 +118,7 @@ def test_changes_are_printed_as_diffs(live: str) -> None:
 
 
 def test_a_failed_list_prints_nothing(live: str) -> None:
-    refused = raftctl("--endpoints", live, "get", "/registry/", "--prefix", "--rev", "1000", "-w", "yaml")
+    refused = raftctl("--endpoints", live, "get", "/registry/", "--prefix", "--rev", "1000000", "-w", "yaml")
     assert (refused.status, refused.stdout) == (1, b"")
 
 

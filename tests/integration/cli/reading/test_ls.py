@@ -10,10 +10,10 @@ import pytest
 from raftkv.admin.browse import tree
 from raftkv.client import AsyncClient, Client, Put
 from raftkv.protocol.prefix import common_prefix
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
-from tests.integration.cli.shells import bash, install
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
+from tests.integration.cli.shells import bash
 from tests.support.faults.interceptor import Interceptor
-from tests.support.programs import zygote
+from tests.support.programs import in_process, stand_in
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.servers import serve
@@ -29,6 +29,7 @@ def listed(keys: Keys, name: str, *flags: str) -> list[str]:
     return [line.strip() for line in keys.lines(keys.run("ls", keys.prefix + name, *flags))]
 
 
+@ALSO_ON_ETCD
 def test_one_level_is_listed_with_counts(keys: Keys) -> None:
     fill(keys, ["pods", "pods/a/1", "pods/a/2", "pods/b", "pods-old/x", "\x1b[2J\n\udcff"])
     then = keys.revision()
@@ -46,6 +47,7 @@ def test_one_level_is_listed_with_counts(keys: Keys) -> None:
     assert keys.run("ls").stdout == b"      1  tests\n"
 
 
+@ALSO_ON_ETCD
 def test_neither_values_nor_the_keys_of_large_folders_are_read(keys: Keys) -> None:
     fill(keys, [f"{folder}/{number}" for folder in "ab" for number in range(1000)], bytes(1000))
     with Interceptor(keys.endpoint) as proxy:
@@ -70,21 +72,20 @@ def test_a_user_needs_only_the_permission_for_the_folder(tmp_path: Path) -> None
         client.put("/ann/a", "1")
         set_up(client)
         ann = ("--endpoints", endpoint, *LONG_TIMEOUTS, "--user", "ann", "--password", PASSWORD)
-        assert zygote.raftctl(*ann, "ls", "/ann").stdout == b"      1  /ann/a\n"
-        assert zygote.raftctl(*ann, "ls", "/bob").stderr == "Error: etcdserver: permission denied\n"
-        assert zygote.raftctl(*ann, "history", "/ann/a").stdout.endswith(b"The history is complete.\n")
+        assert in_process.raftctl(*ann, "ls", "/ann").stdout == b"      1  /ann/a\n"
+        assert in_process.raftctl(*ann, "ls", "/bob").stderr == "Error: etcdserver: permission denied\n"
+        assert in_process.raftctl(*ann, "history", "/ann/a").stdout.endswith(b"The history is complete.\n")
 
 
 def offered(endpoint: str, line: str, timeout: str = "60s") -> list[str]:
     """Return what click's protocol offers for the last word of a line."""
     words = {"COMP_WORDS": f"raftctl {line}", "COMP_CWORD": str(line.count(" ") + 1)}
     settings = {"RAFTCTL_ENDPOINTS": endpoint, "RAFTCTL_COMMAND_TIMEOUT": timeout}
-    result = zygote.raftctl(_RAFTCTL_COMPLETE="bash_complete", **words, **settings)
+    result = in_process.raftctl(_RAFTCTL_COMPLETE="bash_complete", **words, **settings)
     assert (result.status, result.stderr) == (0, "")
     return [reply.removeprefix("plain,") for reply in result.stdout.decode().split()]
 
 
-@ONLY_RAFTKV
 def test_only_arguments_that_are_keys_are_completed(keys: Keys) -> None:
     fill(keys, ["pods/a", "pods/b/1", "ports", "po\x1b"])
     start = keys.prefix + "po"
@@ -115,7 +116,6 @@ SHELLS = {
 """The flag that skips each shell's configuration, and the line that installs the completion."""
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize("shell", SHELLS)
 def test_tab_completes_keys(keys: Keys, tmp_path: Path, shell: str) -> None:
     if not shutil.which(shell):
@@ -124,7 +124,7 @@ def test_tab_completes_keys(keys: Keys, tmp_path: Path, shell: str) -> None:
     # Without this directory, fish starts a background process that reads all manual pages.
     (tmp_path / ".local/share/fish/generated_completions").mkdir(parents=True)
     keys.put(**{"roles/system:basic-user": "colon", "roles/x $(touch run) *'!": "special", "roles/y, z": "quoted"})
-    install("raftctl", tmp_path).rename(tmp_path / "raftctl")
+    (tmp_path / "raftctl").symlink_to(stand_in.raftctl())
     get = f"raftctl get --endpoints={keys.endpoint} --print-value-only"
     lines = (
         setup,

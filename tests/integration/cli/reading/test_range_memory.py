@@ -16,7 +16,7 @@ from raftkv.client.rpcs import RANGE
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.status import Code
 from tests.support.load.command_cost import measure
-from tests.support.programs import zygote
+from tests.support.programs import in_process
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 from tests.support.programs.servers import SLOW_KINDS, serve
 
@@ -71,7 +71,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, int]]:
 @pytest.mark.parametrize("flags", [[], ["--stream"]])
 def test_a_value_may_be_larger_than_a_page(live: tuple[str, int], flags: list[str]) -> None:
     endpoint, printed = live
-    result = zygote.raftctl("--endpoints", endpoint, *LONG_TIMEOUTS, "get", "k/", "--prefix", *flags)
+    result = in_process.raftctl("--endpoints", endpoint, *LONG_TIMEOUTS, "get", "k/", "--prefix", *flags)
     assert (result.status, len(result.stdout), result.stderr) == (0, printed, "")
 
 

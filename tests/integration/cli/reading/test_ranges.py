@@ -2,7 +2,6 @@
 
 import io
 import subprocess
-import sys
 import tempfile
 import threading
 import tracemalloc
@@ -20,6 +19,7 @@ from raftkv.client.rpcs import RANGE
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.testing import InProcessMember
+from tests.support.programs import stand_in
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
 
 KEYS = [b"k/%03d" % number for number in range(200)]
@@ -53,7 +53,7 @@ def keys(found: ranges.Range) -> list[bytes]:
 
 @pytest.mark.parametrize("flag", ["-w=simple", "-w=yaml", "--stream"])
 def test_a_slow_reader_loses_nothing_to_a_compaction(member: InProcessMember, client: Client, flag: str) -> None:
-    command = [sys.executable, "-m", "raftctl", "--endpoints", member.endpoints, *LONG_TIMEOUTS]
+    command = [stand_in.raftctl(), "--endpoints", member.endpoints, *LONG_TIMEOUTS]
     with subprocess.Popen([*command, "get", "k/", "--prefix", flag], stdout=subprocess.PIPE, env=environment()) as get:
         output = get.stdout.readline()
         compact(client)

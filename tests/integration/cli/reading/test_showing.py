@@ -17,11 +17,11 @@ import yaml
 from raftctl.kubernetes.compression import compress
 from raftkv.client import Client
 from raftkv.pb.rpc_pb2 import SnapshotResponse
-from tests.integration.cli.streaming import RAFTCTL, Running
+from tests.integration.cli.streaming import Running
 from tests.support.certificates import Authority
 from tests.support.faults.faulty import FaultyServer, faulty
 from tests.support.paths import ROOT
-from tests.support.programs import zygote
+from tests.support.programs import in_process, stand_in, zygote
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
 from tests.support.programs.servers import serve, serve_tls
 
@@ -48,7 +48,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def raftctl(live: str, line: str, stdin: bytes = b"") -> Result:
-    return zygote.raftctl("--endpoints", live, *LONG_TIMEOUTS, *shlex.split(line), stdin=stdin)
+    return in_process.raftctl("--endpoints", live, *LONG_TIMEOUTS, *shlex.split(line), stdin=stdin)
 
 
 def on_terminal(live: str, line: str, *, until: bytes = b"", **variables: str) -> bytes:
@@ -57,9 +57,7 @@ def on_terminal(live: str, line: str, *, until: bytes = b"", **variables: str) -
     tty.setraw(theirs)
     command, shown = ("raftctl", "--endpoints", live, *LONG_TIMEOUTS, *shlex.split(line)), b""
     with open(theirs, "r+b", buffering=0) as terminal:
-        process = zygote.Forked(
-            command, environment(**variables), [terminal] * 3, ["raftctl.main", "raftctl.commands.kv"]
-        )
+        process = zygote.Forked(command, environment(**variables), [terminal] * 3, zygote.RAFTCTL_MODULES)
     # Reading from a terminal whose other end is closed is an error.
     with open(ours, "rb", buffering=0) as screen, contextlib.suppress(OSError):
         while not (until and until in shown) and (data := screen.read(65536)):
@@ -146,7 +144,7 @@ def test_every_line_of_a_decoded_watch_is_json(live: str) -> None:
     with Client(live, timeout=60) as client:
         first = client.put("watched", OBJECTS[DEPLOYMENT])
         client.delete("watched")
-    with Running([*RAFTCTL, "--endpoints", live, "watch", "-i", "-w", "decoded"]) as watch:
+    with Running([stand_in.raftctl(), "--endpoints", live, "watch", "-i", "-w", "decoded"]) as watch:
         watch.write_line(f"watch watched --rev {first} --prev-kv")
         printed = watch.until(rb'"DELETE".*\n')
         watch.write_line("progress")
@@ -216,7 +214,7 @@ def test_a_broken_snapshot_on_standard_output_is_not_started_again() -> None:
         return True
 
     with faulty(fault) as server:
-        result = zygote.raftctl("--endpoints", server.endpoint, "snapshot", "save", "-")
+        result = in_process.raftctl("--endpoints", server.endpoint, "snapshot", "save", "-")
     assert result == (5, b"part", "Error: the output is not a complete snapshot: etcdserver: no leader\n")
 
 

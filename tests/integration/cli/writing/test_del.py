@@ -4,7 +4,6 @@ import contextlib
 import json
 import shlex
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
@@ -12,29 +11,31 @@ import pytest
 from raftctl.session import Session
 from raftkv.client import Client, ClientTls
 from raftkv.client._core import credentials
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
+from tests.integration.cli.terminals import on_terminal
 from tests.support.certificates import Authority
+from tests.support.programs import stand_in
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS, run
-from tests.support.programs.servers import KINDS, serve, serve_tls
-from tests.support.terminal import run_on_terminal
+from tests.support.programs.servers import serve, serve_tls
 from tests.support.users import CHEAP, PASSWORD, set_up
 
 
 def undo_command(endpoint: str, *words: str) -> str:
     """Run `del` in a terminal, and return the command that it suggests; empty if there is none."""
-    shown = run_on_terminal("--endpoints", endpoint, *LONG_TIMEOUTS, "del", *words, with_stdout=True)
+    shown = on_terminal("--endpoints", endpoint, *LONG_TIMEOUTS, "del", *words, with_stdout=True)
     assert shown.status == 0, shown.terminal
     return "\n".join(line for line in shown.terminal.split("\r\n") if line.startswith("raftctl "))
 
 
 def follow(command: str, *flags: str) -> None:
-    function = f'raftctl() {{ "{sys.executable}" -m raftctl {shlex.join(("--yes", *flags))} "$@"; }}'
+    function = f'raftctl() {{ "{stand_in.raftctl()}" {shlex.join(("--yes", *flags))} "$@"; }}'
     # This list is empty, so the command must name the cluster itself.
     result = run(["bash", "-c", f"{function}\n{command}"], RAFTCTL_ENDPOINTS=",")
     assert result.status == 0, result.stderr
 
 
+@ALSO_ON_ETCD
 def test_a_dry_run_lists_the_keys_and_deletes_none(keys: Keys) -> None:
     def listed(key: str, *words: str) -> list[str]:
         return keys.lines(keys.run("del", keys.prefix + key, *words, "--dry-run"))
@@ -61,7 +62,6 @@ def test_the_printed_command_brings_back_exactly_the_deleted_keys(keys: Keys) ->
     assert keys.values() == before | {"other": b"new", f"{odd}later": b""}
 
 
-@ONLY_RAFTKV
 def test_no_command_is_printed_unless_it_covers_exactly_the_range(keys: Keys) -> None:
     a, b, c = (keys.prefix + name for name in "abc")
     for words, is_printed in [((a, c, "--range"), False), ((a, "--from-key"), False), ((a, b, "--range"), True)]:
@@ -77,9 +77,8 @@ def test_no_command_is_printed_unless_it_covers_exactly_the_range(keys: Keys) ->
         assert keys.client.count(prefix="-") == 2
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_the_command_names_the_user_without_the_password(kind: str, tmp_path: Path) -> None:
-    with serve(kind, tmp_path, flags=CHEAP) as endpoint:
+def test_the_command_names_the_user_without_the_password(tmp_path: Path) -> None:
+    with serve("raftkv", tmp_path, flags=CHEAP) as endpoint:
         with Client(endpoint, timeout=CALL_SECONDS) as client:
             set_up(client)
         with Client(endpoint, user="ann", password=PASSWORD, timeout=CALL_SECONDS) as client:

@@ -19,10 +19,12 @@ from raftctl.failure import Failure
 from raftctl.transfer.lines import Reader
 from raftkv.client import Put
 from raftkv.client.rpcs import LEASE_GRANT, LEASE_TIME_TO_LIVE
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
+from tests.integration.cli.terminals import on_terminal
 from tests.support.faults.interceptor import Interceptor, Send
+from tests.support.programs import stand_in
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
-from tests.support.terminal import FULL_BAR, run_on_terminal
+from tests.support.terminal import FULL_BAR
 
 
 def export(keys: Keys, name: str = "", *flags: str) -> bytes:
@@ -35,6 +37,7 @@ def leases(keys: Keys) -> dict[str, int]:
     return {item.key.removeprefix(keys.prefix): item.lease for item in keys.client.scan(prefix=keys.prefix)}
 
 
+@ALSO_ON_ETCD
 def test_all_bytes_come_back_under_another_prefix(keys: Keys) -> None:
     values = {"": b"", "\udcff\n\0": bytes(range(256)), "text": "é\u2028\r\n\x9b😀".encode(), "z": b"\xed\xa0\x80"}
     then = keys.put(**{f"a/{name}": value for name, value in values.items()}, a0="beside the prefix")
@@ -56,12 +59,11 @@ def test_all_bytes_come_back_under_another_prefix(keys: Keys) -> None:
     assert keys.lines(keys.run("import", stdin=export(keys, "none"))) == ["Nothing to import."]
 
 
-@ONLY_RAFTKV
 def test_a_slow_reader_gets_one_revision_despite_writes_and_a_compaction(keys: Keys) -> None:
     names = [f"{number:03}" for number in range(300)]
     for start in range(0, 300, 100):
         then = keys.client.txn(then=[Put(keys.prefix + name, "x" * 5000) for name in names[start:][:100]]).revision
-    command = [sys.executable, "-m", "raftctl", "--endpoints", keys.endpoint, *LONG_TIMEOUTS, "export", keys.prefix]
+    command = [stand_in.raftctl(), "--endpoints", keys.endpoint, *LONG_TIMEOUTS, "export", keys.prefix]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as process:
         lines = [process.stdout.readline()]
         keys.delete()
@@ -131,7 +133,6 @@ DAMAGE: dict[str, Callable[[list[bytes]], list[bytes]]] = {
 }
 
 
-@ONLY_RAFTKV
 def test_a_damaged_file_writes_nothing(keys: Keys) -> None:
     keys.put(a="1", b="2", c=b"\0")
     lines = export(keys).splitlines(keepends=True)
@@ -151,6 +152,7 @@ def test_a_damaged_file_writes_nothing(keys: Keys) -> None:
     assert keys.values() == {"a": b"edited", "b": b"2", "c": b"\0"}
 
 
+@ALSO_ON_ETCD
 def test_leases_are_new_shared_and_have_the_remaining_time(keys: Keys) -> None:
     shared, single, ended = (keys.client.lease(ttl).id for ttl in (1000, 2000, 3000))
     for name, lease in {"a": shared, "b": single, "c": shared, "d": None, "e": ended}.items():
@@ -179,7 +181,6 @@ def test_leases_are_new_shared_and_have_the_remaining_time(keys: Keys) -> None:
     assert keys.client.lease_info(leases(keys)["c"]).ttl == ttls[0]
 
 
-@ONLY_RAFTKV
 def test_calls_for_leases_do_not_wait_for_each_other(keys: Keys) -> None:
     for name in "abc":
         keys.client.put(keys.prefix + name, "", lease=keys.client.lease(1000))
@@ -195,6 +196,7 @@ def test_calls_for_leases_do_not_wait_for_each_other(keys: Keys) -> None:
         keys.delete()
 
 
+@ALSO_ON_ETCD
 def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(keys: Keys) -> None:
     lease = keys.client.lease(1000).id
     keys.put(b="", d="fourth")
@@ -234,14 +236,13 @@ def test_it_can_be_repeated_after_an_interruption(keys: Keys, tmp_path: Path, nu
     assert (keys.values(), {item.version for item in items}, len({item.lease for item in items})) == (before, {1}, 1)
 
 
-@ONLY_RAFTKV
 def test_progress_is_shown_on_a_terminal(keys: Keys, tmp_path: Path) -> None:
     keys.put(a="1", b="2")
     connection, file = ("--endpoints", keys.endpoint, *LONG_TIMEOUTS), tmp_path / "keys.jsonl"
-    exporting = run_on_terminal(*connection, "export", keys.prefix)
+    exporting = on_terminal(*connection, "export", keys.prefix)
     file.write_text(exporting.stdout)
     keys.delete()
-    importing = run_on_terminal(*connection, "import", str(file))
+    importing = on_terminal(*connection, "import", str(file))
     for shown in (exporting, importing):
         assert (shown.status, f"writing {FULL_BAR} 2 of 2" in shown.terminal) == (0, True), shown.terminal
     assert "checking" in importing.terminal

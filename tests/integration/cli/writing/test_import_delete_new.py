@@ -7,17 +7,18 @@ import gzip
 from pathlib import Path
 
 from raftkv.client import Client
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
+from tests.integration.cli.terminals import asking
 from tests.support.faults.interceptor import Interceptor
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.servers import serve
-from tests.support.terminal import asking
 
 SYNC = ("import", "--delete-new", "--overwrite", "--yes")
 COMPARE = ("import", "--delete-new", "--dry-run")
 
 
+@ALSO_ON_ETCD
 def test_two_clusters_are_compared_and_made_equal(keys: Keys, tmp_path: Path) -> None:
     with serve("raftkv", tmp_path) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
         source = Keys(endpoint, client, keys.prefix)
@@ -84,7 +85,6 @@ def test_a_prefix_without_a_slash_does_not_delete_its_neighbours(keys: Keys) -> 
     assert "apply" not in keys.values()
 
 
-@ONLY_RAFTKV
 def test_an_empty_or_truncated_export_deletes_nothing(keys: Keys) -> None:
     empty = keys.run("export", keys.prefix).stdout
     keys.put(a="1", b="2")

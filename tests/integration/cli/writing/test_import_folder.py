@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
 from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, run
 
 SYNC = ("--delete-new", "--overwrite", "--yes")
@@ -76,7 +76,6 @@ def test_leased_keys_and_those_of_skipped_files_are_spared(keys: Keys, tmp_path:
     assert imported(keys, path, *SYNC, "--dry-run", "--exit-code").status == 0
 
 
-@ONLY_RAFTKV
 def test_links_between_directories_end(keys: Keys, tmp_path: Path) -> None:
     folder(tmp_path, {"a/1": b"", "b/2": b""})
     (tmp_path / "a/b").symlink_to("../b")
@@ -84,7 +83,6 @@ def test_links_between_directories_end(keys: Keys, tmp_path: Path) -> None:
     assert (imported(keys, tmp_path).status, sorted(keys.values())) == (0, ["a/1", "a/b/2", "b/2", "b/a/1"])
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize("kind", ["dangling link", "loop", "file", "directory"])
 def test_it_stops_at_what_it_cannot_read(keys: Keys, tmp_path: Path, kind: str) -> None:
     now, bad = keys.put(z="old", extra=""), folder(tmp_path, {"a": b""}) / "z"
@@ -106,6 +104,7 @@ def test_files_of_any_size_keep_their_bytes(keys: Keys, tmp_path: Path) -> None:
     assert keys.values() == files
 
 
+@ALSO_ON_ETCD
 def test_a_file_above_the_limit_of_the_members_stops_it_before_the_first_write(keys: Keys, tmp_path: Path) -> None:
     now = keys.put(extra="")
     for size in (1_600_000, 5_000_000):
@@ -121,7 +120,6 @@ def test_a_file_above_the_limit_of_the_members_stops_it_before_the_first_write(k
     }
 
 
-@ONLY_RAFTKV
 def test_a_doubtful_prefix_or_an_empty_folder_is_refused(keys: Keys, tmp_path: Path) -> None:
     now = keys.put(a="")
     empty = imported(keys, folder(tmp_path, {".git/config": b""}), *SYNC)

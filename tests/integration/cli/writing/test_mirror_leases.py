@@ -11,8 +11,8 @@ from raftctl.transfer.mirror_leases import ENDED_TTL, MirrorLeases
 from raftkv.client import Client, LeaseInfo
 from raftkv.testing import InProcessMember, until
 from tests.support.mirrors import mirror
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import LONG_TIMEOUTS
-from tests.support.programs.zygote import raftctl
 
 TTL = 600
 

@@ -1,4 +1,4 @@
-"""The check of Kubernetes objects, their encryption and `revert --deleted`, on both servers.
+"""The check of Kubernetes objects, their encryption and `revert --deleted`.
 
 tests/interop/kubernetes/test_harm.py shows with an API server why each rule exists.
 
@@ -8,9 +8,9 @@ Guarantees: runs-kubernetes.
 import base64
 import json
 import re
-import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import yaml
@@ -19,14 +19,15 @@ from raftctl.kubernetes.encryption import label, read_keyring
 from raftctl.kubernetes.objects import decode
 from raftctl.kubernetes.resources import scan
 from raftctl.kubernetes.rules import Rule
+from raftkv.admin.browse.history import History
 from raftkv.client import Client
 from raftkv.client._core.paging import Pages
-from tests.integration.cli.keys import ONLY_RAFTKV
+from tests.integration.cli.keys import ALSO_ON_ETCD
 from tests.support.builders.registry import GONE, definition, message, provider, secret, stored, write_configuration
 from tests.support.builders.sample_registry import SAMPLE
-from tests.support.programs import zygote
+from tests.support.programs import in_process
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, run
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result
 
 SHOP, DEFINITION = (
     "/registry/namespaces/shop",
@@ -50,7 +51,7 @@ class Store:
         client.put(SHOP, stored("Namespace", "shop"))
 
     def run(self, line: str, stdin: bytes = b"") -> Result:
-        return zygote.raftctl("--endpoints", self.endpoint, *LONG_TIMEOUTS, *line.split(), stdin=stdin)
+        return in_process.raftctl("--endpoints", self.endpoint, *LONG_TIMEOUTS, *line.split(), stdin=stdin)
 
     def output(self, line: str, stdin: bytes = b"") -> str:
         done = self.run(line, stdin)
@@ -173,7 +174,6 @@ def test_an_object_that_the_user_cannot_check_is_refused(store: Store) -> None:
         store.output("auth disable --user root:s3cret")
 
 
-@ONLY_RAFTKV
 def test_the_remedies_of_the_doctor_repair_the_objects(store: Store) -> None:
     intact = store.put(MAP + "a", stored("ConfigMap", "shop/a"))
     store.put(MAP + "a", b"k8s\0\x0a\xff")
@@ -192,7 +192,6 @@ def test_the_remedies_of_the_doctor_repair_the_objects(store: Store) -> None:
     assert store.codes(store.config(provider("aescbc", "new", "old"))) == {}
 
 
-@ONLY_RAFTKV
 def test_a_paused_scan_survives_deletions_and_a_compaction(store: Store) -> None:
     keys = [f"{MAP}{number:03}".encode() for number in range(Pages.FIRST_KEYS + 2)]
     for key in keys:
@@ -275,6 +274,7 @@ def test_only_revert_refuses_what_kubernetes_would_delete_again(store: Store) ->
     assert store.codes() == {}
 
 
+@ALSO_ON_ETCD
 def test_a_deleted_key_comes_back_from_before_its_deletion_began(store: Store) -> None:
     intact = stored("ConfigMap", "shop/a", labels={"v": "2"})
     for value in (stored("ConfigMap", "shop/a"), intact, stored("ConfigMap", "shop/a", deletionTimestamp=GONE)):
@@ -325,21 +325,6 @@ def test_a_deleted_namespace_comes_back_as_it_was_when_it_was_marked(store: Stor
     }
 
 
-_UNCONFIRMED = f"""
-from raftctl.main import main
-from raftkv.admin.browse.history import History
-
-def replay(self, *arguments, real=History.replay, **flags):
-    self.confirmed = self._key == b"{SHOP}"
-    return real(self, *arguments, **flags)
-
-History.replay = replay
-main()
-"""
-"""raftctl as if an old etcd confirmed no search, except that of the Namespace's own history, which comes last."""
-
-
-@ONLY_RAFTKV
 @pytest.mark.parametrize(
     ("line", "status"),
     [
@@ -350,13 +335,21 @@ main()
     ],
 )
 def test_an_unconfirmed_search_for_deletions_gets_one_warning(store: Store, line: str, status: int) -> None:
+    """An old etcd confirms no search here, except that of the Namespace's own history, which comes last."""
+
+    def replay(self, *arguments, real=History.replay, **flags):
+        self.confirmed = self._key == SHOP.encode()
+        return real(self, *arguments, **flags)
+
     store.put(MAP + "a", stored("ConfigMap", "shop/a"))
     store.client.delete(prefix="/registry/")
-    done = run([sys.executable, "-c", _UNCONFIRMED, "--endpoints", store.endpoint, *LONG_TIMEOUTS, *line.split()])
+    with mock.patch.object(History, "replay", replay):
+        done = store.run(line)
     assert (done.status, done.stderr.count("Warning: the server did not confirm")) == (status, 1), done
     assert "did not confirm" not in store.run(line).stderr
 
 
+@ALSO_ON_ETCD
 def test_the_summary_and_the_headings_name_the_managers(store: Store) -> None:
     def write(**entries: tuple[int, str]) -> int:
         fields = [
@@ -401,7 +394,6 @@ def test_each_change_of_the_scale_names_its_manager(store: Store) -> None:
     assert json.loads(store.output(f"history {WIDGET} --summary -w json"))["managers"] == {"hpa": 2}
 
 
-@ONLY_RAFTKV
 def test_put_keeps_the_numbers_that_were_not_edited(store: Store) -> None:
     numbers = b"[0.1234567890123456789012,123456789012345678901234567890,1.10]"
     store.put(WIDGET, widget(body={"spec": {"a": "old", "b": "NUMBERS"}}).replace(b'"NUMBERS"', numbers))
@@ -409,7 +401,6 @@ def test_put_keeps_the_numbers_that_were_not_edited(store: Store) -> None:
     assert b'{"a":"new","b":%s}' % numbers in store.value(WIDGET)
 
 
-@ONLY_RAFTKV
 def test_put_keeps_the_books_of_the_api_server(store: Store) -> None:
     fields = [{"manager": "ann"}]
     store.put(WIDGET, widget(body={"spec": 1}, generation=4, managedFields=fields))
@@ -433,7 +424,6 @@ def test_put_keeps_the_books_of_the_api_server(store: Store) -> None:
 
 
 @pytest.mark.parametrize("kind", ["aescbc", "aesgcm", "secretbox"])
-@ONLY_RAFTKV
 def test_reads_decrypt_but_diffs_and_exports_do_not_reveal(store: Store, kind: str) -> None:
     config = store.config(provider(kind, "k"))
     store.put_secret(LOGIN, kind, "k", same="one", changed="two", removed="six")
@@ -450,16 +440,19 @@ def test_reads_decrypt_but_diffs_and_exports_do_not_reveal(store: Store, kind: s
     assert f"cannot decrypt {LOGIN}" in store.run(f"get {LOGIN} -w yaml {wrong}").stderr
 
 
-@ONLY_RAFTKV
 def test_diffs_mask_a_secret_that_is_not_encrypted_or_is_damaged(store: Store) -> None:
     applied = {"kubectl.kubernetes.io/last-applied-configuration": "hunter2"}
     value = stored("Secret", "shop/login", body={"data": {"a": "hunter2"}}, annotations=applied)
     for one in (value, value.replace(b":", b": "), value[:-2]):
         store.put(LOGIN, one)
-    assert "hunter2" not in store.output(f"history {LOGIN}")
+    diffs = store.output(f"history {LOGIN}")
+    assert "hunter2" not in diffs
+    assert "+data:\n+  a: '***'\n" in diffs
+    assert "+    kubectl.kubernetes.io/last-applied-configuration: '***'\n" in diffs
+    # Neither the change of white space nor the damaged value may be shown as text.
+    assert re.findall(r"^([-+])\(binary, ", diffs, re.MULTILINE) == ["+", "-", "+"]
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize("typed", ["hunter2!", "[hunter2]", '"hunter2', "*hunter2", "!hunter2 a"])
 def test_an_error_of_put_does_not_quote_a_secret(store: Store, typed: str) -> None:
     store.put(LOGIN, stored("Secret", "shop/login", body={"data": {"a": "MQ=="}}))
@@ -553,7 +546,6 @@ def test_a_value_that_is_bound_to_its_key_moves_only_with_the_file(store: Store,
         )
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize(
     "text",
     [
@@ -575,7 +567,6 @@ def test_an_error_about_the_configuration_quotes_none_of_it(store: Store, text: 
     )
 
 
-@ONLY_RAFTKV
 def test_internal_values_are_never_encrypted(store: Store) -> None:
     ports, config = "/registry/ranges/servicenodeports", store.config(provider("aescbc", "k"), resource="*.*")
     internal = {
@@ -596,7 +587,6 @@ def test_internal_values_are_never_encrypted(store: Store) -> None:
     assert store.value(ports) == internal[ports]
 
 
-@ONLY_RAFTKV
 def test_a_kms_value_comes_back_only_while_its_key_is_in_use(store: Store) -> None:
     store.put(LOGIN, kms("one"))
     store.client.delete(LOGIN)
@@ -620,7 +610,6 @@ def test_a_kms_value_comes_back_only_while_its_key_is_in_use(store: Store) -> No
     assert "no current value" in store.refusal(f"revert {LOGIN} --rev {then} -y")
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize("hidden", [SHOP, LOGIN])
 def test_the_deletion_of_an_encrypted_namespace_is_not_guessed(store: Store, hidden: str) -> None:
     store.put("/registry/secrets/other/a", kms("one"))
@@ -641,7 +630,6 @@ def test_the_deletion_of_an_encrypted_namespace_is_not_guessed(store: Store, hid
     assert "Reverted 3 keys" in store.output(f"{revert} {store.config(KMS, provider('identity'), resource='*.*')}")
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize("command", ["revert", "import"])
 def test_a_value_that_a_rotation_left_behind_is_not_unchanged(store: Store, command: str) -> None:
     old, new = provider("aescbc", "old"), provider("aescbc", "new")
@@ -657,7 +645,6 @@ def test_a_value_that_a_rotation_left_behind_is_not_unchanged(store: Store, comm
     assert (store.codes(store.config(new, resource="*.*")), bool(store.client.get(LOGIN).lease)) == ({}, True)
 
 
-@ONLY_RAFTKV
 def test_revert_needs_the_file_if_no_value_has_the_same_key(store: Store) -> None:
     then = store.put_secret(LOGIN, "aescbc", "k")
     store.client.delete(LOGIN)
@@ -669,7 +656,6 @@ def test_revert_needs_the_file_if_no_value_has_the_same_key(store: Store) -> Non
     store.output(f"revert {LOGIN} --deleted -y --encryption-config {file}")
 
 
-@ONLY_RAFTKV
 def test_neither_a_stale_file_nor_a_missing_one_proves_a_key(store: Store) -> None:
     old = store.config(provider("aescbc", "old"), provider("identity"), resource="*.*")
     plain = store.put(LOGIN, stored("Secret", "shop/login"))
@@ -684,7 +670,6 @@ def test_neither_a_stale_file_nor_a_missing_one_proves_a_key(store: Store) -> No
     assert "it is not encrypted, but" in store.refusal(f"revert {LOGIN} --rev {plain} -y")
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize("needed", [SHOP, DEFINITION])
 def test_an_unreadable_dependency_needs_the_file_or_gets_a_warning_with_kms(store: Store, needed: str) -> None:
     revert = f"revert {WIDGET} --rev {store.put(WIDGET, widget())} -y"
@@ -697,14 +682,12 @@ def test_an_unreadable_dependency_needs_the_file_or_gets_a_warning_with_kms(stor
     assert (done.status, f"Warning: {reason}" in done.stderr) == (0, True)
 
 
-@ONLY_RAFTKV
 def test_a_manifest_warns_of_text_that_is_not_utf8(store: Store) -> None:
     for name, text in (("invalid", b"\xe9"), ("valid", "\ufffd".encode())):
         store.put(MAP + name, stored("ConfigMap", f"shop/{name}", body={"data": {"a": "?"}}).replace(b"?", text))
     assert re.findall(r"(\w+): text that is not", store.run(f"get {MAP} --prefix -w manifest").stderr) == ["invalid"]
 
 
-@ONLY_RAFTKV
 def test_an_owner_counts_only_if_its_kind_is_served(store: Store) -> None:
     versions = [{"name": "v1", "served": True}, {"name": "v2", "served": False}]
     spec = {"spec": {"names": {"kind": "Widget"}, "versions": versions}}
@@ -721,7 +704,6 @@ def test_an_owner_counts_only_if_its_kind_is_served(store: Store) -> None:
     assert re.findall(f"{MAP}(.*?):", store.refusal(f"revert {MAP} --prefix --rev {then} -y")) == ["served"]
 
 
-@ONLY_RAFTKV
 def test_manifests_keep_tenants_apart(store: Store) -> None:
     claim = {"namespace": "shop", "name": "data"}
     spec = {"spec": {"claimRef": claim | {"uid": "1", "resourceVersion": "2"}}}
@@ -745,7 +727,6 @@ def test_manifests_keep_tenants_apart(store: Store) -> None:
     assert first == printed | {"kvs": printed["kvs"][:1], "more": True}
 
 
-@ONLY_RAFTKV
 def test_put_needs_force_to_drop_fields_or_change_the_version(store: Store) -> None:
     store.put(DEFINITION, definition("v2"))
     store.put(WIDGET, widget())
@@ -759,7 +740,6 @@ def test_put_needs_force_to_drop_fields_or_change_the_version(store: Store) -> N
     assert (store.codes(), b"new" in store.value(MAP + "a")) == ({}, False)
 
 
-@ONLY_RAFTKV
 def test_the_errors_of_deleted_name_what_works_instead(store: Store) -> None:
     store.put(MAP + "a", stored("ConfigMap", "shop/a", deletionTimestamp=GONE, deletionGracePeriodSeconds=0))
     refusal = store.refusal(f"revert {MAP}a --deleted -y")

@@ -3,7 +3,6 @@
 import json
 import signal
 import subprocess
-import sys
 import threading
 from functools import partial
 from pathlib import Path
@@ -13,11 +12,13 @@ import pytest
 
 from raftkv import errors
 from raftkv.client import rpcs
-from tests.integration.cli.keys import ONLY_RAFTKV, Keys
+from tests.integration.cli.keys import ALSO_ON_ETCD, Keys
 from tests.support.faults.interceptor import Interceptor, Send
+from tests.support.programs import stand_in
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
-from tests.support.programs.servers import KINDS, serve
-from tests.support.programs.zygote import raftctl
+from tests.support.programs.servers import serve
+from tests.support.users import CHEAP
 
 
 def lease_of(keys: Keys) -> int:
@@ -33,6 +34,7 @@ def test_the_key_gets_a_new_lease(keys: Keys, ttl: str, seconds: int) -> None:
     assert keys.values() == {"k": b"v"}
 
 
+@ALSO_ON_ETCD
 def test_the_ttl_that_the_server_has_granted_is_printed(keys: Keys) -> None:
     minimum = keys.lines(keys.run("lease", "grant", "1"))[0].split()[-1]
     result = keys.run("put", keys.prefix + "k", "v", "--ttl", "1ms")
@@ -48,6 +50,7 @@ def test_an_existing_key_gets_a_lease_and_json_stays_one_message(keys: Keys) -> 
     assert keys.values() == {"k": b"old"}
 
 
+@ALSO_ON_ETCD
 @pytest.mark.parametrize(
     ("flags", "value", "error"),
     [(["--ignore-value"], b"", errors.KeyNotFound.TEXT), ([], bytes(1_600_000), errors.RequestTooLarge.TEXT)],
@@ -60,9 +63,8 @@ def test_a_refused_put_leaves_no_lease(keys: Keys, flags: list[str], value: byte
     assert set(keys.client.lease_ids()) <= before
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_user_who_may_not_write_the_key_leaves_no_lease(kind: str, tmp_path: Path) -> None:
-    with serve(kind, tmp_path) as endpoint:
+def test_a_user_who_may_not_write_the_key_leaves_no_lease(tmp_path: Path) -> None:
+    with serve("raftkv", tmp_path, flags=CHEAP) as endpoint:
         run = partial(raftctl, "--endpoints", endpoint, *LONG_TIMEOUTS)
         for line in ("user add root:s3cret", "user add guest:s3cret", "auth enable"):
             assert run(*line.split()).status == 0
@@ -71,7 +73,6 @@ def test_a_user_who_may_not_write_the_key_leaves_no_lease(kind: str, tmp_path: P
         assert run("--user", "root:s3cret", "lease", "list").stdout == b"found 0 leases\n"
 
 
-@ONLY_RAFTKV
 @pytest.mark.parametrize(
     ("line", "status", "error"),
     [
@@ -104,7 +105,6 @@ def test_a_key_that_was_written_survives_an_error(keys: Keys, reported: str) -> 
     assert f"lease {lease_of(keys):016x} was not revoked" in result.stderr
 
 
-@ONLY_RAFTKV
 def test_a_put_that_arrives_after_its_connection_broke_finds_its_lease(keys: Keys) -> None:
     delayed: list[Send] = []
     with Interceptor(keys.endpoint, rpcs.PUT.path) as proxy:
@@ -115,7 +115,6 @@ def test_a_put_that_arrives_after_its_connection_broke_finds_its_lease(keys: Key
     assert f"lease {lease_of(keys):016x} was not revoked" in result.stderr
 
 
-@ONLY_RAFTKV
 def test_a_lost_grant_is_not_reported_as_a_put_that_may_have_happened(keys: Keys) -> None:
     with Interceptor(keys.endpoint, rpcs.LEASE_GRANT.path) as proxy:
         proxy.intercept(b"", lambda send: send())
@@ -124,12 +123,11 @@ def test_a_lost_grant_is_not_reported_as_a_put_that_may_have_happened(keys: Keys
     assert result.stderr.startswith("Error: could not grant a lease, so the key was not written")
 
 
-@ONLY_RAFTKV
 def test_ctrl_c_keeps_a_key_that_was_written(keys: Keys) -> None:
     written, ended = threading.Event(), threading.Event()
     with Interceptor(keys.endpoint, rpcs.PUT.path) as proxy:
         proxy.intercept(b"", lambda send: (send(), written.set(), ended.wait(BOUND_SECONDS)))
-        command = [sys.executable, "-m", "raftctl", "--endpoints", proxy.endpoint, *LONG_TIMEOUTS]
+        command = [stand_in.raftctl(), "--endpoints", proxy.endpoint, *LONG_TIMEOUTS]
         command += ["put", keys.prefix + "k", "v", "--ttl", "10m"]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment()) as running:
             try:

@@ -8,7 +8,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -21,14 +20,15 @@ from raftkv.backup.archive.manifests import read_manifests
 from raftkv.client import Client, Put
 from raftkv.testing import until
 from tests.integration.cli import keys as shared
+from tests.integration.cli.keys import ALSO_ON_ETCD
+from tests.integration.cli.terminals import asking, on_terminal
 from tests.support import secrets
 from tests.support.faults.interceptor import Interceptor, Send
 from tests.support.paths import ROOT
-from tests.support.programs import zygote
+from tests.support.programs import in_process, stand_in
 from tests.support.programs.processes import CALL_SECONDS, Cluster
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
 from tests.support.programs.servers import serve
-from tests.support.terminal import asking, run_on_terminal
 from tests.support.users import CHEAP, PASSWORD, set_up
 
 
@@ -40,7 +40,7 @@ class Keys(shared.Keys):
         return [*connection, "revert", self.prefix, "--prefix", "--rev", str(revision), *flags]
 
     def revert(self, revision: int, *flags: str, endpoint: str = "") -> Result:
-        return zygote.raftctl(*self.arguments(revision, *flags, endpoint=endpoint))
+        return in_process.raftctl(*self.arguments(revision, *flags, endpoint=endpoint))
 
 
 @pytest.fixture
@@ -48,6 +48,7 @@ def keys(keys: shared.Keys) -> Keys:
     return Keys(keys.endpoint, keys.client, keys.prefix)
 
 
+@ALSO_ON_ETCD
 def test_keys_come_back_in_one_new_revision_after_a_diff(keys: Keys) -> None:
     then = keys.put(gone="1", edited="a\nb", same="2")
     keys.delete("gone")
@@ -87,7 +88,7 @@ def test_one_key_and_globs_select_what_is_written_and_deleted(keys: Keys) -> Non
     then = keys.put(**dict.fromkeys(["a", "ab", "x/y/1.json", "1.json.old", "b1", "b12"], "old"))
     keys.delete()
     keys.put(**{"new.json": "", "new.txt": ""})
-    one = zygote.raftctl(
+    one = in_process.raftctl(
         "--endpoints", keys.endpoint, *LONG_TIMEOUTS, "revert", keys.prefix + "a", f"--rev={then}", "-y"
     )
     assert (one.status, sorted(keys.values())) == (0, ["a", "new.json", "new.txt"])
@@ -144,6 +145,7 @@ def test_many_keys_are_written_in_the_order_of_their_creation(keys: Keys) -> Non
     assert (len({event.revision for event in events}), keys.values()) == (3, before)
 
 
+@ALSO_ON_ETCD
 def test_large_values_are_divided_among_transactions(keys: Keys) -> None:
     then = keys.put(a="a" * 700_000, b="b" * 700_000, c="c" * 1_550_000, d="d")
     before = keys.values()
@@ -157,6 +159,7 @@ def test_large_values_are_divided_among_transactions(keys: Keys) -> None:
     assert keys.values() == before
 
 
+@ALSO_ON_ETCD
 def test_too_many_operations_are_reported_with_the_remedy(keys: Keys) -> None:
     for group in "ab":
         keys.client.txn(then=[Put(f"{keys.prefix}{group}{number}", "") for number in range(65)])
@@ -170,7 +173,7 @@ def test_too_many_operations_are_reported_with_the_remedy(keys: Keys) -> None:
 def test_nothing_is_written_without_consent(keys: Keys) -> None:
     then = keys.put(a="old")
     keys.put(a="new")
-    piped = zygote.raftctl(*keys.arguments(then), stdin=b"y\n")
+    piped = in_process.raftctl(*keys.arguments(then), stdin=b"y\n")
     assert (piped.status, "use --dry-run or --yes" in piped.stderr) == (128, True)
     with asking(keys.arguments(then)) as answer:
         assert answer("") == (1, "Error: not confirmed: nothing was changed\n")
@@ -204,7 +207,7 @@ def test_changes_between_the_diff_and_the_answer_stop_the_revert(keys: Keys, max
 def test_a_change_during_the_diff_stops_it_before_the_first_write_even_with_yes(keys: Keys) -> None:
     then = keys.put(a="long line\n" * 50_000, b="second", c="third")
     keys.delete()
-    command = [sys.executable, "-m", "raftctl", *keys.arguments(then, "--yes", "--max-txn-ops", "1")]
+    command = [stand_in.raftctl(), *keys.arguments(then, "--yes", "--max-txn-ops", "1")]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment()) as process:
         # The diff does not fit into the pipe, so the command waits for its reader.
         assert process.stdout.read(1)
@@ -250,7 +253,7 @@ def test_it_can_be_repeated_after_an_interruption(keys: Keys) -> None:
         proxy.intercept(b"third", interrupt)
         arguments = keys.arguments(then, "--yes", "--max-txn-ops", "2", endpoint=proxy.endpoint)
         with subprocess.Popen(
-            [sys.executable, "-m", "raftctl", *arguments], stderr=subprocess.PIPE, text=True, env=environment()
+            [stand_in.raftctl(), *arguments], stderr=subprocess.PIPE, text=True, env=environment()
         ) as process:
             stderr = process.communicate(timeout=BOUND_SECONDS)[1]
     assert (process.returncode, stderr.partition(";")[0]) == (-signal.SIGINT, "Interrupted. 2 of 3 keys reverted")
@@ -258,6 +261,7 @@ def test_it_can_be_repeated_after_an_interruption(keys: Keys) -> None:
     assert keys.values() == before
 
 
+@ALSO_ON_ETCD
 def test_a_snapshot_has_what_a_compaction_removed(keys: Keys, tmp_path: Path) -> None:
     file = str(tmp_path / "backup.db")
     oldest = keys.put(z="1", deleted="2")
@@ -293,7 +297,7 @@ def test_a_snapshot_has_what_a_compaction_removed(keys: Keys, tmp_path: Path) ->
 def test_progress_is_shown_on_a_terminal(keys: Keys) -> None:
     then = keys.put(a="1", b="2")
     keys.delete()
-    shown = run_on_terminal(*keys.arguments(then, "--yes"))
+    shown = on_terminal(*keys.arguments(then, "--yes"))
     assert shown.status == 0
     assert re.search(f"reading revision {then} .* 2 of 2", shown.terminal)
     assert "writing" in shown.terminal
@@ -312,7 +316,7 @@ def test_progress_is_shown_on_a_terminal(keys: Keys) -> None:
     ],
 )
 def test_invalid_flags_are_refused_before_connecting(flags: tuple[str, ...], error: str) -> None:
-    result = zygote.raftctl("--endpoints", "127.0.0.1:1", "revert", "key", "--yes", *flags)
+    result = in_process.raftctl("--endpoints", "127.0.0.1:1", "revert", "key", "--yes", *flags)
     assert (result.status, error in result.stderr) == (128, True), result.stderr
 
 
@@ -343,7 +347,7 @@ def test_keys_come_back_from_an_encrypted_archive(tmp_path: Path) -> None:
 
         def revert(*more: str, at: str = endpoint) -> Result:
             arguments = ("--endpoints", at, *LONG_TIMEOUTS, "revert", "/app/", "--prefix", "--from", url, "--yes")
-            result = zygote.raftctl(*arguments, *more, TMPDIR=str(scratch))
+            result = in_process.raftctl(*arguments, *more, TMPDIR=str(scratch))
             assert not list(scratch.iterdir())
             return result
 
@@ -403,6 +407,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original]:
         yield original._replace(timeline=timeline)
 
 
+@ALSO_ON_ETCD
 def test_a_cluster_without_a_timeline_must_name_even_the_only_one(keys: Keys, original: Original) -> None:
     keys.prefix, source = "/ann/", ("--from", f"file://{original.archive}", "--yes")
     refused = keys.revert(2, *source)
@@ -506,7 +511,7 @@ def test_the_examples_of_the_guide(tmp_path: Path) -> None:
     lines = SESSION.splitlines()
     commands = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
     assert from_history in commands
-    start = f'cd "{tmp_path}"; exec 2>&1; raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}'
+    start = f'cd "{tmp_path}"; exec 2>&1; raftctl() {{ "{stand_in.raftctl()}" "$@"; }}'
     url = f"file://{tmp_path}/archive"
     with serve("raftkv", tmp_path, flags=("--backup-url", url)) as endpoint:
 

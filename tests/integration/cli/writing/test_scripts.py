@@ -19,9 +19,10 @@ from raftkv.backup.snapshot.snapshot_file import unpacked
 from raftkv.client import Client
 from tests.integration.cli.keys import Keys
 from tests.support.load.command_cost import measure
-from tests.support.programs import zygote
+from tests.support.programs import in_process, stand_in
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
 from tests.support.programs.servers import serve
+from tests.support.users import CHEAP
 
 
 @pytest.fixture(scope="module")
@@ -31,12 +32,13 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def command(keys: Keys, *words: str) -> list[str]:
-    return [sys.executable, "-m", "raftctl", "--endpoints", keys.endpoint, *LONG_TIMEOUTS, *words]
+    return [stand_in.raftctl(), "--endpoints", keys.endpoint, *LONG_TIMEOUTS, *words]
 
 
 def in_shell(keys: Keys, line: str, directory: Path) -> tuple[str, float]:
     """Run a line in which `{}` is raftctl. Return its output, its errors and its status, and its peak memory in MiB."""
-    script = f"{line.format(shlex.join(command(keys)))} 2>&1; echo $?"
+    raftctl = shlex.join([sys.executable, "-m", "raftctl", "--endpoints", keys.endpoint, *LONG_TIMEOUTS])
+    script = f"{line.format(raftctl)} 2>&1; echo $?"
     cost = measure(["sh", "-c", script], directory / "output", environment())
     return (directory / "output").read_text(), cost.peak_mib
 
@@ -121,14 +123,16 @@ def test_an_export_is_read_as_people_save_it(keys: Keys, tmp_path: Path) -> None
 def test_a_password_is_read_as_people_save_it(tmp_path: Path) -> None:
     password = " s3cret-é\t"
     saved = f"\ufeff\r\n{password}\r\n\r\n".encode()
-    with serve("raftkv", tmp_path) as endpoint:
+    with serve("raftkv", tmp_path, flags=CHEAP) as endpoint:
         flags = ("--endpoints", endpoint, *LONG_TIMEOUTS)
-        refused = zygote.raftctl(*flags, "user", "add", "root", "--interactive=false", stdin=password.encode("utf-16"))
+        refused = in_process.raftctl(
+            *flags, "user", "add", "root", "--interactive=false", stdin=password.encode("utf-16")
+        )
         assert "is not in the encoding UTF-8" in refused.stderr
-        assert zygote.raftctl(*flags, "user", "add", "root", "--interactive=false", stdin=saved).status == 0
-        assert zygote.raftctl(*flags, "user", "add", "ann:s3cret-a\n").status == 0
-        assert zygote.raftctl(*flags, "user", "add", "bob:\ufeffs3cret-b\r").status == 0
-        assert zygote.raftctl(*flags, "auth", "enable").status == 0
+        assert in_process.raftctl(*flags, "user", "add", "root", "--interactive=false", stdin=saved).status == 0
+        assert in_process.raftctl(*flags, "user", "add", "ann:s3cret-a\n").status == 0
+        assert in_process.raftctl(*flags, "user", "add", "bob:\ufeffs3cret-b\r").status == 0
+        assert in_process.raftctl(*flags, "auth", "enable").status == 0
         with Client(endpoint, user="root", password=password, timeout=60) as client:
             client.put("k", "v")
         for user, variables in [
@@ -136,9 +140,9 @@ def test_a_password_is_read_as_people_save_it(tmp_path: Path) -> None:
             ("bob", {"ETCDCTL_USER": "bob:\ufeffs3cret-b\r"}),
             ("ann", {"RAFTCTL_USER": "ann", "RAFTCTL_PASSWORD": "s3cret-a\n"}),
         ]:
-            assert zygote.raftctl(*flags, "user", "get", user, **variables).status == 0, variables
+            assert in_process.raftctl(*flags, "user", "get", user, **variables).status == 0, variables
         for wrong, is_marked in [(f"{password}\r", True), (f"\ufeff{password}", True), ("other", False)]:
-            refused = zygote.raftctl(*flags, "get", "k", ETCDCTL_USER=f"root:{wrong}")
+            refused = in_process.raftctl(*flags, "get", "k", ETCDCTL_USER=f"root:{wrong}")
             assert (refused.status, "has a BOM or a final CR" in refused.stderr) == (2, is_marked)
         # Without a terminal, the prompt takes one line of standard input, and leaves the others to the command.
         done = subprocess.run(
