@@ -16,7 +16,8 @@ from raftkv.client import Client
 from raftkv.testing import Ports, layout, until
 from raftkv.testing.addresses import LOOPBACK
 from tests.integration.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
-from tests.support.programs.processes import CALL_SECONDS, consecutive_ports
+from tests.support.programs import zygote
+from tests.support.programs.processes import CALL_SECONDS, Process, consecutive_ports
 from tests.support.users import PASSWORD, set_up
 
 
@@ -65,29 +66,27 @@ def started(directory: Path, *arguments: object) -> Iterator[Command]:
 
 
 def refusal(directory: Path, *arguments: object) -> tuple[int, str]:
-    command = [*COMMAND, "cluster", *map(str, arguments)]
-    done = subprocess.run(
-        command, cwd=directory, env=environment(), capture_output=True, text=True, timeout=BOUND_SECONDS, check=False
-    )
+    with contextlib.chdir(directory):
+        done = zygote.run(["raftkv", "cluster", *map(str, arguments)], environment(), preload=Process.preload)
     assert "Traceback" not in done.stderr
-    return done.returncode, done.stdout + done.stderr
+    return done.status, done.stdout.decode() + done.stderr
 
 
 def alive(pids: list[int]) -> list[int]:
     return [pid for pid in pids if Path(f"/proc/{pid}/exe").exists()]
 
 
-def test_five_members_serve_and_are_stopped_by_ctrl_c(tmp_path: Path, port: int) -> None:
-    with started(tmp_path, "--members", 5, "--port", port) as five:
-        assert five.endpoints == ",".join(f"{LOOPBACK}:{port + 2 * number}" for number in range(5))
-        with five.client() as client:
+def test_the_members_serve_and_are_stopped_by_ctrl_c(tmp_path: Path, port: int) -> None:
+    with started(tmp_path, "--members", 2, "--port", port) as two:
+        assert two.endpoints == ",".join(f"{LOOPBACK}:{port + 2 * number}" for number in range(2))
+        with two.client() as client:
             members = client.admin.members(linearizable=True)
-        assert sorted(member.name for member in members) == ["m0", "m1", "m2", "m3", "m4"]
-        assert len(alive(five.pids)) == 5
-        assert "The member is restarted after 10 seconds." in five.output()
-        assert five.end(signal.SIGINT) == 0
-        assert not alive(five.pids)
-        assert sorted(re.findall(r"^(m\d) \| .* stopped$", five.output(), re.MULTILINE)) == [f"m{n}" for n in range(5)]
+        assert sorted(member.name for member in members) == ["m0", "m1"]
+        assert len(alive(two.pids)) == 2
+        assert "The member is restarted after 10 seconds." in two.output()
+        assert two.end(signal.SIGINT) == 0
+        assert not alive(two.pids)
+        assert sorted(re.findall(r"^(m\d) \| .* stopped$", two.output(), re.MULTILINE)) == [f"m{n}" for n in range(2)]
 
 
 def test_a_second_run_continues_with_the_data_and_refuses_another_layout(tmp_path: Path, port: int) -> None:

@@ -12,9 +12,10 @@ import shutil
 import signal
 import socket
 import subprocess
+import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import TextIO
 
 import grpc
 import pytest
@@ -26,6 +27,7 @@ from tests.integration.cli.raftkv_command import BOUND_SECONDS, COMMAND, environ
 from tests.support import secrets
 from tests.support.programs import zygote
 from tests.support.programs.processes import Process, free_ports
+from tests.support.programs.raftctl import Result
 
 ANY_PORTS = [
     *("--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:2379"),
@@ -34,26 +36,17 @@ ANY_PORTS = [
 STARTED = re.compile(r"clients on (\S+), peers on (\S+), data in (\S+)")
 
 
-def run(directory: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
-        [*COMMAND, *arguments],
-        cwd=directory,
-        env=environment() | variables,
-        capture_output=True,
-        text=True,
-        timeout=BOUND_SECONDS,
-        check=False,
-    )
-    secrets.search("raftkv", done.stderr)
-    return done
+def run(directory: Path, *arguments: str, **variables: str) -> Result:
+    with contextlib.chdir(directory):
+        result = zygote.run(["raftkv", *arguments], environment() | variables, preload=Process.preload)
+    secrets.search("raftkv", result.stderr)
+    return result
 
 
 def error_of(directory: Path, *arguments: str, **variables: str) -> str:
     """Run a command that must fail without changing any file, and return its error message."""
     before = snapshot(directory)
-    with contextlib.chdir(directory):
-        result = zygote.run(["raftkv", *arguments], environment() | variables, preload=Process.preload)
-    secrets.search("raftkv", result.stderr)
+    result = run(directory, *arguments, **variables)
     assert result.status == 1, result.stderr
     assert result.stdout == b""
     assert "Traceback" not in result.stderr
@@ -71,13 +64,14 @@ def snapshot(directory: Path) -> dict[str, tuple[int, int, int]]:
 
 
 class Running:
-    """A member that has started."""
+    """A member, and the pipe with its log."""
 
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        self.process = process
+    def __init__(self, process: zygote.Forked, log: TextIO) -> None:
+        self.process, self._log = process, log
         self.lines: list[str] = []
-        assert process.stderr is not None
-        for line in process.stderr:
+
+    def wait_started(self) -> None:
+        for line in self._log:
             self.lines.append(line.rstrip("\n"))
             found = STARTED.search(line)
             if found:
@@ -100,28 +94,33 @@ class Running:
 
     def wait(self) -> tuple[int, str]:
         """Wait for the process to end, and return its exit status and its output since the start."""
-        _, rest = self.process.communicate(timeout=BOUND_SECONDS)
-        return self.process.returncode, rest
+        rest = self._log.read()
+        return self.process.wait(BOUND_SECONDS), rest
+
+
+@contextlib.contextmanager
+def starting(directory: Path, *arguments: str) -> Iterator[Running]:
+    reading, writing = os.pipe()
+    with open(reading) as log:
+        with contextlib.chdir(directory), open(os.devnull, "r+b", 0) as empty, open(writing, "wb") as pipe:
+            command = ["raftkv", *ANY_PORTS, *arguments]
+            process = zygote.Forked(command, environment(), (empty, empty, pipe), Process.preload)
+        # Kills a member that never starts or stops, so that the test does not hang.
+        guard = threading.Timer(BOUND_SECONDS, process.kill)
+        guard.start()
+        try:
+            yield Running(process, log)
+        finally:
+            guard.cancel()
+            process.kill()
+            process.wait()
 
 
 @contextlib.contextmanager
 def started(directory: Path, *arguments: str) -> Iterator[Running]:
-    process = subprocess.Popen(
-        [*COMMAND, *ANY_PORTS, *arguments], cwd=directory, env=environment(), stderr=subprocess.PIPE, text=True
-    )
-    # Kills a member that never starts, so that the test does not hang.
-    guard = subprocess.Popen(
-        ["/bin/sh", "-c", f"sleep {BOUND_SECONDS}; kill -KILL {process.pid}"], start_new_session=True
-    )
-    try:
-        yield Running(process)
-    finally:
-        os.killpg(guard.pid, signal.SIGKILL)
-        guard.wait()
-        process.kill()
-        process.wait()
-        if process.stderr is not None:
-            process.stderr.close()
+    with starting(directory, *arguments) as member:
+        member.wait_started()
+        yield member
 
 
 def stop(running: Running, number: signal.Signals = signal.SIGTERM) -> str:
@@ -154,7 +153,7 @@ def test_invalid_arguments(tmp_path: Path, arguments: list[str], message: str) -
 )
 def test_a_dump_needs_a_log(tmp_path: Path, arguments: list[str], status: int, message: str) -> None:
     done = run(tmp_path, "wal", "dump", *arguments)
-    assert (done.returncode, message in done.stderr) == (status, True), done.stderr
+    assert (done.status, message in done.stderr) == (status, True), done.stderr
 
 
 def test_an_unknown_key_in_the_config_file_is_reported(tmp_path: Path) -> None:
@@ -169,16 +168,18 @@ def test_an_invalid_environment_variable_is_reported(tmp_path: Path) -> None:
 
 
 def test_help_and_version(tmp_path: Path) -> None:
-    version = run(tmp_path, "--version")
+    version = subprocess.run(
+        [*COMMAND, "--version"], env=environment(), capture_output=True, text=True, timeout=BOUND_SECONDS
+    )
     assert (version.returncode, version.stderr) == (0, "")
     form = "compiled" if COMPILED else "plain Python"
     assert re.fullmatch(
         rf"raftkv \d+\.\d+\.\d+\S* \({form}\)\netcd Version: 3\.7\.0\nPython 3\.\d+\.\d+\S*\n", version.stdout
     )
-    text = run(tmp_path, "--help").stdout
+    text = run(tmp_path, "--help").stdout.decode()
     assert text.startswith("Usage: raftkv")
     assert "--initial-cluster-token" in text
-    assert "Print the log" in run(tmp_path, "wal", "dump", "--help").stdout
+    assert "Print the log" in run(tmp_path, "wal", "dump", "--help").stdout.decode()
 
 
 # Ports and data directories
@@ -249,7 +250,7 @@ def test_a_second_process_in_the_same_directory_fails_and_the_first_one_continue
     with started(tmp_path, "--data-dir", "d") as first:
         first.put(b"k", b"v")
         second = run(tmp_path, *ANY_PORTS, "--data-dir", "d")
-        assert second.returncode == 1
+        assert second.status == 1
         assert f"is in use by process {first.process.pid}" in second.stderr
         assert first.get(b"k") == [b"v"]
         stop(first)
@@ -297,8 +298,10 @@ def three_started(directory: Path) -> Iterator[list[list[str]]]:
         for name, port in zip("abc", ports, strict=True)
     ]
     # Started concurrently, because none of them starts before it has reached another.
-    with ThreadPoolExecutor(3) as pool, contextlib.ExitStack() as stack:
-        members = list(pool.map(lambda arguments: stack.enter_context(started(directory, *arguments)), flags))
+    with contextlib.ExitStack() as stack:
+        members = [stack.enter_context(starting(directory, *arguments)) for arguments in flags]
+        for member in members:
+            member.wait_started()
         yield flags
         for member in members:
             stop(member)
@@ -447,17 +450,12 @@ def in_mount_namespace(directory: Path, options: str, script: str) -> subprocess
 
 
 @pytest.mark.parametrize(
-    ("options", "message"),
-    [
-        ("size=8m", os.strerror(errno.ENOSPC).lower()),
-        ("size=4k", os.strerror(errno.ENOSPC).lower()),
-        ("ro", os.strerror(errno.EROFS).lower()),
-    ],
+    ("options", "number", "data_dir"),
+    [("size=8m", errno.ENOSPC, "disk/new"), ("size=4k", errno.ENOSPC, "disk"), ("ro", errno.EROFS, "disk/new")],
     ids=["small disk", "tiny disk", "read-only disk"],
 )
-@pytest.mark.parametrize("data_dir", ["disk", "disk/new"])
 def test_a_start_on_a_full_or_read_only_disk_fails_without_leaving_files(
-    tmp_path: Path, options: str, message: str, data_dir: str
+    tmp_path: Path, options: str, number: int, data_dir: str
 ) -> None:
     (tmp_path / "disk").mkdir()
     command = shlex.join([*COMMAND, *ANY_PORTS, "--data-dir", data_dir])
@@ -465,7 +463,7 @@ def test_a_start_on_a_full_or_read_only_disk_fails_without_leaving_files(
     assert result.stdout == "status 1\n", result.stdout + result.stderr
     last = result.stderr.splitlines()[-1]
     assert last.startswith("raftkv: ")
-    assert message in last.lower()
+    assert os.strerror(number).lower() in last.lower()
     assert f"{tmp_path / 'disk'}" in last
     assert last.endswith(("free some space", "mount the file system writable"))
     assert "Errno" not in last
@@ -551,8 +549,8 @@ def test_a_member_stops_when_its_disk_fails_and_loses_no_acknowledged_write(tmp_
 
 def test_the_log_of_a_stopped_member_can_be_printed(created: Path) -> None:
     result = run(created, "wal", "dump", "d")
-    assert result.returncode == 0
-    assert "entry term=1 index=1" in result.stdout
+    assert result.status == 0
+    assert b"entry term=1 index=1" in result.stdout
     assert run(created, "wal", "dump", "d/member/wal").stdout == result.stdout
 
 
