@@ -59,6 +59,14 @@ def wait_tidy(member: MemberProcess) -> None:
     until(lambda: not leftovers(member), f"{member} has no files besides its store and its log", 30.0)
 
 
+def size_of(path: Path) -> int:
+    """Return the bytes of a file; 0 if the member has just removed it."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
 def size_of_files(member: MemberProcess) -> int:
     """Return the bytes of the store's files, including removed ones that the member still has open."""
     sizes = {}

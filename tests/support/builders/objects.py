@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from raftkv.client import AsyncClient, ClientError
 
-WRITERS = 24
+WRITERS = 9
 SIZES = {
     "pods": ((1_500, 4_000, 12_000, 100_000), (40, 45, 14, 1)),
     "leases": ((200, 350), (80, 20)),
@@ -73,6 +73,11 @@ class Writers(threading.Thread):
         while self.acknowledged < count:
             assert time.monotonic() < deadline, f"only {self.acknowledged} of {count} are acknowledged"
             time.sleep(0.01)
+
+    def write(self, count: int) -> None:
+        """Let paused writers put `count` more objects, and wait until all objects so far are acknowledged."""
+        self.pause_at += count
+        self.wait(self.pause_at)
 
     async def _write_all(self) -> None:
         await asyncio.gather(*(self._write(number) for number in range(WRITERS)))

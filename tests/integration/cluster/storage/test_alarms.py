@@ -4,12 +4,10 @@ Guarantees: overload.
 """
 
 import os
-import subprocess
-import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -21,7 +19,8 @@ from raftkv.protocol.status import Code
 from raftkv.testing import until
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.processes import START_SECONDS, Cluster, Process, cluster
-from tests.support.programs.raftctl import ETCDCTL, LONG_TIMEOUTS
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, etcdctl
+from tests.support.programs.zygote import raftctl
 
 QUOTA = 600_000
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
@@ -66,14 +65,10 @@ def health(member: Process, query: str = "") -> tuple[int, bytes]:
             return error.code, error.read()
 
 
-def run_command(tool: list[str], endpoint: str, *words: str) -> bytes:
-    done = subprocess.run(
-        [*tool, "--endpoints", endpoint, *LONG_TIMEOUTS, *words], capture_output=True, timeout=120, check=True
-    )
+def run_command(tool: Callable[..., Result], endpoint: str, *words: str) -> bytes:
+    done = tool("--endpoints", endpoint, *LONG_TIMEOUTS, *words)
+    assert done.status == 0, done.stderr
     return done.stdout
-
-
-RAFTCTL = [sys.executable, "-m", "raftctl"]
 
 
 def test_every_member_rejects_requests_that_need_space(full: Cluster) -> None:
@@ -94,7 +89,7 @@ def test_reads_deletions_and_compaction_are_still_served(full: Cluster) -> None:
 
 
 def test_status_health_and_alarm_list_show_the_alarm(full: Cluster) -> None:
-    assert run_command(RAFTCTL, full.endpoints, "alarm", "list").startswith(b"memberID:")
+    assert run_command(raftctl, full.endpoints, "alarm", "list").startswith(b"memberID:")
     for member in full.members:
         with member.client() as client:
             status = client.admin.status()
@@ -108,7 +103,7 @@ def test_status_health_and_alarm_list_show_the_alarm(full: Cluster) -> None:
 @pytest.mark.parametrize("form", ["simple", "json", "fields"])
 def test_raftctl_lists_the_alarm_like_etcdctl(full: Cluster, form: str) -> None:
     endpoint = full.members[0].endpoint
-    theirs, ours = (run_command(tool, endpoint, "alarm", "list", "-w", form) for tool in ([ETCDCTL], RAFTCTL))
+    theirs, ours = (run_command(tool, endpoint, "alarm", "list", "-w", form) for tool in (etcdctl, raftctl))
     assert b"NOSPACE" in theirs or form == "json"
     # The number of spaces differs between builds of etcdctl, so that nobody parses this text.
     assert ours == theirs.replace(b"  alarm:", b" alarm:")
@@ -128,13 +123,13 @@ def test_a_disarmed_alarm_is_raised_again_while_the_quota_is_exceeded(full: Clus
     with full.client() as client:
         client.admin.disarm()
         fill(client, "more", 1_000)
-    assert b"NOSPACE" in run_command(RAFTCTL, full.endpoints, "alarm", "disarm")
-    assert run_command(RAFTCTL, full.endpoints, "alarm", "list") == b""
+    assert b"NOSPACE" in run_command(raftctl, full.endpoints, "alarm", "disarm")
+    assert run_command(raftctl, full.endpoints, "alarm", "list") == b""
     while health(full.members[0])[0] != 200:
         assert time.monotonic() < deadline
     with full.members[0].client() as client:
         assert fill(client, "again", 1_000) == 0
-    assert b"NOSPACE" in run_command(RAFTCTL, full.endpoints, "alarm", "list")
+    assert b"NOSPACE" in run_command(raftctl, full.endpoints, "alarm", "list")
 
 
 def test_the_corrupt_alarm_blocks_writes_but_not_reads(full: Cluster) -> None:
@@ -150,25 +145,6 @@ def test_the_corrupt_alarm_blocks_writes_but_not_reads(full: Cluster) -> None:
         assert not wrong.alarms
         client.call(ALARM, rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=7, alarm="CORRUPT"))
         client.delete("a")
-
-
-def test_a_member_raises_the_alarm_if_writes_through_other_members_exceed_its_quota(tmp_path: Path) -> None:
-    """As in etcd, which checks the quota when it applies an entry."""
-    three = Cluster(tmp_path, 3)
-    small = three.members[1]
-    small.arguments.append(f"--quota-backend-bytes={QUOTA}")
-    try:
-        three.start()
-        with three.client(small) as client:
-            fill(client)
-        with three.client() as client:
-            alarms = client.admin.alarms()
-        assert alarms == [Alarm(small.member_id, "NOSPACE")]
-        for member in three.members:
-            assert is_rejected(member)
-            assert not is_rejected(member, put=False)
-    finally:
-        three.close()
 
 
 def free_space(client: Client) -> None:
@@ -198,9 +174,13 @@ def test_a_member_clears_its_alarm_after_a_restart_and_loses_it_when_it_is_remov
             free_space(client)
             until(lambda: not client.admin.alarms(), "the member clears its alarm")
             assert not any(is_rejected(member) for member in three.members)
-            fill(client)
         with three.client(small) as client:
+            # As in etcd, a member also checks its quota when it applies the writes that others have accepted.
+            fill(client)
             assert client.admin.alarms() == [alarm]
+            for member in three.members:
+                assert is_rejected(member)
+                assert not is_rejected(member, put=False)
             client.admin.remove_member(alarm.member_id)
             until(lambda: not client.admin.alarms(), "the alarm is dropped")
             client.put("after", "")
@@ -245,7 +225,7 @@ def test_a_killed_member_restarts_after_alarms_were_listed(tmp_path: Path) -> No
 
 
 def test_an_alarm_of_a_newer_version_is_reported_by_its_number(tmp_path: Path) -> None:
-    """As in etcd 3.7.4. Status, health and metrics used to fail."""
+    """As in etcd 3.7.4."""
     with cluster(tmp_path, 1) as one, one.client() as client:
         (member,) = one.members
         client.call(ALARM, rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=1, alarm=7))  # type: ignore[arg-type]
@@ -256,6 +236,6 @@ def test_an_alarm_of_a_newer_version_is_reported_by_its_number(tmp_path: Path) -
         for page, words in (("readyz", b"ok\n"), ("metrics", b'alarm_type="7",server_id="1"')):
             with urllib.request.urlopen(f"http://{member.endpoint}/{page}", timeout=60.0) as answer:
                 assert words in answer.read()
-        assert run_command(RAFTCTL, member.endpoint, "alarm", "list") == b"memberID:1 alarm:7\n"
+        assert run_command(raftctl, member.endpoint, "alarm", "list") == b"memberID:1 alarm:7\n"
         assert client.admin.disarm() == [Alarm(1, "7")]
         assert not client.admin.alarms()

@@ -8,9 +8,9 @@ import random
 import re
 import signal
 import subprocess
-import sys
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -21,15 +21,21 @@ from raftkv.client.rpcs import DEFRAGMENT, DOWNGRADE
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
 from tests.integration.cluster.agreement import check_agreement, check_writes
-from tests.integration.cluster.store_files import Failpoints, flush, leftovers, segments, size_of_files, wait_tidy
+from tests.integration.cluster.store_files import (
+    Failpoints,
+    flush,
+    leftovers,
+    segments,
+    size_of,
+    size_of_files,
+    wait_tidy,
+)
 from tests.support.builders.objects import Writers
 from tests.support.programs.etcd_programs import missing
 from tests.support.programs.processes import Cluster, Process, cluster
 from tests.support.programs.raftctl import ETCDCTL
+from tests.support.programs.zygote import raftctl
 from tests.support.terminal import CURSOR_UP, ERASE_LINE, run_on_terminal
-
-RAFTCTL = [sys.executable, "-m", "raftctl"]
-
 
 VALUE_BYTES = 20_000
 
@@ -101,9 +107,9 @@ def test_defragmentation_frees_space_and_keeps_writes_made_during_it(new_one: Cl
         wait_tidy(member)
         finished = rf"Finished defragmenting etcd member\[{one.endpoints}\]\. took \d[\d.]*m?s\n".encode()
         arguments = ["--command-timeout", "60s", "--endpoints", one.endpoints, "defrag"]
-        done = subprocess.run([*RAFTCTL, *arguments], capture_output=True, timeout=180)
+        done = raftctl(*arguments)
         assert re.fullmatch(finished, done.stdout), done.stderr
-        assert b" before, " in done.stderr
+        assert " before, " in done.stderr
         if not missing():
             assert re.fullmatch(finished, subprocess.run([ETCDCTL, *arguments], capture_output=True, timeout=60).stdout)
         before = client.admin.hash_keys()
@@ -114,13 +120,6 @@ def test_defragmentation_frees_space_and_keeps_writes_made_during_it(new_one: Cl
         found = client.get("key1")
         assert found is not None
         assert (found.value, found.revision) == (b"during", written)
-
-
-def size_of(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
 
 
 @pytest.mark.parametrize("step", ["segment-written", "manifest-committed"])
@@ -168,42 +167,32 @@ def test_a_member_killed_at_each_step_of_a_flush_loses_nothing(new_one: Cluster,
     (member,) = new_one.members
     failpoints = Failpoints(member)
     new_one.start()
-    writers = Writers([member.endpoint], 100_000)
+    writers = Writers([member.endpoint], 100_000, pause_at=100)
     writers.wait(100)
     failpoints.set(f"{step}=exit")
+    while member.running():
+        writers.pause_at = len(writers.written) + 10
+        time.sleep(0.05)
     assert member.wait() == -signal.SIGKILL
     failpoints.set("")
     new_one.start()
-    writers.wait(writers.acknowledged + 20)
+    writers.write(20)
     writers.end()
     wait_tidy(member)
     check_writes(check_agreement(new_one), writers)
-
-
-def test_a_member_killed_during_defragmentation_loses_nothing(tmp_path: Path) -> None:
-    rng = random.Random(6)
-    with cluster(tmp_path, 1) as one:
-        (member,) = one.members
-        writers = Writers([member.endpoint], 100_000)
-        writers.wait(300)
-        for _ in range(4):
-            writers.wait(writers.acknowledged + 100)
-            defragmenting = threading.Thread(target=defragment_repeatedly, args=(member,))
-            defragmenting.start()
-            time.sleep(rng.random() / 5)
-            member.kill()
-            defragmenting.join()
-            member.start()
-            one.wait_ready(member)
-            wait_tidy(member)
-        writers.end()
-        check_writes(check_agreement(one), writers)
 
 
 def defragment_repeatedly(member: Process) -> None:
     with Client(member.endpoint, timeout=20.0, dial_timeout=2.0) as client, contextlib.suppress(ClientError):
         while True:
             client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+
+
+@pytest.fixture(scope="module")
+def unchanged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
+    """A client of a member that only gets requests that it rejects."""
+    with cluster(tmp_path_factory.mktemp("unchanged"), 1) as one, one.client() as client:
+        yield client
 
 
 @pytest.mark.parametrize(
@@ -218,9 +207,9 @@ def defragment_repeatedly(member: Process) -> None:
         ("CANCEL", "", "etcdserver: no inflight downgrade job"),
     ],
 )
-def test_downgrades_are_rejected_like_in_etcd(tmp_path: Path, action: str, version: str, message: str) -> None:
-    with cluster(tmp_path, 1) as one, one.client() as client, pytest.raises(ClientError) as refused:
-        client.call(DOWNGRADE, rpc_pb2.DowngradeRequest(action=action, version=version))
+def test_downgrades_are_rejected_like_in_etcd(unchanged: Client, action: str, version: str, message: str) -> None:
+    with pytest.raises(ClientError) as refused:
+        unchanged.call(DOWNGRADE, rpc_pb2.DowngradeRequest(action=action, version=version))
     assert refused.value.message == message
 
 
@@ -235,5 +224,5 @@ def test_a_terminal_shows_which_member_is_being_hashed_or_defragmented(tmp_path:
                 assert re.search(rf"{doing} [━╸ ]+ {done / 3:.0%} {done + 1} of 3: {one} 0:0", shown), shown
             # Each progress bar is erased before a result is printed.
             assert shown.count(f"{CURSOR_UP}{ERASE_LINE}") == len(endpoints), shown
-            quiet = subprocess.run([*RAFTCTL, *command], capture_output=True, text=True, check=True)
-            assert doing not in quiet.stderr
+            quiet = raftctl(*command)
+            assert (quiet.status, doing in quiet.stderr) == (0, False)

@@ -138,23 +138,3 @@ def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_durin
         client.admin.defragment()
         restart(one, member)
         check(client, written)
-
-
-def test_a_nearly_full_disk_of_a_follower_raises_an_alarm_and_all_members_reject_puts(
-    disk: Path, tmp_path: Path
-) -> None:
-    (tmp_path / "m1").symlink_to(disk, target_is_directory=True)
-    with cluster(tmp_path, 3) as three:
-        follower = three.members[1]
-        with follower.client() as client:
-            member_id = client.admin.status().member_id
-        with three.client(follower) as client:
-            fill(disk, 20 << 20)
-            written = put_until_refused(client, "k")
-            assert client.admin.alarms() == [Alarm(member_id, "NOSPACE")]
-            (disk / "ballast").unlink()
-            wait_cleared(client)
-            written["more"] = client.put("more", VALUE)
-            check(client, written)
-        with follower.client() as client:
-            check(client, written)

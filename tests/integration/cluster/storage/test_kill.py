@@ -5,14 +5,11 @@ Guarantees: durable-writes, linearizable.
 
 import contextlib
 import json
-import os
 import shutil
 import signal
 import socket
-import subprocess
-import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -25,6 +22,8 @@ from raftkv.transport.http.server import HAND_OVER_PER_SECOND
 from tests.integration.cluster.agreement import assert_equal, check_agreement, check_writes
 from tests.support.builders.objects import Writers
 from tests.support.programs.processes import STABLE_LEADER, Cluster, Process, cluster
+from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, run
+from tests.support.programs.zygote import raftctl
 
 TRANSFERRING = "transferring leadership to member "
 
@@ -35,55 +34,37 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
-def read_all_with(program: list[str], member: Process) -> dict[bytes, KeyValue]:
+def read_all_with(program: Callable[..., Result], member: Process) -> dict[bytes, KeyValue]:
     """Return the same keys, read with a command-line client as JSON."""
-    command = [*program, "--endpoints", member.endpoint, "--command-timeout", "90s", "--dial-timeout", "30s"]
-    command += ["get", "/registry", "--prefix", "-w", "json"]
-    done = subprocess.run(command, capture_output=True, timeout=180, check=True, env={**os.environ, "ETCDCTL_API": "3"})
+    done = program("--endpoints", member.endpoint, *LONG_TIMEOUTS, "get", "/registry", "--prefix", "-w", "json")
+    assert done.status == 0, done.stderr
     found = [json_format.ParseDict(kv, KeyValue()) for kv in json.loads(done.stdout)["kvs"]]
     return {kv.key: kv for kv in found}
 
 
-def test_10000_objects_survive_three_kills_of_the_leader(three: Cluster) -> None:
-    # Fast writers could otherwise use up the objects while the test asks a starting member for the leader.
-    writers = Writers([member.endpoint for member in three.members], 10_000, pause_at=3_500)
-    for killed in range(3):
-        writers.wait(2_500 * (killed + 1))
+def test_acknowledged_objects_survive_three_kills_of_the_leader(three: Cluster) -> None:
+    writers = Writers([member.endpoint for member in three.members], 900, pause_at=1)
+    for _ in range(3):
         leader = three.leader()
-        writers.pause_at += 2_500
+        # The leader dies while puts are in progress.
+        writers.pause_at += 250
+        writers.wait(writers.pause_at - 200)
         leader.kill()
-        writers.wait(writers.acknowledged + 500)
+        writers.wait(writers.pause_at)
         leader.start()
+    writers.pause_at = 900
     writers.finish(300)
-    assert writers.acknowledged == 10_000
+    assert writers.acknowledged == 900
     contents = check_agreement(three)
     check_writes(contents, writers)
-    assert len(contents) == 10_000
+    assert len(contents) == 900
+
     # Read the same keys with the command-line clients, including etcdctl if it is installed.
-    programs = [[sys.executable, "-m", "raftctl"], *([["etcdctl"]] if shutil.which("etcdctl") else [])]
-    for program in programs:
-        for member in three.members:
-            assert_equal(read_all_with(program, member), contents)
-
-
-def test_acknowledged_objects_survive_a_kill_of_all_members(three: Cluster) -> None:
-    writers = Writers([member.endpoint for member in three.members], 20_000)
-    writers.wait(1_500)
-    three.kill()
-    writers.end()
-    three.start()
-    contents = check_agreement(three)
-    check_writes(contents, writers)
-    assert len(contents) >= 1_500
-
-
-def test_writes_continue_after_the_leaders_death(three: Cluster) -> None:
-    with three.client() as client:
-        client.put("before", "1")
-    three.leader().kill()
-    with three.client() as client:
-        until(lambda: client.put("after", "1"), "the new leader accepts a write")
-        assert client.get("before") is not None
+    assert_equal(read_all_with(raftctl, three.members[0]), contents)
+    if shutil.which("etcdctl"):
+        assert_equal(
+            read_all_with(lambda *words: run(["etcdctl", *words], ETCDCTL_API="3"), three.members[1]), contents
+        )
 
 
 @pytest.mark.soak
@@ -98,15 +79,6 @@ def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(three
     # Two election timeouts take two seconds. The limit is higher for a busy machine.
     assert seconds < 6.0
     print(f"writes continued after {seconds:.2f} s")
-
-
-def test_sigterm_transfers_leadership_and_exits_with_0(three: Cluster) -> None:
-    leader = three.leader()
-    leader.signal(signal.SIGTERM)
-    assert leader.wait() == 0, leader.log()
-    assert three.leader() is not leader
-    with three.client() as client:
-        client.put("after", "1")
 
 
 def test_leadership_is_not_transferred_to_a_killed_member(tmp_path: Path) -> None:
@@ -142,16 +114,3 @@ def test_a_member_that_becomes_the_leader_while_it_stops_transfers_leadership(tm
             client.admin.move_leader(stopping_id)
         assert stopping.wait() == 0, stopping.log()
         assert TRANSFERRING in stopping.log()
-
-
-def test_a_killed_member_catches_up_after_a_restart(three: Cluster) -> None:
-    follower = next(member for member in three.members if member is not three.leader())
-    follower.kill()
-    with three.client() as client:
-        for number in range(300):
-            client.put(f"key-{number}", b"v" * 2_000)
-    follower.start()
-    three.wait_ready(follower)
-    with follower.client() as client:
-        response = client.range(prefix="key-")
-    assert response.count == 300

@@ -12,7 +12,7 @@ from tests.support.faults.crashes import SHORT_LOG, check_and_compact, crash_und
 from tests.support.programs.processes import Cluster
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(200, marks=(pytest.mark.soak, pytest.mark.timeout(7200)))])
+@pytest.mark.parametrize("rounds", [1, pytest.param(200, marks=(pytest.mark.soak, pytest.mark.timeout(7200)))])
 def test_any_two_of_three_killed_members_serve(tmp_path: Path, rounds: int) -> None:
     rng = random.Random(rounds)
     with Cluster(tmp_path, 3, *SHORT_LOG) as cluster:

@@ -1,31 +1,14 @@
 """A process is killed while it writes the log. Every acknowledged entry is present, complete and in order."""
 
 import random
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
+from tests.integration.cluster.storage.writer_process import numbers_until_killed
 from tests.support.builders.log_writer import SEGMENT_BYTES, value
-from tests.support.paths import ROOT
-
-
-def write_and_die(directory: Path, first: int, seed: int, after: int) -> int:
-    """Kill a writer some time after it has acknowledged `after` writes, and return the last acknowledged index."""
-    command = [sys.executable, "-m", "tests.support.builders.log_writer", str(directory), str(first), str(seed)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=ROOT) as process:
-        try:
-            assert process.stdout is not None
-            output = [process.stdout.readline() for _ in range(after)]
-        finally:
-            process.kill()
-        output += process.stdout.read().splitlines(keepends=True)
-    complete = [line for line in output if line.endswith(b"\n")]
-    assert len(complete) >= after, "the writer exited early"
-    return int(complete[-1])
 
 
 def check(directory: Path, acknowledged: int) -> int:
@@ -45,7 +28,8 @@ def rounds(directory: Path, count: int, seed: int) -> None:
     rng = random.Random(seed)
     last = 0
     for number in range(count):
-        last = check(directory, write_and_die(directory, last + 1, number, rng.randint(1, 60)))
+        acknowledged = numbers_until_killed("log_writer", directory, last + 1, number, lines=rng.randint(1, 60))
+        last = check(directory, acknowledged[-1])
 
 
 def test_a_killed_writer_loses_no_acknowledged_entry(tmp_path: Path) -> None:

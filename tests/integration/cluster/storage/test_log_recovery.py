@@ -5,8 +5,6 @@ Guarantees: crash-safety.
 
 import shlex
 import shutil
-import subprocess
-import sys
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -24,8 +22,11 @@ from raftkv.system.disk import OsDisk
 from raftkv.system.signals import SIGCONT, SIGKILL
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from tests.integration.cluster.faulty import FaultyCluster
 from tests.support.faults.crashes import reboot
-from tests.support.programs.processes import wait_log
+from tests.support.programs import zygote
+from tests.support.programs.processes import Process, wait_log
+from tests.support.programs.raftctl import Result, environment
 from tests.support.programs.zygote import raftctl
 from tests.support.remedies import advised, refusal, wait_gone
 
@@ -34,7 +35,7 @@ VALUE = b"an acknowledged value"
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    with Cluster(3) as three:
+    with FaultyCluster(3) as three:
         yield three
 
 
@@ -102,9 +103,8 @@ def lose_write(cluster: Cluster, member: MemberProcess, also_killed: list[Member
     zero_from(member, VALUE)
 
 
-def accept_loss(member: MemberProcess) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "raftkv", "wal", "accept-loss", str(member.data)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+def run_raftkv(command: list[str]) -> Result:
+    return zygote.run(command, environment(), preload=Process.preload)
 
 
 def test_two_members_that_were_killed_in_the_middle_of_a_write_serve_without_the_third(cluster: Cluster) -> None:
@@ -130,8 +130,11 @@ def test_doctor_names_the_wait_after_a_power_failure_and_its_commands_end_it(clu
     assert (finding["severity"], finding["members"]) == ("critical", [torn.name])
     assert finding["summary"].startswith(f"No leader can be elected without {gone.name}")
     accept, remove = (shlex.split(command.replace("DATA_DIR", str(torn.data))) for command in finding["commands"])
+    assert "is in use" in run_raftkv(accept).stderr
     cluster.kill(torn)
-    subprocess.run([sys.executable, "-m", *accept], capture_output=True, timeout=120, check=True)
+    accepted = run_raftkv(accept)
+    assert (accepted.status, b"are lost, unless the new leader holds them" in accepted.stdout) == (0, True), accepted
+    assert b"is not recovering" in run_raftkv(accept).stdout
     cluster.restart(torn)
     assert [get(member) for member in (torn, intact)] == [VALUE] * 2
     until(lambda: raftctl(*remove[1:], *endpoints).status == 0, "the missing voter is removed")
@@ -152,8 +155,7 @@ def test_a_member_recovers_after_a_power_failure_once_all_voters_run(cluster: Cl
     assert [get(member) for member in cluster.members] == [VALUE] * 3
 
 
-@pytest.mark.parametrize("holder_returns", [True, False])
-def test_a_write_on_two_members_survives_damage_to_one(cluster: Cluster, tmp_path: Path, holder_returns: bool) -> None:
+def test_a_write_on_two_members_survives_damage_to_one(cluster: Cluster, tmp_path: Path) -> None:
     holder = cluster.leader()
     damaged, behind = cluster.others(holder)
     cluster.kill(behind)
@@ -163,40 +165,26 @@ def test_a_write_on_two_members_survives_damage_to_one(cluster: Cluster, tmp_pat
     until(lambda: "`raftkv wal accept-loss DATA_DIR`" in damaged.log(), "the two wait, and the log says why")
     assert [metric(member, "raftkv_log_recovering") for member in (damaged, behind)] == [1, 0]
     assert [metric(member, "etcd_server_has_leader") for member in (damaged, behind)] == [0, 0]
-    if holder_returns:
-        cluster.restart(holder)
-        assert [get(member) for member in cluster.members] == [VALUE] * 3
-        wait_recovered(damaged)
-        assert metric(holder, "raftkv_log_losses_total") == 0, "a SIGKILL has left an ambiguous tail"
-    else:
-        assert "is in use" in accept_loss(damaged).stderr
-        cluster.kill(damaged)
-        assert "are lost, unless the new leader holds them" in accept_loss(damaged).stdout
-        assert "is not recovering" in accept_loss(damaged).stdout
-        cluster.restart(damaged)
-        assert get(damaged) is None
-        cluster.remove_member(holder)
-        put(behind)
+    cluster.restart(holder)
+    assert [get(member) for member in cluster.members] == [VALUE] * 3
+    wait_recovered(damaged)
+    assert metric(holder, "raftkv_log_losses_total") == 0, "a SIGKILL has left an ambiguous tail"
 
 
-@pytest.mark.parametrize("only_holder", [False, True])
 def test_a_member_whose_store_cannot_be_opened_votes_while_another_is_recovering(
-    cluster: Cluster, tmp_path: Path, only_holder: bool
+    cluster: Cluster, tmp_path: Path
 ) -> None:
-    """Its repair needs a leader, and the election its vote. Its log may also be the only one with the write."""
+    """Its repair needs a leader, and the election its vote. Its log is also the only one with the write."""
     holder = cluster.leader()
     recovering, behind = cluster.others(holder)
     cluster.kill(behind)
     lose_write(cluster, recovering, [holder], tmp_path / "store")
-    unopened = holder if only_holder else behind
-    (unopened.data / "member/store/manifest").write_bytes(b"damaged")
+    (holder.data / "member/store/manifest").write_bytes(b"damaged")
     for member in cluster.members:
         member.start()
     assert [get(member) for member in cluster.members] == [VALUE] * 3
-    wait_log(unopened, "repaired the store")
-    if only_holder:
-        wait_log(unopened, "so that it can be elected")
-    assert ("so that it can be elected" in unopened.log()) == only_holder
+    wait_log(holder, "repaired the store")
+    wait_log(holder, "so that it can be elected")
 
 
 def zero_after_last_change(member: MemberProcess) -> None:
@@ -214,7 +202,7 @@ def zero_after_last_change(member: MemberProcess) -> None:
 
 
 def test_an_election_waits_for_a_promoted_member_that_holds_the_last_copy(tmp_path: Path) -> None:
-    with Cluster(2) as cluster:
+    with FaultyCluster(2) as cluster:
         promoted = cluster.add_member(learner=True)
         damaged = cluster.leader()
         (behind,) = (member for member in cluster.others(damaged) if member is not promoted)
@@ -245,7 +233,7 @@ def test_an_election_waits_for_a_promoted_member_that_holds_the_last_copy(tmp_pa
 
 
 def test_the_last_voter_leads_after_force_new_cluster_although_it_is_recovering(tmp_path: Path) -> None:
-    with Cluster(2) as cluster:
+    with FaultyCluster(2) as cluster:
         last, gone = cluster.members
         lose_write(cluster, last, [gone], tmp_path / "store")
         last.arguments.append("--force-new-cluster")
@@ -290,7 +278,7 @@ def test_a_cluster_recovers_by_itself_when_all_members_have_a_torn_write(cluster
 
 @pytest.mark.parametrize("has_learner", [False, True])
 def test_a_sole_voter_does_not_serve_without_a_synced_write(tmp_path: Path, has_learner: bool) -> None:
-    with Cluster(1) as cluster:
+    with FaultyCluster(1) as cluster:
         member = cluster.leader()
         with member.client(timeout=60) as client:
             client.put("earlier", "kept")
@@ -312,7 +300,7 @@ def test_a_sole_voter_does_not_serve_without_a_synced_write(tmp_path: Path, has_
 
 
 def test_a_sole_member_continues_after_a_torn_write() -> None:
-    with Cluster(1) as cluster:
+    with FaultyCluster(1) as cluster:
         member = cluster.leader()
         put(member)
         member.signal(SIGTERM)

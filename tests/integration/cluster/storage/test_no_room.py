@@ -83,11 +83,28 @@ def accepts_puts(client: Client) -> bool:
     return client.put("more", "") > 0 and not client.admin.alarms()
 
 
-def test_a_snapshot_that_does_not_fit_is_refused_until_the_advised_space_is_freed(three: Cluster, disk: Path) -> None:
+def check_no_backup_and_no_write(running: Cluster, small: Process, file: Path) -> None:
+    """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""
+    for path in ("/v3/kv/put", "/v3/lease/grant"):
+        with pytest.raises(TimeoutError):
+            post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="}, seconds=1.0)
+    with small.client() as client, pytest.raises(ClientError, match="use another member"):
+        client.put("k", "", timeout=2.0)
+    with small.client() as client, pytest.raises(ClientError, match="save the snapshot from another member"):
+        client.admin.save_snapshot(file)
+    assert not file.exists()
+    with running.leader().client() as client:
+        client.admin.save_snapshot(file)
+
+
+def test_a_snapshot_that_does_not_fit_is_refused_until_the_advised_space_is_freed(
+    three: Cluster, disk: Path, tmp_path: Path
+) -> None:
     small = three.members[1]
-    fill(disk, 70 * MIB)
+    fill(disk, 40 * MIB)
     small.start()
     wait_log(small, "the disk has no room for a snapshot")
+    check_no_backup_and_no_write(three, small, tmp_path / "backup.db")
     with three.client(small) as client:
         assert accepts_puts(client)
         until(lambda: "no room for a snapshot" in get(small, "/readyz?verbose")[1], "/readyz has the reason")
@@ -120,24 +137,6 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
         assert former not in [member.id for member in client.admin.members(linearizable=True)]
         assert accepts_puts(client)
     assert [path.name for path in (small.data / "member/quarantine/0001-lost").iterdir()] == ["reason.txt"]
-
-
-def test_a_member_without_room_gives_no_backup_and_lets_writes_wait(three: Cluster, disk: Path, tmp_path: Path) -> None:
-    """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""
-    small = three.members[1]
-    fill(disk, 40 * MIB)
-    small.start()
-    wait_log(small, "the disk has no room for a snapshot")
-    for path in ("/v3/kv/put", "/v3/lease/grant"):
-        with pytest.raises(TimeoutError):
-            post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="}, seconds=1.0)
-    with small.client() as client, pytest.raises(ClientError, match="use another member"):
-        client.put("k", "", timeout=2.0)
-    with small.client() as client, pytest.raises(ClientError, match="save the snapshot from another member"):
-        client.admin.save_snapshot(tmp_path / "backup.db")
-    assert not (tmp_path / "backup.db").exists()
-    with three.leader().client() as client:
-        client.admin.save_snapshot(tmp_path / "backup.db")
 
 
 def test_a_joining_member_names_the_space_that_it_lacks(three: Cluster, disk: Path) -> None:

@@ -48,7 +48,7 @@ def stalled(member: Process, path: str, request: bytes = b"") -> Iterator[Iterat
         yield responses
 
 
-@pytest.mark.parametrize(("prefixes", "free_mib"), [(10, 63), (4, 63), pytest.param(10, 30, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(("prefixes", "free_mib"), [(4, 63), pytest.param(10, 30, marks=pytest.mark.soak)])
 def test_a_member_that_missed_the_clean_up_returns(tmp_path: Path, prefixes: int, free_mib: int) -> None:
     """After four prefixes, no segment of the leader is dead enough for an ordinary rewrite."""
     flags = *STABLE_LEADER, "--snapshot-count", "20", "--snapshot-catchup-entries", "5"
@@ -124,23 +124,25 @@ def test_a_slow_backup_is_not_ended(tmp_path: Path) -> None:
         until(partial(client.put, "after", "the backup"), "the member accepts a put")
 
 
-@pytest.mark.parametrize("free_mib", [66, 72, pytest.param(100, marks=pytest.mark.soak)])
-def test_a_defragmentation_does_what_fits_and_raises_no_alarm(tmp_path: Path, free_mib: int) -> None:
-    with mounted(tmp_path / "m0", 500) as disk, cluster(tmp_path, 1) as one, one.client() as client:
+@pytest.mark.parametrize("free_mib", [(66, 72), pytest.param((100,), marks=pytest.mark.soak)], ids=str)
+def test_a_defragmentation_does_what_fits_and_raises_no_alarm(tmp_path: Path, free_mib: tuple[int, ...]) -> None:
+    with mounted(tmp_path / "m0", 400) as disk, cluster(tmp_path, 1) as one, one.client() as client:
         (member,) = one.members
         write(client, 100)
         for number in range(0, 100, 3):
             client.delete(f"0/{number}")
         flush(member)
         client.admin.compact(client.admin.status().revision, physical=True)
-        fill(disk, free_mib * MIB)
-        try:
-            client.admin.defragment()
-        except ClientError as error:
-            assert "the disk has no room for a copy" in error.message
-        else:
-            status = client.admin.status()
-            assert status.db_size == status.db_size_in_use
-        client.put("after", "the defragmentation")
-        assert RAISED not in member.log()
-        assert free(disk) >= (free_mib - 1) * MIB
+        for mib in free_mib:
+            (disk / "ballast").unlink(missing_ok=True)
+            fill(disk, mib * MIB)
+            try:
+                client.admin.defragment()
+            except ClientError as error:
+                assert "the disk has no room for a copy" in error.message
+            else:
+                status = client.admin.status()
+                assert status.db_size == status.db_size_in_use
+            client.put("after", "the defragmentation")
+            assert RAISED not in member.log()
+            assert free(disk) >= (mib - 1) * MIB

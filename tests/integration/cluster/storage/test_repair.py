@@ -200,47 +200,16 @@ def test_livez_succeeds_while_the_new_store_is_opened(three: Cluster) -> None:
     check_returned(three, victim, repairs + 1)
 
 
-@pytest.mark.parametrize("damage", [damage_value, lambda member: segments(member)[0].unlink()], ids=["bit", "file"])
-def test_the_scrub_finds_damage_that_nobody_reads(tmp_path: Path, damage: Callable[[Process], object]) -> None:
-    with cluster(tmp_path, 3, *SCRUB) as members:
-        fill(members)
-        victim = follower_of(members)
-        damage(victim)
-        check_returned(members, victim)
-
-
-def test_two_damaged_members_are_repaired_one_after_the_other(tmp_path: Path) -> None:
+def test_the_scrub_finds_damage_that_nobody_reads_and_two_members_are_repaired_in_turn(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *SCRUB, *STABLE_LEADER) as members:
         fill(members)
         leader = members.leader()
         victims, term = members.serving_members(leader), leader.status().raft_term
-        for victim in victims:
-            damage_value(victim)
+        damage_value(victims[0])
+        segments(victims[1])[0].unlink()
         for victim in victims:
             check_returned(members, victim)
         assert leader.status().raft_term == term
-
-
-def test_two_damaged_members_together_send_a_snapshot_to_the_third(tmp_path: Path) -> None:
-    """Each of the two has the value that is damaged on the other. Their repairs need the third."""
-    other = b"the value that is damaged on the follower"
-    with cluster(tmp_path, 3, *SCRUB, *STABLE_LEADER, "--snapshot-count=1", "--snapshot-catchup-entries=0") as members:
-        leader = members.leader()
-        follower, behind = members.serving_members(leader)
-        behind.kill()
-        with leader.client() as client:
-            client.txn(then=[Put("bad", VALUE), Put("other", other)])
-            path = until(lambda: file_with_value(follower), "a flush")
-            flip_bit(path, path.read_bytes().index(other))
-            damage_value(leader)
-        for member in (leader, follower):
-            wait_log(member, "keeps serving its undamaged data")
-        behind.start()
-        wait_log(behind, "receiving a snapshot")
-        for member in (leader, follower):
-            check_returned(members, member)
-        with behind.client() as client:
-            assert [item.value for key in ("bad", "other") for item in client.range(prefix=key).items] == [VALUE, other]
 
 
 def test_the_client_reads_and_watches_elsewhere_if_a_value_is_damaged(tmp_path: Path) -> None:
@@ -331,13 +300,16 @@ def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:
 # Members that differ
 
 
-@pytest.mark.parametrize("flags", [PERIODIC_CHECK, ("--corrupt-check-time=0",)], ids=["periodic", "at-start"])
-def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, flags: tuple[str, ...]) -> None:
-    with cluster(tmp_path, 3, *flags) as members:
+def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path) -> None:
+    """The check at its start finds the difference. The periodic check is tested with a learner."""
+    with cluster(tmp_path, 3, "--corrupt-check-time=0", "--auto-rejoin", *STABLE_LEADER) as members:
         fill(members)
         victim = follower_of(members)
+        former = victim.member_id
         victim.stop()
         change(victim)
+        with members.leader().client() as client:
+            client.put("missed", "while it was down")
         victim.start()
         check_returned(members, victim)
         with victim.client() as client:
@@ -345,58 +317,32 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
         assert list(quarantined(victim)) == ["0001-differed"]
         with closing(Backend(str(victim.data / "member/quarantine/0001-differed"))) as old:
             assert any(b"vaLue" in record for *_, record in old.view().records())
+            assert b"missed" in [key for _, _, key, _ in old.view().records()], "it lacks the unflushed writes"
 
-        victim.stop()
-        change(victim)
-        # The second start must not serve that store either.
-        for _ in range(2):
+        def check_refused() -> None:
             victim.start()
             assert victim.wait() == 1
             assert "has differed from a majority again" in victim.log().splitlines()[-1]
+
+        victim.stop()
+        change(victim)
+        check_refused()
+        # The second start must not serve that store either.
+        check_refused()
+        assert "To allow another repair, move these directories away" in victim.log().splitlines()[-1]
+        # Nor does it rejoin if it loses its log.
+        log = (victim.data / "member/wal").rename(tmp_path / "wal")
+        check_refused()
+        log.rename(victim.data / "member/wal")
         assert list(quarantined(victim)) == ["0001-differed", "0002-differed"]
         with members.leader().client() as client:
             client.put("the others", "continue")
+            assert former in [member.id for member in client.admin.members()]
 
-        assert "To allow another repair, move these directories away" in victim.log().splitlines()[-1]
         for name in quarantined(victim):
             (victim.data / "member/quarantine" / name).rename(tmp_path / name)
         victim.start()
         check_returned(members, victim, 2)
-
-
-def test_a_member_that_has_differed_twice_does_not_rejoin_either(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, "--auto-rejoin") as members:
-        fill(members)
-        victim = follower_of(members)
-        former = victim.member_id
-        victim.stop()
-        change(victim)
-        victim.start()
-        check_returned(members, victim)
-        victim.stop()
-        change(victim)
-        victim.start()
-        assert victim.wait() == 1
-        shutil.rmtree(victim.data / "member/wal")
-        victim.start()
-        assert victim.wait() == 1
-        assert "has differed from a majority again" in victim.log().splitlines()[-1]
-        with members.leader().client() as client:
-            assert former in [member.id for member in client.admin.members()]
-
-
-def test_a_store_that_differs_is_quarantined_with_the_writes_since_its_last_flush(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *STABLE_LEADER) as members:
-        fill(members)
-        victim = follower_of(members)
-        victim.stop()
-        change(victim)
-        with members.leader().client() as client:
-            client.put("missed", "while it was down")
-        victim.start()
-        check_returned(members, victim)
-        with closing(Backend(str(victim.data / "member/quarantine/0001-differed"))) as old:
-            assert b"missed" in [key for _, _, key, _ in old.view().records()]
 
 
 def test_a_member_that_lacks_a_lease_is_repaired(tmp_path: Path) -> None:

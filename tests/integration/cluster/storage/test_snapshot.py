@@ -7,6 +7,7 @@ import os
 import random
 import re
 import signal
+import time
 import urllib.request
 from collections.abc import Iterator
 from datetime import datetime
@@ -17,8 +18,9 @@ import pytest
 from raftkv.client import Client
 from raftkv.raft import RaftConfig
 from raftkv.testing import until
+from raftkv.transport.peer.snapshot import CHUNK_BYTES
 from tests.integration.cluster.agreement import check_agreement, check_writes
-from tests.integration.cluster.store_files import wait_tidy
+from tests.integration.cluster.store_files import size_of, wait_tidy
 from tests.support.builders.objects import Writers
 from tests.support.programs.processes import (
     STABLE_LEADER,
@@ -51,14 +53,20 @@ def a_follower(running: Cluster) -> Process:
     return next(member for member in running.members if member is not leader)
 
 
+def paused_writers(running: Cluster) -> Writers:
+    """Return writers that have written a few objects, and write more only when they are asked to."""
+    writers = Writers([member.endpoint for member in running.members], 100_000, pause_at=30)
+    writers.wait(30)
+    return writers
+
+
 def test_a_follower_that_was_down_gets_a_snapshot_during_writes(three: Cluster) -> None:
-    writers = Writers([member.endpoint for member in three.members], 100_000)
-    writers.wait(200)
+    writers = paused_writers(three)
     follower = a_follower(three)
-    leave_behind(three, follower, writers, 3_000)
+    leave_behind(three, follower, writers)
     follower.start()
-    wait_log(follower, INSTALLED)
-    writers.wait(writers.acknowledged + 300)
+    until(lambda: writers.write(10) or INSTALLED in follower.log(), "the snapshot is installed")
+    writers.write(50)
     sent = [scrape(member) for member in three.members if member is not follower]
     assert sum(samples("send_success", text) for text in sent) >= 1
     received = scrape(follower)
@@ -89,14 +97,12 @@ def arm(member: Process, *names: str) -> None:
     member.set_variable("RAFTKV_FAILPOINTS", ",".join(f"{name}=exit" for name in names))
 
 
-def leave_behind(running: Cluster, follower: Process, writers: Writers, missed: int = 200) -> None:
+def leave_behind(running: Cluster, follower: Process, writers: Writers) -> None:
     """Stop a follower until the others have compacted the entries that it needs."""
     follower.kill()
-    others = [member for member in running.members if member is not follower]
+    others = running.serving_members()
     index = max(map(last_index, others))
-    writers.wait(writers.acknowledged + missed)
-    for member in others:
-        wait_compacted(member, index)
+    until(lambda: writers.write(10) or min(map(first_index, others)) > index, "the logs are compacted", pause=0.1)
 
 
 @pytest.mark.parametrize(
@@ -115,8 +121,7 @@ def test_a_follower_killed_at_each_step_of_receiving_a_snapshot_recovers(
     three: Cluster, steps: tuple[str, ...]
 ) -> None:
     """With several steps, the same follower is killed again after each recovery."""
-    writers = Writers([member.endpoint for member in three.members], 100_000)
-    writers.wait(100)
+    writers = paused_writers(three)
     follower = a_follower(three)
     for step in steps:
         leave_behind(three, follower, writers)
@@ -134,8 +139,9 @@ def test_a_follower_killed_at_each_step_of_receiving_a_snapshot_recovers(
 
 @pytest.mark.parametrize("step", [pytest.param("snapshot-sending", marks=pytest.mark.soak), SENT_IN_PART])
 def test_the_next_leader_sends_a_snapshot_if_a_leader_is_killed_while_sending_one(three: Cluster, step: str) -> None:
-    writers = Writers([member.endpoint for member in three.members], 100_000)
-    writers.wait(100)
+    writers = paused_writers(three)
+    with three.client() as client:
+        until(lambda: client.put("large", os.urandom(3 * CHUNK_BYTES)), "a snapshot has several chunks")
     follower = a_follower(three)
     leave_behind(three, follower, writers)
     leader = three.leader()
@@ -169,13 +175,15 @@ def test_a_member_killed_before_it_removes_compacted_segments_recovers(tmp_path:
         member.kill()
         arm(member, "log-point-recorded")
         member.start()
-        writers = Writers([member.endpoint], 100_000)
+        writers = Writers([member.endpoint], 100_000, pause_at=10)
+        while member.running():
+            writers.pause_at = len(writers.written) + 10
+            time.sleep(0.05)
         assert member.wait() == -signal.SIGKILL
         arm(member)
         member.start()
         # After the restart, its log begins at the recorded point.
-        writers.wait(writers.acknowledged + 200)
-        wait_log(member, COMPACTED)
+        until(lambda: writers.write(10) or COMPACTED in member.log(), "the log is compacted")
         writers.end()
         check_writes(check_agreement(one), writers)
 
@@ -184,14 +192,15 @@ def test_the_size_of_the_log_is_limited_and_a_member_restarts_from_a_compacted_l
     value = bytes(1 << 20)
     with cluster(tmp_path, 1) as running, running.client() as client:
         (member,) = running.members
-        for number in range(520):
-            client.put(f"k{number % 20}", value)
+        (first_segment,) = member.data.glob("member/wal/*.wal")
+        written = 0
+        while first_segment.exists():
+            client.put(f"k{written % 20}", value)
+            written += 1
+            # This includes the entries that are kept, those written before the next compaction, and the segments that
+            # contain both ends.
+            assert sum(size_of(path) for path in first_segment.parent.iterdir()) < 300 << 20
         last = client.put("k0", b"last")
-        wait_compacted(member, 300)
-        size = sum(path.stat().st_size for path in (member.data / "member/wal").iterdir())
-        # This includes the entries that are kept, those written before the next compaction, and the segments that
-        # contain both ends.
-        assert size < 300 << 20
         member.kill()
         member.start()
         running.wait_ready(member)

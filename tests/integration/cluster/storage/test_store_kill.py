@@ -2,17 +2,14 @@
 between."""
 
 import random
-import subprocess
-import sys
-import time
 from pathlib import Path
 from typing import Any
 
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
+from tests.integration.cluster.storage.writer_process import numbers_until_killed
 from tests.support.builders.store_writer import KEYS, applied, key
-from tests.support.paths import ROOT
 
 ROUNDS = 8
 
@@ -20,17 +17,7 @@ ROUNDS = 8
 def flush_and_die(directory: Path, flushes: int, delay: float) -> tuple[int, int]:
     """Kill a writer during a flush, or soon after it. Return the number of puts in its last durable flush and in the
     last one that it began."""
-    command = [sys.executable, "-m", "tests.support.builders.store_writer", str(directory)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=ROOT) as process:
-        try:
-            assert process.stdout is not None
-            output = [process.stdout.readline() for _ in range(2 * flushes + 1)]
-            time.sleep(delay)
-        finally:
-            process.kill()
-        output += process.stdout.read().splitlines(keepends=True)
-    numbers = [int(line) for line in output if line.endswith(b"\n")]
-    assert len(numbers) > 2 * flushes, "the writer exited early"
+    numbers = numbers_until_killed("store_writer", directory, lines=2 * flushes + 1, delay_seconds=delay)
     durable = [number for number in numbers if numbers.count(number) == 2]
     return max(durable, default=0), numbers[-1]
 

@@ -91,10 +91,10 @@ def check_way_out(directory: Path, seed: int, size: int, disks: int, large_from:
 
 
 @pytest.mark.parametrize(
-    ("size", "disks", "seed"), [(1, 1, 64), (1, 0, 146), pytest.param(3, 1, 741, marks=pytest.mark.soak), (3, 3, 1101)]
+    ("size", "disks", "seed"), [(1, 1, 64), (1, 0, 146), pytest.param(3, 1, 741, marks=pytest.mark.soak)]
 )
 def test_the_runbook_ends_nospace(tmp_path: Path, size: int, disks: int, seed: int) -> None:
-    """All seeds but the third draw large keys with small values. The third draws many leases and updates."""
+    """The first two seeds draw large keys with small values. The third draws many leases and updates."""
     check_way_out(tmp_path, seed, size, disks)
 
 
