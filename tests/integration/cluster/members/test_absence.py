@@ -5,13 +5,23 @@ from pathlib import Path
 
 from raftkv.testing import until
 from tests.integration.cluster.agreement import check_agreement
-from tests.support.programs.processes import START_SECONDS, Process, cluster
+from tests.integration.damage.campaign import ShortSegments
+from tests.support.programs.processes import START_SECONDS, Cluster, Process, first_index
+
+VALUE_BYTES = 30_000
+"""Size of a value that a member accepts even while its log fills the memory budget."""
+FLAGS = ("--election-timeout", "4000", "--memory-limit-bytes", str(8 << 20))
+"""With this limit, a member keeps at most 1 MiB of entries for its followers in memory."""
 
 
-def write(member: Process, mebibytes: int) -> None:
+class ShortSegmentCluster(Cluster):
+    member_class = ShortSegments
+
+
+def write(member: Process, values: int) -> None:
     with member.client() as client:
-        for _ in range(mebibytes):
-            client.put("key", os.urandom(1 << 20))
+        for _ in range(values):
+            client.put("key", os.urandom(VALUE_BYTES))
 
 
 def retired(member: Process) -> list[Path]:
@@ -19,18 +29,20 @@ def retired(member: Process) -> list[Path]:
 
 
 def test_a_restarted_successor_sends_the_missed_entries(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, "--election-timeout", "4000") as three:
+    with ShortSegmentCluster(tmp_path, 3, *FLAGS) as three:
+        three.start()
         leader = three.leader()
         absent, successor = (member for member in three.members if member is not leader)
         write(leader, 50)
         check_agreement(three)
         absent.kill()
-        write(leader, 70)
+        missed_from = leader.status().raft_index
+        write(leader, 50)
 
         def kept() -> list[Path]:
             # If the flushes have lagged behind, the log must grow again before it is compacted far enough.
-            write(leader, 1)
-            return retired(successor)
+            write(leader, 5)
+            return retired(successor) if first_index(successor) > missed_from else []
 
         until(kept, "a segment is kept", START_SECONDS, pause=0.25)
         leader.kill()

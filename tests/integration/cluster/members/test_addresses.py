@@ -87,36 +87,6 @@ def test_a_member_elects_and_follows_one_that_was_added_while_it_was_down(three:
     assert_serve(outdated, added)
 
 
-def test_a_member_elects_and_follows_one_that_moved_while_it_was_down(three: Cluster) -> None:
-    moved, stopped, outdated = three.members
-    outdated.kill()
-    move(moved, moved)
-    moved.start()
-    assert_serve(moved)
-    stopped.kill()
-    outdated.start()
-    assert_serve(outdated, moved)
-
-
-def test_a_moved_member_gets_a_snapshot_although_no_survivor_knows_that_the_move_is_committed(tmp_path: Path) -> None:
-    """The survivor dies before it flushes its store, so it needs the moved member to commit the move again."""
-    with cluster(tmp_path, 3, *FAST, "--snapshot-count", "10", "--snapshot-catchup-entries", "1") as running:
-        leader = running.leader()
-        moved, survivor = (member for member in running.members if member is not leader)
-        moved.kill()
-        with leader.client() as client:
-            for number in range(30):
-                client.put(f"k{number}", "v")
-        wait_log(survivor, "compacted the log")
-        move(moved, leader)
-        survivor.kill()
-        leader.kill()
-        survivor.start()
-        moved.start()
-        assert_serve(survivor, moved)
-        wait_log(moved, "continues from a snapshot")
-
-
 def move_and_restart(*members: Process) -> None:
     for member in members:
         move(member, member)

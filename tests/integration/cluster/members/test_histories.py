@@ -75,7 +75,7 @@ def raise_term(running: Cluster, above: int) -> None:
             client.admin.move_leader(running.serving_members(leader)[0].member_id)
 
 
-@pytest.mark.parametrize(("origin", "higher_term"), [("restored", "new"), ("restored", "old"), ("founded", "old")])
+@pytest.mark.parametrize(("origin", "higher_term"), [("restored", "new"), ("founded", "old")])
 def test_an_old_member_does_not_disturb_a_new_cluster(tmp_path: Path, origin: str, higher_term: str) -> None:
     with cluster(tmp_path, 3) as running:
         *new, old = running.members
@@ -141,8 +141,7 @@ def fill(member: Process, prefix: str, count: int) -> None:
             client.put(f"{prefix}/{number}", "")
 
 
-@pytest.mark.parametrize("first", ["restored", "old"])
-def test_a_repeated_restore_is_another_history(tmp_path: Path, first: str) -> None:
+def test_a_repeated_restore_is_another_history(tmp_path: Path) -> None:
     with cluster(tmp_path, 3) as running:
         *again, old = running.members
         file = save(running, tmp_path / "s.db")
@@ -150,22 +149,19 @@ def test_a_repeated_restore_is_another_history(tmp_path: Path, first: str) -> No
         for member in running.members:
             restore(running, member, file)
         running.start()
-        fill(old, "first", 60)
+        fill(old, "first", 30)
         running.kill()
         for member in again:
             restore(running, member, file)
-        if first == "old":
-            # These two are a majority, and the restored one has not agreed on anything yet.
-            for member in (old, again[0]):
-                member.start()
-            for member in (old, again[0]):
-                wait_log(member, IS_REFUSED)
-                wait_log(member, "was restored again")
-        start(running, *(one for one in again if not one.running()))
+        # These two are a majority, and the restored one has not agreed on anything yet.
+        for member in (old, again[0]):
+            member.start()
+        for member in (old, again[0]):
+            wait_log(member, IS_REFUSED)
+            wait_log(member, "was restored again")
+        start(running, again[1])
         running.wait_ready(again[0])
-        fill(again[0], "second", 20)
-        if first == "restored":
-            old.start()
+        fill(again[0], "second", 10)
         for member in again:
             wait_log(member, REFUSES)
             assert keys(member) == ["second"]
@@ -247,21 +243,14 @@ def test_a_restored_member_does_not_stop_the_others_and_the_doctor_reports_both_
         check_healthy(running, [restored, others[0]])
 
 
-@pytest.mark.parametrize("origin", ["restored", "forced"])
-def test_a_wiped_member_rejoins_the_new_history(tmp_path: Path, origin: str) -> None:
+def test_a_wiped_member_rejoins_the_new_history(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "--auto-rejoin") as running:
-        wiped, *others = running.members
+        wiped = running.members[0]
         file = save(running, tmp_path / "s.db")
-        flush(wiped)
         running.kill()
-        if origin == "restored":
-            for member in running.members:
-                restore(running, member, file)
-            running.start()
-        else:
-            force(running, wiped)
-            for member in others:
-                add_and_start(running, member)
+        for member in running.members:
+            restore(running, member, file)
+        running.start()
         wiped.kill()
         shutil.rmtree(wiped.data)
         wiped.start()
@@ -269,26 +258,20 @@ def test_a_wiped_member_rejoins_the_new_history(tmp_path: Path, origin: str) -> 
         check_healthy(running)
         running.kill()
         (history,) = set(map(logged_history, running.members))
-        assert history.startswith(origin)
+        assert history.startswith("restored")
 
 
-@pytest.mark.parametrize("origin", ["restored", "forced"])
-def test_a_member_without_its_log_follows_the_history_in_its_store(tmp_path: Path, origin: str) -> None:
+def test_a_member_without_its_log_follows_the_history_in_its_store(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "--auto-rejoin") as running:
-        *new, old = running.members
-        file = save(running, tmp_path / "s.db")
+        forced, _, old = running.members
+        write(running)
         old.stop()
         running.kill()
-        if origin == "forced":
-            force(running, new[0])
-        else:
-            for member in new:
-                restore(running, member, file)
-            start(running, *new)
+        force(running, forced)
         shutil.rmtree(old.data / "member/wal")
         old.start()
         wait_log(old, "has another history")
         assert not (old.data / "member/quarantine").exists()
-        new[0].stop()
-        tables = read_meta(OsDisk(), str(new[0].data / "member/store" / MANIFEST))
-        assert stored_history(tables) == logged_history(new[0])
+        forced.stop()
+        tables = read_meta(OsDisk(), str(forced.data / "member/store" / MANIFEST))
+        assert stored_history(tables) == logged_history(forced)

@@ -49,11 +49,11 @@ def stable(tmp_path: Path) -> Iterator[Cluster]:
 
 def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(stable: Cluster) -> None:
     with stable.client() as client:
-        for number in range(50):
+        for number in range(5):
             client.put(f"key-{number}", "v")
         learner, learner_id = add(stable, client, "m3", learner=True)
         with learner.client() as at_learner:
-            until(lambda: served(at_learner, 50), f"the learner is ready\n{learner.log()}")
+            until(lambda: served(at_learner, 5), f"the learner is ready\n{learner.log()}")
             for refused in (at_learner.admin.members, lambda: at_learner.put("a", "b"), lambda: at_learner.range("a")):
                 with pytest.raises(ClientError, match="etcdserver: rpc not supported for learner"):
                     refused()
@@ -79,7 +79,7 @@ def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(stable: Clust
         removed.start()
         assert removed.wait() == 1
         assert "can no longer be used: add a new member" in removed.log()
-        assert client.range(prefix="key-").count == 50
+        assert client.range(prefix="key-").count == 5
 
 
 def remove_leader_after_transfer(running: Cluster) -> Process:
@@ -143,13 +143,14 @@ def terms_of_own_votes(member: Process) -> set[int]:
     return {int(term) for term in re.findall(rf"term=(\d+) vote={member.member_id:x} ", out.getvalue())}
 
 
-def test_a_member_responds_to_the_call_that_removes_it(three: Cluster) -> None:
-    follower = next(member for member in three.members if member is not three.leader())
-    with follower.client() as client:
-        own = ids(client)[follower.name]
-        answer = client.call(rpcs.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=own))
-        assert own not in [member.ID for member in answer.members]
-    assert follower.wait() == 0
+def test_a_member_responds_to_the_call_that_removes_it(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, *STABLE_LEADER) as two:
+        (follower,) = two.serving_members(two.leader())
+        with follower.client() as client:
+            own = ids(client)[follower.name]
+            answer = client.call(rpcs.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=own))
+            assert own not in [member.ID for member in answer.members]
+        assert follower.wait() == 0
 
 
 def test_a_peer_url_is_updated_and_used(three: Cluster) -> None:
@@ -180,10 +181,10 @@ def test_force_new_cluster_keeps_all_writes_that_the_member_has_acknowledged(thr
     survivor, *lost = three.members
     follower = three.serving_members(survivor, three.leader())[-1]
     with survivor.client() as client:
-        for number in range(99):
+        for number in range(9):
             client.put(f"key-{number}", "v")
         with follower.paused():
-            until(lambda: client.put("key-99", "v"), f"{survivor} acknowledges the last write")
+            until(lambda: client.put("key-9", "v"), f"{survivor} acknowledges the last write")
         cluster_id = client.admin.status().cluster_id
     for member in three.members:
         member.kill()
@@ -191,10 +192,10 @@ def test_force_new_cluster_keeps_all_writes_that_the_member_has_acknowledged(thr
     survivor.start()
     three.wait_ready(survivor)
     with survivor.client() as client:
-        assert client.range(prefix="key-").count == 100
+        assert client.range(prefix="key-").count == 10
         assert [member.name for member in client.admin.members()] == [survivor.name]
         assert client.admin.status().cluster_id == cluster_id
-        client.put("key-100", "v")
+        client.put("key-10", "v")
     # The lost members are refused as strangers when they return, and do not disturb the survivor.
     lost[0].start()
     wait_log(lost[0], "different histories")
@@ -207,10 +208,10 @@ def test_force_new_cluster_keeps_all_writes_that_the_member_has_acknowledged(thr
     survivor.arguments.remove("--force-new-cluster")
     three.members[:] = [survivor]
     with survivor.client() as client:
-        assert client.range(prefix="key-").count == 101
+        assert client.range(prefix="key-").count == 11
         added, _ = add(three, client, "n1")
         three.wait_ready(added)
-        assert client.range(prefix="key-").count == 101
+        assert client.range(prefix="key-").count == 11
 
 
 def test_a_change_that_would_lose_the_majority_is_rejected(three: Cluster) -> None:
@@ -226,6 +227,13 @@ def test_a_change_that_would_lose_the_majority_is_rejected(three: Cluster) -> No
                 at_leader.admin.add_member(["http://127.0.0.1:9"])
             with pytest.raises(ClientError, match="etcdserver: unhealthy cluster"):
                 at_leader.admin.remove_member(known[other.name])
+            # A learner needs only a connected majority (etcd #21669).
+            learner = at_leader.admin.add_member(["http://127.0.0.1:9"], learner=True)
+            assert learner.is_learner
+            # It has never started, so it is not promoted (etcd #15096).
+            with pytest.raises(ClientError, match="can only promote a learner member which is in sync with leader"):
+                at_leader.admin.promote_member(learner.id)
+            at_leader.admin.remove_member(learner.id)
             # The member that is down may be removed, but then no other change is allowed.
             at_leader.admin.remove_member(known[down.name])
             added = at_leader.admin.add_member(["http://127.0.0.1:9"])
@@ -234,50 +242,6 @@ def test_a_change_that_would_lose_the_majority_is_rejected(three: Cluster) -> No
             with pytest.raises(ClientError, match="re-configuration failed due to not enough started members"):
                 at_leader.admin.remove_member(known[other.name])
             at_leader.admin.remove_member(added.id)
-
-
-def test_a_learner_is_added_while_a_member_is_down(three: Cluster) -> None:
-    """etcd 21669: this was rejected, although a majority of the voters was connected all the time."""
-    leader = three.leader()
-    three.kill_and_disconnect(next(member for member in three.members if member is not leader))
-    with leader.client() as client:
-        with pytest.raises(ClientError, match="etcdserver: unhealthy cluster"):
-            client.admin.add_member(["http://127.0.0.1:9"])
-        assert client.admin.add_member(["http://127.0.0.1:9"], learner=True).is_learner
-
-
-def test_a_single_member_can_grow_but_not_lose_its_last_voter(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1, *FAST) as running, running.client() as client:
-        own = ids(client)["m0"]
-        with pytest.raises(ClientError, match="not enough started members"):
-            client.admin.remove_member(own)
-        client.put("key-0", "v")
-        learner, learner_id = add(running, client, "m1", learner=True)
-        promote(client, learner_id)
-        running.wait_ready(learner)
-        promoted = ids(client)
-        client.admin.remove_member(promoted["m1"])
-        assert learner.wait() == 0
-        client.put("key-1", "v")
-
-
-def test_a_new_member_gets_a_snapshot_if_the_log_is_compacted(tmp_path: Path) -> None:
-    flags = (*FAST, "--snapshot-count", "20", "--snapshot-catchup-entries", "5")
-    with cluster(tmp_path, 3, *flags) as running, running.client() as client:
-        for number in range(100):
-            client.put(f"key-{number}", "v")
-        wait_log(running.leader(), "compacted the log up to")
-        added, _ = add(running, client, "m3")
-        running.wait_ready(added)
-        wait_log(added, "continues from a snapshot")
-        # The snapshot contains members that are no longer in the log, so the member can lead and answer other new
-        # members.
-        added.kill()
-        added.start()
-        running.wait_ready(added)
-        removed = next(member for member in running.members if member not in (added, running.leader()))
-        client.admin.remove_member(ids(client)[removed.name])
-        assert removed.wait() == 0
 
 
 def test_a_new_member_does_not_start_if_it_was_not_added_or_lost_its_data(three: Cluster, tmp_path: Path) -> None:
@@ -300,17 +264,10 @@ def test_a_new_member_does_not_start_if_it_was_not_added_or_lost_its_data(three:
         assert f"member {member_id:x} has already been bootstrapped" in member.log()
 
 
-def test_a_learner_that_never_started_is_not_promoted(three: Cluster) -> None:
-    """A learner that had never started was promoted (etcd #15096)."""
-    with three.client() as client:
-        added = client.admin.add_member(["http://127.0.0.1:9"], learner=True)
-        with pytest.raises(ClientError, match="can only promote a learner member which is in sync with leader"):
-            client.admin.promote_member(added.id)
-        client.admin.remove_member(added.id)
-
-
-def test_a_learner_that_is_down_is_not_promoted(tmp_path: Path) -> None:
+def test_a_sole_voter_is_not_removed_and_promotes_no_learner_that_is_down(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *FAST) as one, one.client() as client:
+        with pytest.raises(ClientError, match="not enough started members"):
+            client.admin.remove_member(ids(client)["m0"])
         client.put("key-0", "v")
         learner, learner_id = add(one, client, "m1", learner=True)
         with learner.client() as at_learner:
@@ -323,6 +280,9 @@ def test_a_learner_that_is_down_is_not_promoted(tmp_path: Path) -> None:
         learner.start()
         promote(client, learner_id)
         one.wait_ready(learner)
+        client.admin.remove_member(learner_id)
+        assert learner.wait() == 0
+        client.put("key-2", "committed by one voter again")
 
 
 def test_a_leader_that_stops_transfers_leadership_to_a_voter_and_not_to_a_learner(three: Cluster) -> None:

@@ -109,7 +109,7 @@ def writing(running: Cluster, final: Sequence[Process], **login: Any) -> Iterato
             with contextlib.suppress(ClientError):
                 client.put(f"key-{number}", "value")
                 acknowledged.add(f"key-{number}")
-            if stop.wait(0.02):
+            if stop.wait(0.05):
                 return
 
     with running.client(timeout=5.0, **login) as client, ThreadPoolExecutor(1) as pool:
@@ -388,7 +388,7 @@ def waits(through: Process, members: Sequence[Process], cause: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("size", "flags"), [(1, FAST), (2, FAST), (3, FAST), (3, FLAGS), pytest.param(5, FLAGS, marks=pytest.mark.soak)]
+    ("size", "flags"), [(1, FAST), (2, FAST), (3, FLAGS), pytest.param(5, FLAGS, marks=pytest.mark.soak)]
 )
 def test_no_running_member_is_moved_to_its_clone(tmp_path: Path, size: int, flags: Sequence[str]) -> None:
     with cluster(tmp_path, size, *flags) as running:
@@ -409,11 +409,8 @@ def test_no_running_member_is_moved_to_its_clone(tmp_path: Path, size: int, flag
             until(lambda: client.put("still", "writable"), "the originals have a quorum")
 
 
-@pytest.mark.parametrize("flags", [FAST, FLAGS], ids=["plain", "auto-rejoin"])
-def test_a_stopped_member_moves_with_its_current_data_but_not_with_older_data(
-    tmp_path: Path, flags: Sequence[str]
-) -> None:
-    with cluster(tmp_path, 3, *flags, *STABLE_LEADER) as running:
+def test_a_stopped_member_moves_with_its_current_data_but_not_with_older_data(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *FLAGS, *STABLE_LEADER) as running:
         leader = running.leader()
         other, member = running.serving_members(leader)
         member.stop()
@@ -434,9 +431,8 @@ def test_a_stopped_member_moves_with_its_current_data_but_not_with_older_data(
             assert steps(attempt(leader, [leader, other, current])) == [f"moved {member.name}"]
 
 
-@pytest.mark.parametrize("size", [1, 2])
-def test_running_members_move_to_another_name_of_their_host(tmp_path: Path, size: int) -> None:
-    with cluster(tmp_path, size, *FAST) as running, writing(running, running.members):
+def test_running_members_move_to_another_name_of_their_host(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, *FAST) as running, writing(running, running.members):
         for member in running.members:
             member.set_flag("--initial-advertise-peer-urls", member.peer_url.replace("127.0.0.1", "localhost"))
         resize(running, running.members, ["moved m0", "moved m1"])

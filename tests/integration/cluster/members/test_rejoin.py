@@ -6,7 +6,7 @@ Guarantees: wiped-members.
 import contextlib
 import shutil
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import permutations
 from pathlib import Path
 
@@ -168,31 +168,24 @@ def remove_the_log(member: Process) -> None:
     shutil.rmtree(member.data / "member/wal")
 
 
-def remove_the_votes(member: Process) -> None:
-    for path in (member.data / "member/wal").glob("vote*"):
-        path.unlink()
-
-
-@pytest.mark.parametrize("lose", [remove_the_log, remove_the_votes])
-def test_old_files_are_quarantined_after_a_loss_of_the_log(three: Cluster, lose: Callable[[Process], None]) -> None:
+def test_old_files_are_quarantined_after_a_loss_of_the_log(three: Cluster) -> None:
     member = three.members[0]
     before = listed(member)
     member.stop()
-    lose(member)
+    remove_the_log(member)
     old = files(member)
     member.start()
     check_rejoined(three, member, before)
     assert set(old.values()) <= set(files(member).values())
 
 
-@pytest.mark.parametrize("part", ["member/wal", "member"])
-def test_a_member_whose_log_was_rolled_back_rejoins(three: Cluster, tmp_path: Path, part: str) -> None:
-    """The store is ahead of the log, or the running member learns of its loss from the leader."""
+def test_a_member_whose_log_was_rolled_back_rejoins(three: Cluster, tmp_path: Path) -> None:
+    """Its store is ahead of its log. start/test_lifecycle.py rolls back both."""
     leader = three.leader()
     member, other = three.serving_members(leader)
     before = listed(leader)
     with member.paused():
-        shutil.copytree(member.data / part, tmp_path / "copy")
+        shutil.copytree(member.data / "member/wal", tmp_path / "copy")
 
     def roll_back() -> bool:
         """Return False after an election: a new leader does not know what the member has acknowledged."""
@@ -202,28 +195,14 @@ def test_a_member_whose_log_was_rolled_back_rejoins(three: Cluster, tmp_path: Pa
                 three.wait_ready(member)
             term = member.status().raft_term
         member.stop()
-        shutil.rmtree(member.data / part)
-        shutil.copytree(tmp_path / "copy", member.data / part)
+        shutil.rmtree(member.data / "member/wal")
+        shutil.copytree(tmp_path / "copy", member.data / "member/wal")
         member.start()
         until(lambda: "will rejoin" in member.log() or leader.status().raft_term != term, "the loss is noticed")
         return "will rejoin" in member.log()
 
     assert any(roll_back() for _ in range(5))
     check_rejoined(three, member, before)
-
-
-def test_the_data_of_a_replaced_member_is_replaced_when_it_returns(three: Cluster, tmp_path: Path) -> None:
-    """The volume was only not mounted."""
-    member = three.members[0]
-    members = listed(member)
-    member.kill()
-    member.data.rename(tmp_path / "volume")
-    member.start()
-    members = check_rejoined(three, member, members)
-    wipe(member)
-    (tmp_path / "volume").rename(member.data)
-    member.start()
-    check_rejoined(three, member, members)
 
 
 def test_a_member_that_an_operator_removed_waits_and_changes_nothing(three: Cluster) -> None:

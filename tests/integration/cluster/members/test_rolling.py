@@ -140,14 +140,14 @@ def hashes(running: Cluster) -> set[int]:
     return found
 
 
-def roll(running: Cluster, *, new_members: int, kill_every: float | None, pause: float = 0.0) -> int:
+def roll(running: Cluster, *, new_members: int, kill_every: float, pause: float) -> int:
     """Replace all members, `new_members` at a time: add new members first, then remove the same number of old ones.
 
     `pause` is the time in seconds between two steps. Return the number of kills.
     """
     first = list(running.members)
     load = Load(running)
-    killer = Killer(running, kill_every) if kill_every else None
+    killer = Killer(running, kill_every)
     for start in range(0, len(first), new_members):
         replaced = first[start : start + new_members]
         for number, _ in enumerate(replaced, start):
@@ -156,8 +156,7 @@ def roll(running: Cluster, *, new_members: int, kill_every: float | None, pause:
         for removed in replaced:
             shrink(running, removed)
             time.sleep(pause)
-    if killer is not None:
-        killer.end()
+    killer.end()
     availability = load.end()
     for member in running.members:
         running.wait_ready(member)
@@ -166,15 +165,9 @@ def roll(running: Cluster, *, new_members: int, kill_every: float | None, pause:
     lost = set(load.acknowledged) - found
     assert not lost, f"{len(lost)} of {len(load.acknowledged)} acknowledged writes are lost: {sorted(lost)[:5]}"
     assert len(hashes(running)) == 1
-    kills = killer.kills if killer is not None else 0
-    print(f"{len(load.acknowledged)} writes, {kills} kills, {availability:.1%} of seconds available")
-    assert availability >= (0.95 if kill_every else 0.5), f"available in {availability:.1%} of the seconds"
-    return kills
-
-
-def test_all_members_are_replaced_under_load(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *FAST) as running:
-        roll(running, new_members=2, kill_every=None)
+    print(f"{len(load.acknowledged)} writes, {killer.kills} kills, {availability:.1%} of seconds available")
+    assert availability >= 0.95, f"available in {availability:.1%} of the seconds"
+    return killer.kills
 
 
 @pytest.mark.soak

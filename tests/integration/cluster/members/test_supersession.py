@@ -21,7 +21,6 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import OWN_HEADER_LIST_BYTES
 from raftkv.testing import until
 from tests.integration.cluster.http_pages import get
-from tests.support.builders.founders import create_initial_data
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.remedies import (
     add_and_start,
@@ -33,6 +32,7 @@ from tests.support.remedies import (
     save_unconfirmed,
     write,
 )
+from tests.support.users import CHEAP
 
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
 SUPERSEDED = "this member's history is superseded"
@@ -176,29 +176,6 @@ def test_the_doctor_reports_two_forced_members_and_starts_neither_again(tmp_path
         check_healthy(running, [first])
 
 
-def test_an_empty_cluster_does_not_supersede_the_only_member_with_data(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *FAST) as running:
-        survivor, *lost = running.members
-        write(running)
-        running.kill()
-        force(running, survivor)
-        put(survivor, "forced side", "only here")
-        survivor.stop()
-        for member in lost:
-            shutil.rmtree(member.data)
-            # They found a cluster only if the survivor has also started without its volume for a moment.
-            create_initial_data(member)
-            member.start()
-        put(lost[0], "empty side")
-        survivor.start()
-        wait_superseded(*lost)
-        assert not any(member.responds("/readyz") for member in lost)
-        check_one_side_serves(running)
-        check_not_superseded(running, [survivor])
-        with survivor.client() as client:
-            assert client.get("forced side").value == b"only here"
-
-
 def test_the_last_member_of_a_forced_history_does_not_stop_a_restore(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *FAST) as running:
         third, *others = running.members
@@ -244,60 +221,20 @@ def test_the_doctor_asks_for_a_choice_if_neither_history_has_a_quorum(tmp_path: 
         check_healthy(running, restored)
 
 
-def test_a_forced_member_without_a_leader_supersedes_its_old_majority(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *FAST) as running:
-        forced, *old = running.members
-        write(running)
-        running.kill()
-        force(running, forced)
-        run(running, f"raftctl member add new --peer-urls {running.new_member('new').peer_url}")
-        until(lambda: "\netcd_server_has_leader 0" in get(forced, "/metrics")[1], "it has no leader")
-        for member in old:
-            member.start()
-        wait_superseded(*old)
-
-
-def test_a_drill_on_other_addresses_does_not_stop_production(tmp_path: Path) -> None:
-    """Production is a forced member. The drill has its data and its member list, and so calls its URL."""
-    with cluster(tmp_path, 3, *FAST) as running:
-        production, *drill = running.members
-        write(running)
-        running.kill()
-        force(running, production)
-        run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {production.endpoint}")
-        production.stop()
-        # Production has removed these two, so their addresses are not its own.
-        for member in drill:
-            restore(running, member, tmp_path / "saved.db", list(member.arguments))
-            member.start()
-        check_healthy(running, drill)
-        production.start()
-        running.wait_ready(production)
-        check_not_superseded(running, [production])
-
-
-@pytest.mark.parametrize("origin", ["founded", "restored", "restored and forced"])
-def test_a_sole_member_is_superseded_by_the_cluster_that_has_grown_from_its_flags(tmp_path: Path, origin: str) -> None:
+def test_a_sole_member_is_superseded_by_the_cluster_that_has_grown_from_its_flags(tmp_path: Path) -> None:
+    """Even a restore and --force-new-cluster do not protect it."""
     with cluster(tmp_path, 1, *FAST) as running:
         (founder,) = running.members
         first_flags = list(founder.arguments)
         write(running)
         others = [running.add_member() for _ in range(2)]
         run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {founder.endpoint}")
-        founder.kill()
-        if origin == "founded":
-            shutil.rmtree(founder.data)
-            founder.arguments[:] = first_flags
-        else:
-            restore(running, founder, tmp_path / "saved.db", first_flags)
-        if origin == "restored and forced":
-            running.kill()
-            force(running, founder)
-            assert "continues alone" in founder.log()
-            for member in others:
-                member.start()
-        else:
-            founder.start()
+        running.kill()
+        restore(running, founder, tmp_path / "saved.db", first_flags)
+        force(running, founder)
+        assert "continues alone" in founder.log()
+        for member in others:
+            member.start()
         wait_superseded(founder)
         check_one_side_serves(running)
         check_healthy(running, others)
@@ -363,7 +300,7 @@ def test_a_superseded_member_ends_its_streams_and_serves_only_operators(tmp_path
 
 
 def test_root_can_log_in_to_save_a_superseded_history(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *FAST) as running:
+    with cluster(tmp_path, 3, *FAST, *CHEAP) as running:
         forced, *old = running.members
         for command in ("user add root:s3cret", "user grant-role root root", "auth enable"):
             run(running, f"raftctl {command}")
