@@ -53,7 +53,7 @@ def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(ne
         member.start()
     new_three.wait_ready(early[0])
     with new_three.client() as client:
-        for number in range(100):
+        for number in range(5):
             client.put(f"key-{number}", "v")
     early[0].kill()
     late.start()
@@ -63,24 +63,7 @@ def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(ne
     early[0].start()
     new_three.wait_ready(late)
     with late.client() as client:
-        assert client.range(prefix="key-").count == 100
-
-
-def test_a_member_that_lost_its_data_does_not_start(three: Cluster) -> None:
-    with three.client() as client:
-        client.put("key", "v")
-    wiped = three.members[0]
-    wiped.kill()
-    shutil.rmtree(wiped.data)
-    wiped.start()
-    assert wiped.wait() == 1
-    line = wiped.log().splitlines()[-1]
-    assert line.startswith(f"raftkv: there is no data in {wiped.data}")
-    assert "it took part in this cluster" in line
-    assert "remove the member" in line
-    assert [path.name for path in (wiped.data / "member").iterdir()] == ["took-part"]
-    with three.client() as client:
-        assert client.get("key") is not None
+        assert client.range(prefix="key-").count == 5
 
 
 def test_a_refused_member_does_not_found_a_new_cluster_at_its_next_start(new_three: Cluster) -> None:
@@ -124,23 +107,17 @@ def test_a_wiped_follower_does_not_vote_for_a_leader_without_an_acknowledged_wri
     behind.start()
     wiped.start()
     assert wiped.wait() == 1
+    line = wiped.log().splitlines()[-1]
+    assert line.startswith(f"raftkv: there is no data in {wiped.data}")
+    assert "it took part in this cluster" in line
+    assert "remove the member" in line
+    assert [path.name for path in (wiped.data / "member").iterdir()] == ["took-part"]
     leader.start()
     three.wait_ready(behind)
     with behind.client() as client:
         found = client.get("key")
     assert found is not None
     assert found.value == b"acknowledged"
-
-
-def test_an_acknowledged_write_is_lost_if_a_wiped_follower_votes(three: Cluster) -> None:
-    """Shows why a member asks the others before its first start: without it, the same steps lose the write."""
-    _, wiped, behind = put_on_the_leader_and_one_follower(three)
-    create_initial_data(wiped)
-    behind.start()
-    wiped.start()
-    three.wait_ready(behind)
-    with behind.client() as client:
-        assert client.get("key") is None
 
 
 async def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:

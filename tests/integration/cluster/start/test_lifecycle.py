@@ -303,6 +303,8 @@ def test_a_member_that_has_noticed_its_rollback_never_votes_again(tmp_path: Path
             member.kill()
         else:
             assert member.wait() == 1
+            assert f"`raftctl member remove {member.id:x}`" in member.log().splitlines()[-1]
+            assert "Traceback" not in member.log()
         leader.kill()
         for one in three.members:
             one.set_flag("--election-timeout", "500")
@@ -334,22 +336,7 @@ def test_a_member_that_was_rolled_back_returns_with_its_current_data(tmp_path: P
         put(three, "k", "newer")
 
 
-def test_a_member_that_was_rolled_back_can_continue_alone(tmp_path: Path) -> None:
-    """This is the last resort if all other members are gone."""
-    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
-        leader, member, _ = roll_back(three, tmp_path / "copy")
-        member.start()
-        assert member.wait() == 1
-        leader.kill()
-        member.set_flag("--election-timeout", "500")
-        for force in ("true", "false"):
-            member.set_variable("RAFTKV_FORCE_NEW_CLUSTER", force)
-            member.start()
-            three.wait_ready(member)
-            member.stop()
-
-
-def test_a_member_that_cannot_write_its_mark_serves_nothing_and_stays(tmp_path: Path) -> None:
+def test_a_member_that_cannot_mark_its_rollback_serves_nothing_and_later_continues_alone(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *STABLE_LEADER) as three:
         _, member, _ = roll_back(three, tmp_path / "copy")
         points = Failpoints(member)
@@ -362,3 +349,12 @@ def test_a_member_that_cannot_write_its_mark_serves_nothing_and_stays(tmp_path: 
         points.set("")
         assert member.wait() == 1
         assert (member.data / "member/wal" / markers.ROLLED_BACK).exists()
+
+        # This is the last resort if all other members are gone.
+        three.kill()
+        member.set_flag("--election-timeout", "500")
+        for force in ("true", "false"):
+            member.set_variable("RAFTKV_FORCE_NEW_CLUSTER", force)
+            member.start()
+            three.wait_ready(member)
+            member.stop()

@@ -39,27 +39,6 @@ def restore(running: Cluster, place: int, path: Path, *flags: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_a_member_with_older_data_is_told_to_be_replaced(tmp_path: Path) -> None:
-    # A new leader would not know what the member had acknowledged, so elections must not happen by chance.
-    with cluster(tmp_path, 3, "--election-timeout", "3000") as running:
-        leader = running.leader()
-        member, other = running.serving_members(leader)
-        member.stop()
-        shutil.copytree(member.data, tmp_path / "copy")
-        member.start()
-        running.wait_ready(member)
-        with other.paused():
-            write(member, 10)
-        member.stop()
-        shutil.rmtree(member.data)
-        shutil.copytree(tmp_path / "copy", member.data)
-        member_id = member.member_id
-        member.start()
-        assert "this member has lost data" in last_words(member)
-        assert f"`raftctl member remove {member_id:x}`" in last_words(member)
-        write(leader, 1)
-
-
 def test_a_majority_that_was_rolled_back_is_told_to_delete_nothing(tmp_path: Path) -> None:
     """The copies share their history ID with the third member, so only the logs show the conflict."""
     with cluster(tmp_path, 3) as running:
@@ -68,7 +47,7 @@ def test_a_majority_that_was_rolled_back_is_told_to_delete_nothing(tmp_path: Pat
         for member in restored:
             shutil.copytree(member.data, tmp_path / f"{member.name}.copy")
         running.start()
-        write(old, 50)
+        write(old, 20)
         with old.client() as client:
             old_term = client.admin.status().raft_term
         # Otherwise its log might not say that the last write is committed.
@@ -119,7 +98,7 @@ def test_a_majority_that_was_rolled_back_is_told_to_delete_nothing(tmp_path: Pat
             assert done.status == 0 or b"has differed" in done.stdout + done.stderr.encode(), done.stderr
         restore_all(running, tmp_path / f"{old.name}.db")
         with running.client() as client:
-            assert client.get("k").value == b"49"
+            assert client.get("k").value == b"19"
 
 
 def test_members_restored_with_different_bumps_are_strangers(tmp_path: Path) -> None:

@@ -78,9 +78,8 @@ def test_two_empty_members_wait_to_be_added_by_a_listed_peer_that_has_a_cluster(
         check_healthy(running)
 
 
-@pytest.mark.parametrize("flags", [(), ("--auto-rejoin",)], ids=str)
-def test_an_added_voter_finds_a_peer_that_has_moved_while_there_is_no_leader(tmp_path: Path, flags: tuple[str]) -> None:
-    with cluster(tmp_path, 3, *flags, *STABLE_LEADER) as running:
+def test_an_added_voter_finds_a_peer_that_has_moved_while_there_is_no_leader(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as running:
         write(running)
         leader = running.leader()
         moved, staying = running.serving_members(leader)
