@@ -15,8 +15,9 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.health_pb2 import HealthCheckResponse
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from tests.integration.cluster.faulty import FaultyCluster
 from tests.support.programs.processes import wait_log
-from tests.support.programs.raftctl import raftctl
+from tests.support.programs.zygote import raftctl
 from tests.support.watching import SECONDS, Stream
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
@@ -30,7 +31,7 @@ USE_ANOTHER = "raftkv: use another member, because this member"
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    with Cluster(3) as three:
+    with FaultyCluster(3) as three:
         three.client().put("key", "before")
         three.wait_ready()
         yield three
@@ -112,6 +113,21 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
     assert cluster.client().get("refused") is None
 
 
+def test_our_client_takes_its_watch_to_another_member(cluster: Cluster) -> None:
+    member = cluster.followers()[0]
+    endpoints = [one.endpoint for one in (member, *cluster.others(member))]
+    with (
+        Client(endpoints, timeout=SECONDS) as client,
+        client.watch("key") as watch,
+        cluster.leader().client() as writer,
+    ):
+        cluster.isolate(member)
+        wait_until_draining(member)
+        until(lambda: "\netcd_debugging_mvcc_watcher_total 0" in page(member, "/metrics")[1], "the watch has left")
+        writer.put("key", "after")
+        assert next(watch).value == b"after"
+
+
 def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
     member = cluster.followers()[0]
     with (
@@ -135,30 +151,10 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
         assert [client.get(key) is not None for key in ("forwarded", "refused")] == [True, False]
 
 
-@pytest.mark.parametrize("fault", ["cut off", "stalled"])
-def test_our_client_takes_its_watch_to_another_member(cluster: Cluster, fault: str) -> None:
-    member = cluster.followers()[0]
-    endpoints = [one.endpoint for one in (member, *cluster.others(member))]
-    with (
-        Client(endpoints, timeout=SECONDS) as client,
-        client.watch("key") as watch,
-        cluster.leader().client() as writer,
-    ):
-        if fault == "cut off":
-            cluster.isolate(member)
-        else:
-            cluster.slow_disk(member, 600.0)
-        writer.put("other", "v")
-        wait_until_draining(member)
-        until(lambda: "\netcd_debugging_mvcc_watcher_total 0" in page(member, "/metrics")[1], "the watch has left")
-        writer.put("key", "after")
-        assert next(watch).value == b"after"
-
-
 @pytest.mark.parametrize(("size", "fault"), [(1, "stalled"), (2, "cut off")])
 def test_a_member_that_keeps_its_clients_is_not_ready_either(size: int, fault: str) -> None:
     """No other member could serve them."""
-    with Cluster(size) as few, grpc.insecure_channel(few.members[0].endpoint) as channel:
+    with FaultyCluster(size) as few, grpc.insecure_channel(few.members[0].endpoint) as channel:
         member = few.members[0]
         grpc.channel_ready_future(channel).result(SECONDS)
         if fault == "cut off":

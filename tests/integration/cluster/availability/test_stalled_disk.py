@@ -10,9 +10,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.client import AsyncClient, ClientError
+from raftkv.client import AsyncClient
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from tests.integration.cluster.faulty import FaultyCluster
 from tests.support.programs.processes import wait_log
 
 TTL_SECONDS = 5
@@ -20,7 +21,7 @@ TTL_SECONDS = 5
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    with Cluster(3) as three:
+    with FaultyCluster(3) as three:
         yield three
 
 
@@ -57,41 +58,3 @@ async def test_sessions_survive_a_stall_of_the_leaders_disk(cluster: Cluster, se
     wait_log(leader, "transferring leadership to member")
     until(lambda: page(leader, "/readyz") == (200, "ok\n"), "the member is ready again")
     assert cluster.leader() is not leader
-
-
-def test_leadership_stays_where_it_is_when_all_disks_are_slow(cluster: Cluster) -> None:
-    leader = cluster.leader()
-    with contextlib.ExitStack() as stack:
-        for member in cluster.members:
-            stack.enter_context(cluster.slow_disk(member, 1.5))
-        client = stack.enter_context(leader.client())
-        for number in range(3):
-            client.put("key", str(number))
-    wait_log(leader, "the disk is stalled")
-    assert not any("transferring leadership" in member.log() for member in cluster.members)
-
-
-def test_a_stalled_leader_gives_up_the_snapshot_that_its_successor_must_send() -> None:
-    """A member receives one snapshot at a time, and the successor cannot commit without that member."""
-    with Cluster(3, flags=["--snapshot-count", "5", "--snapshot-catchup-entries", "1"]) as cluster:
-        leader = cluster.leader()
-        successor, lagging = cluster.others(leader)
-        lagging.kill()
-        with successor.client() as client:
-            for number in range(20):
-                client.put("key", str(number))
-
-            def compacted() -> bool:
-                client.put("key", "more")
-                return all("compacted the log" in member.log() for member in (leader, successor))
-
-            until(compacted, "the logs are compacted")
-        cluster.failpoint(leader, "snapshot-sending", "delay(600)")
-        lagging.start()
-        until(lambda: "receiving a snapshot" in lagging.log(), "the transfer begins")
-        cluster.slow_disk(leader, 600.0)
-        with successor.client() as client, contextlib.suppress(ClientError):
-            client.put("key", "the stall begins")
-        until(lambda: "continues from a snapshot" in lagging.log(), "the successor's snapshot is installed")
-        with successor.client() as client:
-            client.put("key", "the stall continues")

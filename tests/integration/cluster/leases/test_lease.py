@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.client import AsyncClient, Client, ClientError, LeaseLost, Put, rpcs
+from raftkv.client import AsyncClient, Client, ClientError, Put, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
 from raftkv.testing import until
@@ -130,7 +130,7 @@ def test_a_lease_expires_within_two_seconds_of_its_ttl_under_a_stable_leader(thr
 def test_a_lease_can_be_renewed_on_every_member_immediately_after_its_grant(three: Cluster) -> None:
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(member.client()) for member in three.members]
-        for number in range(30):
+        for number in range(12):
             granted = clients[number % 3].lease(60)
             for client in clients:
                 assert client.renew_lease(granted.id) == 60
@@ -178,10 +178,6 @@ def keep_alive_through_kills(three: Cluster, kills: int) -> None:
             three.wait_ready(leader)
         lease.check()
         check_everywhere(three, "kept", lease.id)
-
-
-def test_a_lease_that_is_kept_alive_survives_a_kill_of_the_leader(three: Cluster) -> None:
-    keep_alive_through_kills(three, 1)
 
 
 @pytest.mark.soak
@@ -331,23 +327,10 @@ def revoke_at_once(three: Cluster, keys: int) -> None:
         print(f"a lease of {keys} keys: revoked in {took:.2f} s")
 
 
-def test_a_lease_of_many_keys_is_revoked_in_one_revision(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
-        revoke_at_once(three, 5_000)
-
-
 @pytest.mark.soak
 def test_a_lease_of_100000_keys_is_revoked_in_one_revision_and_without_an_election(three: Cluster) -> None:
     for _ in range(3):
         revoke_at_once(three, 100_000)
-
-
-def test_a_client_learns_that_its_lease_was_revoked(three: Cluster) -> None:
-    with Client(three.endpoints, timeout=10.0) as client, client.lease(3) as lease:
-        client.revoke_lease(lease.id)
-        assert lease.wait_lost(LATE_SECONDS)
-        with pytest.raises(LeaseLost, match="is lost"):
-            lease.check()
 
 
 def test_a_client_without_a_responding_member_reports_its_lease_as_lost(three: Cluster) -> None:

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.testing import Cluster, until
+from raftkv.testing import until
+from tests.integration.cluster.faulty import FaultyCluster
 from tests.support.programs.processes import STABLE_LEADER
 from tests.unit.transport.grpc.wire import connect, message
 
@@ -39,7 +40,11 @@ async def renew_in_stall(endpoint: str) -> None:
 
 @pytest.mark.soak
 async def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
-    with Cluster(3, flags=STABLE_LEADER) as three, three.leader().client() as client, contextlib.ExitStack() as stalls:
+    with (
+        FaultyCluster(3, flags=STABLE_LEADER) as three,
+        three.leader().client() as client,
+        contextlib.ExitStack() as stalls,
+    ):
         client.lease(3600, lease_id=FRESH)
         client.lease(24, lease_id=CHECKPOINTED)
         granted = client.admin.status().raft_index
@@ -55,7 +60,7 @@ async def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
 
 
 def test_a_renewal_after_half_of_the_ttl_writes_nothing() -> None:
-    with Cluster(1) as one, one.client() as client:
+    with FaultyCluster(1) as one, one.client() as client:
         requested_at = time.monotonic()
         lease = client.lease(12)
         granted = client.admin.status().raft_index
