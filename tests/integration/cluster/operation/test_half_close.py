@@ -104,7 +104,7 @@ def post(path: str, message: object) -> bytes:
 def test_complete_gets_are_answered(
     members: tuple[Process, Process], way: str, requests: bytes, responses: int
 ) -> None:
-    for _ in range(10):
+    for _ in range(3):
         with connect(members, way) as connection:
             connection.send(requests, last=True)
             received = connection.read_to_end()

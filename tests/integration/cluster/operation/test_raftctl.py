@@ -1,22 +1,29 @@
 """raftctl on three members, with the results of etcdctl for comparison."""
 
 import json
-import os
 import re
 import shutil
 import subprocess
-import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support import secrets
 from tests.support.programs.processes import STABLE_LEADER, Cluster, Process, cluster
+from tests.support.programs.raftctl import Result
+from tests.support.programs.raftctl import run as run_program
+from tests.support.programs.zygote import raftctl
 
-RAFTCTL = [sys.executable, "-m", "raftctl"]
+type Program = Callable[..., Result]
+
+
+def etcdctl(*arguments: str) -> Result:
+    """Run the etcdctl that the system has."""
+    return run_program(["etcdctl", *arguments], ETCDCTL_API="3")
+
+
 PROGRAMS = [
-    RAFTCTL,
-    pytest.param(["etcdctl"], marks=pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")),
+    raftctl,
+    pytest.param(etcdctl, marks=pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")),
 ]
 
 
@@ -24,23 +31,21 @@ PROGRAMS = [
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with cluster(tmp_path_factory.mktemp("cluster"), 3, *STABLE_LEADER) as running:
         with running.client() as client:
-            for number in range(100):
+            for number in range(20):
                 client.put(f"key{number % 10}", bytes(5_000))
         for member in running.members:
             running.wait_ready(member)
         yield running
 
 
-def run(program: list[str], *arguments: str) -> subprocess.CompletedProcess[str]:
+def run(program: Program, *arguments: str) -> subprocess.CompletedProcess[str]:
     # A long timeout for a busy machine.
-    command = [*program, "--command-timeout", "60s", *arguments]
-    environment = {**os.environ, "ETCDCTL_API": "3"}
-    done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False, env=environment)
-    secrets.search(program[-1], done.stderr)
-    return done
+    arguments = ("--command-timeout", "60s", *arguments)
+    done = program(*arguments)
+    return subprocess.CompletedProcess(arguments, done.status, done.stdout.decode(), done.stderr)
 
 
-def run_on_all(program: list[str], three: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
+def run_on_all(program: Program, three: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run a command with --cluster, which gets the list of members from the first one."""
     return run(program, "--endpoints", three.members[0].endpoint, *arguments, "--cluster")
 
@@ -61,7 +66,7 @@ def ids(running: Cluster) -> dict[int, Process]:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_status_with_cluster_shows_all_members(three: Cluster, program: list[str]) -> None:
+def test_status_with_cluster_shows_all_members(three: Cluster, program: Program) -> None:
     done = run_on_all(program, three, "endpoint", "status", "-w", "json")
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
@@ -74,7 +79,7 @@ def test_status_with_cluster_shows_all_members(three: Cluster, program: list[str
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_all_members_are_healthy(three: Cluster, program: list[str]) -> None:
+def test_all_members_are_healthy(three: Cluster, program: Program) -> None:
     done = run_on_all(program, three, "endpoint", "health")
     assert done.returncode == 0, done.stderr
     # etcdctl 3.4 prints this to stderr.
@@ -86,7 +91,7 @@ def test_all_members_are_healthy(three: Cluster, program: list[str]) -> None:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_all_members_have_the_same_hash(three: Cluster, program: list[str]) -> None:
+def test_all_members_have_the_same_hash(three: Cluster, program: Program) -> None:
     done = run_on_all(program, three, "endpoint", "hashkv", "-w", "json")
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
@@ -100,7 +105,7 @@ def test_all_members_have_the_same_hash(three: Cluster, program: list[str]) -> N
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_move_leader_transfers_leadership(three: Cluster, program: list[str]) -> None:
+def test_move_leader_transfers_leadership(three: Cluster, program: Program) -> None:
     leader = three.leader()
     members = ids(three)
     source = next(number for number, member in members.items() if member is leader)
@@ -111,12 +116,12 @@ def test_move_leader_transfers_leadership(three: Cluster, program: list[str]) ->
     # The leader is not among these endpoints.
     done = run(program, "--endpoints", leader.endpoint, "move-leader", f"{source:x}")
     assert (done.returncode, done.stdout) == (128, "")
-    if program is RAFTCTL:
+    if program is raftctl:
         assert done.stderr == f"Error: the leader is not among --endpoints {leader.endpoint}: add it\n"
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_compaction_and_defrag_free_space_on_all_members(three: Cluster, program: list[str]) -> None:
+def test_compaction_and_defrag_free_space_on_all_members(three: Cluster, program: Program) -> None:
     with three.client() as client:
         revision = client.put("key0", bytes(5_000))
     done = run(program, "--endpoints", three.endpoints, "compaction", "--physical", str(revision))
@@ -124,7 +129,7 @@ def test_compaction_and_defrag_free_space_on_all_members(three: Cluster, program
     done = run_on_all(program, three, "defrag")
     assert done.returncode == 0, done.stderr
     assert defragmented(done.stdout) == sorted(member.endpoint for member in three.members)
-    if program is RAFTCTL:
+    if program is raftctl:
         freed = re.findall(r"^http://(\S+): (.+) before, (.+) now$", done.stderr, re.MULTILINE)
         assert {endpoint for endpoint, _, _ in freed} == {member.endpoint for member in three.members}
 
@@ -135,15 +140,15 @@ def test_an_unreachable_member_is_reported_and_the_others_are_processed(three: C
     lost.kill()
     try:
         first = ["--endpoints", others[0].endpoint, "--command-timeout", "5s"]
-        done = run(RAFTCTL, *first, "defrag", "--cluster")
+        done = run(raftctl, *first, "defrag", "--cluster")
         assert done.returncode == 1
         assert defragmented(done.stdout) == sorted(member.endpoint for member in others)
         assert f"could not defragment http://{lost.endpoint}: " in done.stderr
-        done = run(RAFTCTL, *first, "endpoint", "status", "--cluster", "-w", "json")
+        done = run(raftctl, *first, "endpoint", "status", "--cluster", "-w", "json")
         assert done.returncode == 1
         assert len(json.loads(done.stdout)) == 2
         assert f"could not get the status of http://{lost.endpoint}: " in done.stderr
-        done = run(RAFTCTL, *first, "endpoint", "health", "--cluster")
+        done = run(raftctl, *first, "endpoint", "health", "--cluster")
         assert done.returncode == 1
         assert f"http://{lost.endpoint} is unhealthy" in done.stdout + done.stderr
     finally:

@@ -235,26 +235,26 @@ class Member:
         self.log = directory / "audit.log"
         certificate, key = authority.issue("alice")
         self.tls = ClientTls(ca=authority.file, certificate=certificate, key=key)
-        self._credentials = grpc.ssl_channel_credentials(
+        credentials = grpc.ssl_channel_credentials(
             authority.file.read_bytes(), key.read_bytes(), certificate.read_bytes()
         )
+        self.channel = grpc.secure_channel(self.process.endpoint, credentials)
 
     def call(self, path: str, request: Message, token: str = "") -> tuple[str, Message | None]:
         """Make a call, and return its status code and first response."""
         service, _, name = path[1:].partition("/")
         method = POOL.FindServiceByName(service).FindMethodByName(name)
         metadata = (("token", token),) if token else ()
-        with grpc.secure_channel(self.process.endpoint, self._credentials) as channel:
-            answers = channel.stream_stream(path)(iter([request.SerializeToString()]), timeout=60, metadata=metadata)
-            try:
-                first = next(answers, b"")
-                if name in ("Watch", "Observe"):
-                    answers.cancel()
-                else:
-                    list(answers)
-            except grpc.RpcError as error:
-                return GO_NAMES[Code(error.code().value[0])], None  # type: ignore[attr-defined]
-            return "OK", GetMessageClass(method.output_type).FromString(first)
+        answers = self.channel.stream_stream(path)(iter([request.SerializeToString()]), timeout=60, metadata=metadata)
+        try:
+            first = next(answers, b"")
+            if name in ("Watch", "Observe"):
+                answers.cancel()
+            else:
+                list(answers)
+        except grpc.RpcError as error:
+            return GO_NAMES[Code(error.code().value[0])], None  # type: ignore[attr-defined]
+        return "OK", GetMessageClass(method.output_type).FromString(first)
 
     def token(self) -> str:
         """Return a token of root."""
@@ -274,7 +274,9 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
     with cluster(directory, 1, *flags, tls=authority.client_tls("alice")) as running:
         with running.client() as client:
             set_up(client)
-        yield Member(directory, running, authority)
+        member = Member(directory, running, authority)
+        with member.channel:
+            yield member
 
 
 def test_every_call_that_needs_authentication_is_recorded() -> None:

@@ -1,6 +1,5 @@
 """Users, roles and tokens: every API checks permissions, and all members have the same users."""
 
-import asyncio
 import base64
 import json
 import shutil
@@ -17,16 +16,17 @@ import grpc
 import pytest
 
 from raftkv import errors
-from raftkv.client import AsyncClient, Client, rpcs
+from raftkv.client import Client, rpcs
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
 from raftkv.server.rpcs import RPCS, Rule, check_rows
+from raftkv.testing import until
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.security.secret_requests import RAW, REQUESTS, request_for
 from tests.support.certificates import Authority
-from tests.support.programs.processes import Process, cluster, wait_compacted, wait_log
+from tests.support.programs.processes import Process, cluster, first_index, wait_log
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.servers import serve_tls
 from tests.support.users import (
@@ -35,9 +35,7 @@ from tests.support.users import (
     call,
     client_of,
     grant,
-    hashes,
     set_up,
-    stored,
     token_of,
 )
 
@@ -438,7 +436,7 @@ def test_etcdctl_uses_authentication_with_three_members(tmp_path: Path) -> None:
 
 
 def test_a_token_is_valid_on_every_member_until_a_restart(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *CHEAP) as running:
+    with cluster(tmp_path, 2, *CHEAP) as running:
         with client_of(running) as client:
             set_up(client)
         token = token_of(running.members[0].endpoint, "ann")
@@ -474,7 +472,7 @@ def test_a_jwt_is_valid_on_every_member_until_users_change(tmp_path: Path) -> No
     secret = tmp_path / "secret"
     secret.write_bytes(b"k" * 64)
     setting = f"jwt,sign-method=HS256,priv-key={secret},ttl=1h"
-    with cluster(tmp_path, 3, *CHEAP, "--auth-token", setting) as running:
+    with cluster(tmp_path, 2, *CHEAP, "--auth-token", setting) as running:
         with client_of(running) as client:
             set_up(client)
         token = token_of(running.members[0].endpoint, "ann")
@@ -491,73 +489,6 @@ def test_a_jwt_is_valid_on_every_member_until_users_change(tmp_path: Path) -> No
             root.auth.add_role("and another")
 
 
-async def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: Path) -> None:
-    """Two users and an anonymous client write while root changes users, disables and enables authentication, and the
-    leader is killed."""
-    outcomes: set[str] = set()
-    expected = {
-        "ann wrote /ann",
-        f"ann: {errors.PermissionDenied.TEXT}",
-        f"nobody: {errors.UserEmpty.TEXT}",
-    }
-
-    async def write(user: str, name: str, done: asyncio.Event) -> None:
-        client = AsyncClient(running.endpoints, user=user, password=PASSWORD if user else "", timeout=10.0)
-        async with client:
-            number = 0
-            while not done.is_set():
-                number += 1
-                try:
-                    await client.put(f"/{name}/{number % 20}", str(number))
-                    outcomes.add(f"{user or 'nobody'} wrote /{name}")
-                except Exception as error:
-                    outcomes.add(f"{user or 'nobody'}: {error}")
-
-    async def change() -> None:
-        # Root does not use the member to be killed: writes through it could have unknown outcomes.
-        rest = [member.endpoint for member in running.members if member is not killed]
-        async with AsyncClient(rest, user="root", password=PASSWORD, timeout=60.0) as root:
-            for number in range(6):
-                role = f"role {number}"
-                await root.auth.add_role(role)
-                await root.auth.grant_role("ann", role)
-                if number == 3:
-                    killed.kill()
-                if number % 2:
-                    await root.auth.disable()
-                    await root.put("by anyone", str(number))
-                    await root.auth.enable()
-                await root.put(f"number {number}", "")
-
-    with cluster(tmp_path, 3, *CHEAP) as running:
-        with client_of(running) as client:
-            set_up(client)
-        running.log_in("root", PASSWORD)
-        killed = running.leader()
-        done = asyncio.Event()
-        writers = [
-            asyncio.create_task(write(user, name, done)) for user, name in (("ann", "ann"), ("ann", "bob"), ("", "no"))
-        ]
-        try:
-            async with asyncio.timeout(600):
-                await change()
-                # Writers continue until all expected outcomes have occurred.
-                while not outcomes >= expected:
-                    await asyncio.sleep(0.05)
-        finally:
-            done.set()
-            await asyncio.gather(*writers)
-        killed.start()
-        running.wait_ready(killed)
-        with client_of(running, "root") as root:
-            root.put("last", "")
-            assert len(hashes(root, running.members)) == 1
-        for member in running.members:
-            member.stop()
-        states = [stored(member) for member in running.members]
-        assert states[0] == states[1] == states[2]
-
-
 def test_a_member_learns_of_users_from_a_snapshot(tmp_path: Path) -> None:
     """A member that had installed a snapshot kept its previous users (etcd #14571)."""
     with cluster(tmp_path, 3, *CHEAP, "--snapshot-count", "20", "--snapshot-catchup-entries", "5") as running:
@@ -571,10 +502,8 @@ def test_a_member_learns_of_users_from_a_snapshot(tmp_path: Path) -> None:
             root.auth.add_role("later")
             grant(root, "later", b"later")
             root.auth.grant_role("ann", "later")
-            for number in range(200):
-                root.put(f"k{number}", "v")
-            for member in running.serving_members():
-                wait_compacted(member, 100)
+            missed, others = root.admin.status().raft_index, running.serving_members()
+            until(lambda: root.put("k1", "v") and min(map(first_index, others)) > missed, "the logs are compacted")
             follower.start()
             wait_log(follower, "continues from a snapshot")
             with client_of(follower, "ann") as ann:

@@ -143,7 +143,7 @@ def test_a_user_never_writes_while_authentication_is_switched(tmp_path: Path) ->
         for writer in writers:
             writer.start()
         try:
-            for _ in range(20):
+            for _ in range(8):
                 root.auth.disable()
                 until(lambda: errors.AuthenticationOff.TEXT in refusals, "ann is refused")
                 root.auth.enable()

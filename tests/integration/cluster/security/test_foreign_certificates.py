@@ -14,7 +14,8 @@ from tests.support.certificates import Authority
 from tests.support.foreign_certificates import RECIPES
 from tests.support.programs import etcd_programs
 from tests.support.programs.processes import CALL_SECONDS, Cluster, wait_log
-from tests.support.programs.raftctl import etcdctl, raftctl
+from tests.support.programs.raftctl import etcdctl
+from tests.support.programs.zygote import raftctl
 
 type Files = tuple[Path, Path, Path]
 

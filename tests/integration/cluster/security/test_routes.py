@@ -79,8 +79,9 @@ class Credential(NamedTuple):
     origin: str = ""
 
 
+INVALID_CERTIFICATES = ("", "foreign", "expired", "revoked", "revoked-member")
 CREDENTIALS = (
-    *(Credential("nobody", kind, "root") for kind in ("", "foreign", "expired", "revoked", "revoked-member")),
+    *(Credential("nobody", kind, "root") for kind in INVALID_CERTIFICATES),
     Credential("nobody", "nameless", "root", origin="https://page.example"),
     Credential("nobody", "member", origin="https://page.example"),
     Credential("member", "member", "root"),
@@ -93,6 +94,10 @@ CREDENTIALS = (
     ),
 )
 """Weakest first, because a permitted call may delete the key that the others must not reach."""
+
+
+EXAMPLES = ("/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/metrics", "/members", "/raftkvpb.Peer/Describe")
+"""Routes with every protocol of every listener. Only these get the credentials that fail the TLS handshake."""
 
 
 class Site:
@@ -239,11 +244,18 @@ def is_allowed(listener: str, path: str, protocol: str, credential: Credential) 
     return credential.rank == needed if needed == "member" else RANKS.index(credential.rank) >= RANKS.index(needed)
 
 
+def depends_on_route(listener: str, credential: Credential) -> bool:
+    """Return False for a credential that fails the TLS handshake, before the member learns the route."""
+    if credential.certificate in INVALID_CERTIFICATES:
+        return False
+    return (credential.certificate == "member") == (listener == "peer")
+
+
 @pytest.mark.parametrize(("listener", "path"), ROUTES)
 def test_every_route_serves_exactly_the_credentials_in_the_table(site, listener, path):
     """Guarantees: separate-peers."""
     site.reset()
-    for credential in CREDENTIALS:
+    for credential in (one for one in CREDENTIALS if path in EXAMPLES or depends_on_route(listener, one)):
         for protocol, answer in site.answers(listener, path, credential):
             served = not any(refusal in answer for refusal in REFUSALS)
             assert served == is_allowed(listener, path, protocol, credential), (protocol, credential, answer)

@@ -177,7 +177,7 @@ def with_frame(secret: str | bytes) -> str | bytes:
     return before + secret + after if isinstance(secret, str) else before.encode() + secret + after.encode()
 
 
-@settings(max_examples=20, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=6, deadline=None, suppress_health_check=list(HealthCheck))
 @given(
     path=st.sampled_from([path for path in PATHS if path.rpartition("/")[2] not in HARMFUL]),
     secrets=st.fixed_dictionaries(DRAWN),

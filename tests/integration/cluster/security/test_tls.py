@@ -5,8 +5,6 @@ import re
 import shutil
 import socket
 import ssl
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -170,14 +168,9 @@ def test_the_python_client_speaks_tls(secured: Secured) -> None:
             client.get("key")
     flags = ["--endpoints", member.endpoint, "--cacert", str(secured.ca.file), "--cert", str(certificate)]
     for name, found in (("", True), ("localhost", True), ("elsewhere", False)):
-        result = subprocess.run(
-            [sys.executable, "-m", "raftctl", *flags, "--key", str(key), "get", "key"],
-            capture_output=True,
-            text=True,
-            timeout=120,
-            env={**os.environ, "RAFTCTL_TLS_SERVER_NAME": name, "RAFTCTL_COMMAND_TIMEOUT": "60s" if found else "2s"},
-        )
-        assert (result.returncode == 0, result.stdout) == (found, "key\nv\n" if found else ""), result.stderr
+        variables = {"RAFTCTL_TLS_SERVER_NAME": name, "RAFTCTL_COMMAND_TIMEOUT": "60s" if found else "2s"}
+        result = zygote.raftctl(*flags, "--key", str(key), "get", "key", **variables)
+        assert (result.status == 0, result.stdout) == (found, b"key\nv\n" if found else b""), result.stderr
 
 
 def accepts_grpc(port: int, pair: Pair | None, ca: Path, path: str) -> bool:
@@ -302,16 +295,16 @@ def post(secured: Secured, port: int, pair: Pair) -> bytes:
         return answer
 
 
-@with_each_client
-def test_members_generate_certificates_with_auto_tls(tmp_path: Path, program: str) -> None:
+def test_members_generate_certificates_with_auto_tls(tmp_path: Path) -> None:
     made = Secured(tmp_path, "--auto-tls", "--peer-auto-tls", auto=True)
     made.flags = ("--insecure-skip-tls-verify",)
     with made.cluster:
         made.start()
-        assert made.ctl("put", "a", "b", *made.flags, program=program) == (0, "OK\n")
-        for number in range(3):
-            assert made.ctl("get", "a", *made.flags, member=number, program=program) == (0, "a\nb\n")
-        assert made.ctl("get", "a", seconds=5, program=program)[0] != 0
+        for program in ["raftctl"] if NO_ETCDCTL else PROGRAMS:
+            assert made.ctl("put", "a", program, *made.flags, program=program) == (0, "OK\n")
+            for number in range(3):
+                assert made.ctl("get", "a", *made.flags, member=number, program=program) == (0, f"a\n{program}\n")
+            assert made.ctl("get", "a", seconds=2, program=program)[0] != 0
 
 
 class Rotating:
