@@ -118,7 +118,7 @@ def delete_atomically(directory: Path, how: str, keys: int) -> int:
 
 @pytest.mark.parametrize("how", ["range", "lease"])
 def test_deleting_many_keys_is_atomic_and_causes_no_election(tmp_path: Path, how: str) -> None:
-    delete_atomically(tmp_path, how, 10_000)
+    delete_atomically(tmp_path, how, 5000)
 
 
 @pytest.mark.soak

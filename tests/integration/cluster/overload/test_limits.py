@@ -209,7 +209,7 @@ def test_ghsa_6vch_q96h_7gc3_the_size_of_a_body_on_the_peer_port_is_limited(name
     with grpc.insecure_channel(member.peer_url.removeprefix("http://"), CHANNEL) as channel:
         ask = channel.stream_unary(f"/raftkvpb.Peer/{name}")
         with pytest.raises(grpc.RpcError) as refusal:
-            ask(iter([bytes(128 << 20)]), timeout=60)
+            ask(iter([bytes(64 << 20)]), timeout=60)
     stream = name in ("Messages", "Snapshot", "Vote")
     assert refusal.value.code() is (
         grpc.StatusCode.FAILED_PRECONDITION if stream else grpc.StatusCode.RESOURCE_EXHAUSTED

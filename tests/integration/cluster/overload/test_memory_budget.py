@@ -30,7 +30,7 @@ from tests.integration.cluster.overload.limited_members import (
 )
 from tests.support.faults.cgroups import confined, memory_group
 from tests.support.programs.etcd_programs import ETCD
-from tests.support.programs.processes import STABLE_LEADER, Cluster, Process, cluster
+from tests.support.programs.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
 from tests.support.programs.servers import KINDS
 from tests.support.watching import PATH as WATCH
 
@@ -154,6 +154,8 @@ def test_the_repeated_ranges_of_one_connection_leave_memory_to_the_others(tmp_pa
 def test_a_full_member_with_greedy_clients_does_what_is_essential(tmp_path: Path) -> None:
     with limited(tmp_path, 1, 192 * MIB) as running:
         (member,) = running.members
+        wait_log(member, "the memory limit is 192 MiB")
+        assert metric(member, "raftkv_memory_limit_bytes") == 192 * MIB
         fill(member, 500, 2000, b"page/")
         with greedy_clients(member), member.client(timeout=SECONDS) as client:
             lease = client.lease(600).id

@@ -29,7 +29,6 @@ from tests.integration.cluster.overload.limited_members import (
     ALL,
     MIB,
     SECONDS,
-    UNAVAILABLE,
     at_once,
     call,
     connect,
@@ -105,39 +104,6 @@ def repeatedly(*calls: Callable[[], object]) -> Iterator[None]:
             done.set()
         for future in futures:
             future.result()
-
-
-def test_lists_wait_for_memory_and_watchers_that_never_read_are_dropped(tmp_path: Path) -> None:
-    with limited(tmp_path, 1, 192 * MIB) as running:
-        member = running.members[0]
-        wait_log(member, "the memory limit is 192 MiB")
-        assert metric(member, "raftkv_memory_limit_bytes") == 192 * MIB
-        fill(member, 200, 1_000_000)
-        assert at_once([partial(listed, member, limit=limit) for limit in range(25, 33)]) == list(range(25, 33))
-        with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*read the keys in pages with a limit"):
-            listed(member)
-        deletion = pb.DeleteRangeRequest(**ALL, prev_kv=True)
-        in_txn = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=deletion)])
-        put = pb.RequestOp(request_put=pb.PutRequest(key=b"k/new"))
-        with_list = pb.TxnRequest(success=[put, pb.RequestOp(request_range=pb.RangeRequest(**ALL))])
-        for method, request in (("DeleteRange", deletion), ("Txn", in_txn), ("Txn", with_list)):
-            with pytest.raises(grpc.RpcError, match=r"(?s)RESOURCE_EXHAUSTED.*has had no effect"):
-                call(member, method, request)
-        assert listed(member, keys_only=True) == 200
-
-        requests = [pb.WatchCreateRequest(key=b"k/%029d" % number, start_revision=number + 2) for number in range(200)]
-        with idle_watchers(member, requests) as streams:
-            until(lambda: metric(member, "etcd_debugging_mvcc_watch_stream_total") < 150, "many streams have ended")
-            # Which ones have ended depends on timing. The others deliver their event.
-            with pytest.raises(grpc.RpcError) as ended:
-                list(map(next, streams))
-            assert ended.value.code() is UNAVAILABLE
-            with contextlib.closing(Stream(member.endpoint)) as reader:
-                reader.create(**ALL, start_revision=195)
-                assert sum(len(response.events) for response in reader.until(201)) == 7
-        assert (
-            pb.DeleteRangeResponse.FromString(call(member, "DeleteRange", pb.DeleteRangeRequest(**ALL))).deleted == 200
-        )
 
 
 def test_a_full_index_stops_puts_on_all_members_until_it_is_emptied(tmp_path: Path) -> None:

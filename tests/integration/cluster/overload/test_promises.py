@@ -291,7 +291,7 @@ ROWS = {
         member=SMALL,
         load=[loads.stored(33, MIB)],
         call=calls.list_keys(33),
-        outcome=Refused(EXHAUSTED),
+        outcome=Refused(EXHAUSTED, "read the keys in pages with a limit"),
         afterwards=[calls.page(2), calls.stream_keys(33)],
     ),
     "oversized-deletion": Row(
@@ -300,7 +300,7 @@ ROWS = {
         member=SMALL,
         load=[loads.stored(33, MIB)],
         call=calls.delete_keys(prev_kv=True),
-        outcome=Refused(EXHAUSTED),
+        outcome=Refused(EXHAUSTED, "has had no effect"),
         afterwards=[calls.keys_exist(33)],
     ),
     "oversized-transaction": Row(
@@ -309,7 +309,7 @@ ROWS = {
         member=SMALL,
         load=[loads.stored(33, MIB)],
         call=calls.put_and_list(),
-        outcome=Refused(EXHAUSTED),
+        outcome=Refused(EXHAUSTED, "has had no effect"),
         afterwards=[calls.keys_exist(33)],
     ),
     "oversized-revision": Row(

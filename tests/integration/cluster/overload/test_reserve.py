@@ -19,13 +19,11 @@ from tests.support.programs.processes import Process, cluster
 SECONDS = 60.0
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 LOADS = {
-    "idle renewals": (2, unfinished(KEEP_ALIVE, GRPC, 900)),
     "idle renewals of many": (100, unfinished(KEEP_ALIVE, GRPC, 15)),
     "some unfinished puts": (1, unfinished("/etcdserverpb.KV/Put", GRPC, 650)),
-    "unfinished deletions": (2, unfinished("/etcdserverpb.KV/DeleteRange", GRPC, 200, (60_000).to_bytes(5))),
     "unfinished JSON": (2, unfinished("/v3/kv/deleterange", {}, 900)),
 }
-"""The number of connections, and what each of them sends."""
+"""The number of connections, and what each of them sends. test_promises.py has further loads."""
 
 
 @pytest.fixture
