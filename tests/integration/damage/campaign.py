@@ -3,6 +3,7 @@
 The test never repairs anything. It only starts the processes that it has stopped itself.
 """
 
+import contextlib
 import os
 import random
 import re
@@ -10,26 +11,31 @@ import shutil
 import signal
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from raftkv.client import Client, ClientError, Put
 from raftkv.testing import MemberExited, copy_files, damage_file, until
 from raftkv.testing.checkers.violation import Violation
+from raftkv.testing.cluster import ELECTION_MS, HEARTBEAT_MS
 from raftkv.testing.damage import FILES, Copy
 from raftkv.testing.workload import Recorder
 from raftkv.testing.workload.verdict import WorkloadSummary, check, count, settle
 from tests.integration.damage.archive import Archive
+from tests.integration.partition.cluster import in_background
 from tests.support.pages import page_if_served
 from tests.support.programs.processes import CALL_SECONDS, Cluster, Process
 
 FLAGS = (
     *("--auto-rejoin=true", "--scrub-interval=300ms"),
     *("--snapshot-count=100", "--snapshot-catchup-entries=400"),
-    # Long enough that a busy machine causes no election. A rejoin takes three of these timeouts.
-    *("--heartbeat-interval=200", "--election-timeout=2000"),
 )
+LONG_ELECTIONS = ("--heartbeat-interval=200", "--election-timeout=2000")
+"""Flags with which a busy machine rarely causes an election."""
+SHORT_ELECTIONS = (f"--heartbeat-interval={HEARTBEAT_MS}", f"--election-timeout={ELECTION_MS}")
+"""Flags that shorten the trials, because a rejoin takes three election timeouts."""
 SIGNS = {
     "rejoined": "will rejoin its cluster",
     "repaired": "repaired the store",
@@ -63,8 +69,14 @@ class Result(NamedTuple):
     seconds: float
     """Time until all members were healthy again."""
     slowest_write_seconds: float
-    excused: bool
-    """Whether there was a longer outage, but the whole machine stalled."""
+    failures: list[str]
+    """The errors of writes through the other members."""
+
+    @property
+    def outage(self) -> bool:
+        """Whether the fault has cost more than the election that replaces a damaged leader."""
+        # The writes follow each other, so an election can interrupt only one.
+        return self.elections > (self.fault.role == "leader") or len(self.failures) > self.elections
 
 
 class ShortSegments(Process):
@@ -76,8 +88,9 @@ class ShortSegments(Process):
 class DamagedCluster(Cluster):
     member_class = ShortSegments
 
-    def __init__(self, directory: Path, seed: str) -> None:
-        super().__init__(directory, 3, *FLAGS)
+    def __init__(self, directory: Path, seed: str, *flags: str) -> None:
+        super().__init__(directory, 3, *FLAGS, *flags)
+        self.summary = WorkloadSummary(f"seed {seed}", "loopback", verdict="ok")
         self.history: list[tuple[int, str]] = []
         self.rng = random.Random(seed)
         self.copies: dict[Process, list[Copy]] = {member: [] for member in self.members}
@@ -90,7 +103,7 @@ class DamagedCluster(Cluster):
                 log.write(f"--- {event}\n")
 
     def term(self) -> int:
-        return self.leader().status(timeout=CALL_SECONDS).raft_term
+        return self.leader().status(timeout=CALL_SECONDS, dial_timeout=CALL_SECONDS).raft_term
 
     def healthy(self) -> bool:
         """Return whether all three members are voters that serve reads, without known damage or an alarm."""
@@ -122,26 +135,25 @@ class Trial:
         self._victim = leader if fault.role == "leader" else cluster.rng.choice(cluster.serving_members(leader))
         self._logged = len(self._victim.log())
         self._term = cluster.term()
-        self._failures: list[ClientError] = []
+        self._failures: list[str] = []
         self._write_seconds: list[float] = []
-        self._held = self._stalled = False
+        self._held = False
         self._ended = threading.Event()
 
     def run(self) -> Result:
         cluster, began = self._cluster, time.monotonic()
         with cluster.client(self._victim) as client:
             writer = threading.Thread(target=self._write, args=(client,))
-            watchdog = threading.Thread(target=self._notice_stalls)
             writer.start()
-            watchdog.start()
             try:
                 self._damage()
                 self._await_health()
             finally:
                 self._ended.set()
                 writer.join()
-                watchdog.join()
-        return self._judge(cluster.term() - self._term, time.monotonic() - began)
+        elections, seconds = cluster.term() - self._term, time.monotonic() - began
+        slowest = max(self._write_seconds, default=0.0)
+        return Result(self._fault, self._outcome(), elections, seconds, slowest, self._failures)
 
     def _await_health(self) -> None:
         cluster, victim = self._cluster, self._victim
@@ -207,16 +219,7 @@ class Trial:
                 client.put("progress", "")
                 self._write_seconds.append(time.monotonic() - began)
             except ClientError as error:
-                self._failures.append(error)
-
-    def _notice_stalls(self) -> None:
-        with (self._cluster.directory / "watchdog").open("wb", buffering=0) as file:
-            while not self._ended.is_set():
-                began = time.monotonic()
-                self._ended.wait(0.1)
-                file.write(b".")
-                os.fsync(file.fileno())
-                self._stalled |= time.monotonic() - began > STALL_SECONDS
+                self._failures.append(str(error))
 
     def _hold_once_away(self) -> None:
         """Freeze the victim when it has left for a repair or a rejoin. The others must not need it to return."""
@@ -231,34 +234,57 @@ class Trial:
         logged = self._victim.log()[self._logged :]
         return next((outcome for outcome, sign in SIGNS.items() if sign in logged), "harmless")
 
-    def _judge(self, elections: int, seconds: float) -> Result:
-        # The writes follow each other, so an election can interrupt only one.
-        outage = elections > (self._fault.role == "leader") or len(self._failures) > elections
-        if outage and not self._stalled:
-            raise Violation(f"the term rose by {elections}, and writes through the others got {self._failures}")
-        return Result(self._fault, self._outcome(), elections, seconds, max(self._write_seconds), outage)
 
-
-def run(directory: Path, seed: str, faults: Sequence[Fault]) -> tuple[list[Result], WorkloadSummary]:
-    """Inject the faults into a new cluster, and check everything that its clients saw. A failure keeps `directory`."""
-    summary = WorkloadSummary(f"seed {seed}", "loopback", verdict="ok")
-    with DamagedCluster(directory, seed) as cluster:
+@contextlib.contextmanager
+def checked_cluster(directory: Path, seed: str, *flags: str) -> Iterator[DamagedCluster]:
+    """Yield a cluster for trials, and then check everything that its clients saw. A failure keeps `directory`."""
+    with DamagedCluster(directory, seed, *flags) as cluster:
         try:
             cluster.start()
             with Archive(cluster.members) as archive, Recorder(cluster.endpoints, seed) as recorder:
                 _fill(cluster)
-                results = [Trial(cluster, fault).run() for fault in faults]
+                yield cluster
                 recorder.stop()
                 settled = settle(cluster, recorder)
                 cluster.stop()
-            check(cluster, recorder, settled, summary, archive.entries)
-            count(summary, recorder)
+            check(cluster, recorder, settled, cluster.summary, archive.entries)
+            count(cluster.summary, recorder)
             assert not [member for member in cluster.members if "Traceback" in member.log()]
         except Exception as error:
             last = [event for _, event in cluster.history[-2:]]
             raise Violation(f"seed {seed}, after {last}: {error!r}. The members' logs are in {directory}") from error
     shutil.rmtree(directory)
-    return results, summary
+
+
+def run_without_outages(directory: Path, seed: str, faults: Sequence[Fault]) -> tuple[list[Result], WorkloadSummary]:
+    """Inject the faults into a new cluster. Only a stall of the whole machine excuses an outage."""
+    results = []
+    with checked_cluster(directory, seed, *LONG_ELECTIONS) as cluster:
+        for fault in faults:
+            with _noticing_stalls(directory / "watchdog") as stalled:
+                results.append(result := Trial(cluster, fault).run())
+            if result.outage and not stalled.is_set():
+                raise Violation(f"the term rose by {result.elections}, and the others' writes got {result.failures}")
+    return results, cluster.summary
+
+
+@contextlib.contextmanager
+def _noticing_stalls(path: Path) -> Iterator[threading.Event]:
+    """Yield an event that is set if the machine delays a thread, or its syncs of a file, for `STALL_SECONDS`."""
+    stalled = threading.Event()
+
+    def watch(done: threading.Event) -> None:
+        with path.open("wb", buffering=0) as file:
+            while not done.is_set():
+                began = time.monotonic()
+                done.wait(0.1)
+                file.write(b".")
+                os.fsync(file.fileno())
+                if time.monotonic() - began > STALL_SECONDS:
+                    stalled.set()
+
+    with in_background(watch):
+        yield stalled
 
 
 def _fill(cluster: DamagedCluster) -> None:
@@ -270,7 +296,8 @@ def _fill(cluster: DamagedCluster) -> None:
 
     with cluster.client() as client:
         for first in range(0, COLD_KEYS, 20):
-            client.txn(then=[Put(f"cold/{key}", cluster.rng.randbytes(200)) for key in range(first, first + 20)])
+            puts = [Put(f"cold/{key}", cluster.rng.randbytes(200)) for key in range(first, first + 20)]
+            until(partial(client.txn, then=puts), "the cold keys are written")
         until(
             lambda: client.put("progress", "") and all(map(filled, cluster.members)),
             "the logs are compacted",

@@ -16,10 +16,20 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.testing import until
 from raftkv.testing.damage import FAULTS, FILES
-from tests.integration.damage.campaign import OUTCOMES, Fault, Result, run
+from tests.integration.damage.campaign import (
+    OUTCOMES,
+    SHORT_ELECTIONS,
+    Fault,
+    Result,
+    Trial,
+    checked_cluster,
+    run_without_outages,
+)
 
 FAULTS_PER_CLUSTER = 25
+PARALLEL_CLUSTERS = 3
 
 
 def choose(number: int, seed: str) -> list[Fault]:
@@ -46,31 +56,47 @@ def report(results: list[Result]) -> str:
     return "\n".join([*lines, f"{sum(one.elections for one in results)} elections; slowest write: {slowest:.2f} s"])
 
 
-def inject(directory: Path, seed: str, number: int, *, parallel: int) -> set[str]:
+def inject(directory: Path, seed: str, number: int) -> set[str]:
     """Spread the faults over several clusters, print their outcomes, and return those that occurred."""
-    faults, clusters = choose(number, seed), max(parallel, number // FAULTS_PER_CLUSTER)
+    faults, clusters = choose(number, seed), max(PARALLEL_CLUSTERS, number // FAULTS_PER_CLUSTER)
     results: list[Result] = []
-    with ProcessPoolExecutor(parallel, multiprocessing.get_context("spawn")) as pool:
-        runs = [pool.submit(run, directory / str(n), f"{seed}/{n}", faults[n::clusters]) for n in range(clusters)]
+    with ProcessPoolExecutor(PARALLEL_CLUSTERS, multiprocessing.get_context("spawn")) as pool:
+        runs = [
+            pool.submit(run_without_outages, directory / str(n), f"{seed}/{n}", faults[n::clusters])
+            for n in range(clusters)
+        ]
         for one in runs:
             if (error := one.exception()) is None:
                 results += one.result()[0]
             print(error or one.result()[1], flush=True)
     for one in runs:
         one.result()
-    excused = [one.fault for one in results if one.excused]
+    excused = [one.fault for one in results if one.outage]
     print(report(results), f"outages during a stall of the machine: {excused or 'none'}", sep="\n")
     assert len(excused) <= number // 10, "this machine is too busy to show that there is no outage"
     return {one.outcome for one in results}
 
 
-@pytest.mark.soak
 def test_20_faults(tmp_path: Path) -> None:
-    assert inject(tmp_path, os.environ.get("TEST_SEED", "0"), 20, parallel=2) >= {"rewritten", "repaired", "rejoined"}
+    """A busy machine causes elections, so only `test_500_faults` counts them."""
+
+    def has_rejoined() -> bool:
+        if not any(one.outcome == "rejoined" for one in results):
+            results.append(Trial(cluster, Fault("log", "zero", "follower", "stopped")).run())
+            return False
+        return True
+
+    seed = os.environ.get("TEST_SEED", "0")
+    with checked_cluster(tmp_path / "cluster", seed, *SHORT_ELECTIONS) as cluster:
+        results = [Trial(cluster, fault).run() for fault in choose(20, seed)]
+        # Where a fault hits the log depends on the timing, and damage in its tail needs no rejoin.
+        until(has_rejoined, "a member has rejoined")
+    print(cluster.summary, report(results), sep="\n")
+    assert {one.outcome for one in results} >= {"rewritten", "repaired", "rejoined"}
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(2 * 3600)
 def test_500_faults(tmp_path: Path) -> None:
     seed = os.environ.get("TEST_SEED") or str(random.getrandbits(32))
-    assert inject(tmp_path, seed, int(os.environ.get("TEST_FAULTS", 500)), parallel=3) == set(OUTCOMES)
+    assert inject(tmp_path, seed, int(os.environ.get("TEST_FAULTS", 500))) == set(OUTCOMES)
