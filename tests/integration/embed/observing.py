@@ -34,8 +34,10 @@ def three_peers() -> dict[str, str]:
 def runs_with(data: Path, word: str) -> bool:
     """Return whether the member is ready, and has this word in its command line."""
     with contextlib.suppress(OSError, IndexError):
-        command = Path(f"/proc/{member_pids(data)[-1]}/cmdline").read_text()
-        return word in command and not RunDirectory.of(data).problem("/readyz")
+        directory, pid = RunDirectory.of(data), member_pids(data)[-1]
+        forked = directory.path / f"{pid}.cmdline"
+        command = (forked if forked.exists() else Path(f"/proc/{pid}/cmdline")).read_text()
+        return word in command and is_alive(pid) and not directory.problem("/readyz")
     return False
 
 

@@ -24,6 +24,8 @@ from tests.integration.embed.observing import (
 )
 from tests.support.programs.processes import START_SECONDS, free_ports
 
+pytestmark = pytest.mark.usefixtures("forking")
+
 NEW = "--max-txn-ops=7"
 
 

@@ -6,7 +6,7 @@ from raftkv.embed import EmbeddedMember
 from tests.support.folders import on_loopback, prepare
 
 
-def test_local_settings_are_not_dropped(root):
+def test_local_settings_are_not_dropped(root, forking):
     folder, audit = prepare(root / "folders", on_loopback("a")) / "members/a", root / "audit.log"
     local = folder / "raftkv.local.yaml"
     local.write_text(f"fail-closed: false\naudit-log: {audit}\npeer-cert-allowed-cn: a\n")

@@ -11,6 +11,8 @@ from raftkv.embed import EmbedError
 from tests.integration.cluster.archives import wait_archived
 from tests.integration.embed.observing import member, three_peers
 
+pytestmark = pytest.mark.usefixtures("forking")
+
 ADVICE = "holds a timeline.*put the data back.*--restore-from.*another --backup-url.*raftctl backup prune"
 
 

@@ -108,7 +108,7 @@ def test_the_grace_period_keeps_the_member_for_the_same_settings_only(root):
     until(lambda: not is_alive(last), "the member has ended")
 
 
-def test_a_process_that_arrives_while_the_member_stops_gets_a_new_one(root):
+def test_a_process_that_arrives_while_the_member_stops_gets_a_new_one(root, forking):
     data = root / "data"
     with member(data, grace=0.1) as client:
         client.put("k", "v")
@@ -141,7 +141,7 @@ def test_the_member_and_its_supervisor_are_restarted(root, caplog):
     assert "member ended by signal 9 (Killed); restarting in 0.1 s" in caplog.messages
 
 
-def test_a_busy_port_raises_at_the_start_and_only_delays_a_restart(root, caplog):
+def test_a_busy_port_raises_at_the_start_and_only_delays_a_restart(root, forking, caplog):
     data, (port,) = root / "data", free_ports(1)
     embedded = member(data, client_port=port, grace=LONG_GRACE)
     cause = f"cannot listen on http://127.0.0.1:{port}: address already in use"
@@ -177,7 +177,7 @@ def test_a_supervisor_that_cannot_start_raises_with_the_cause(root, monkeypatch)
         member(root / "data").__enter__()
 
 
-def test_members_start_from_generated_folders(root, tmp_path):
+def test_members_start_from_generated_folders(root, forking, tmp_path):
     folders = prepare(tmp_path / "folders", on_loopback("a", "b")) / "members"
     first = EmbeddedMember.from_folder(folders / "a", root / "a", grace=0, wait_for_quorum=False)
     second = EmbeddedMember.from_folder(folders / "b", root / "b", grace=0, client_options={"timeout": 60})
@@ -186,7 +186,7 @@ def test_members_start_from_generated_folders(root, tmp_path):
         assert runs_with(root / "b", "b/peer/crl.pem")
 
 
-def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, tmp_path):
+def test_the_first_of_three_waits_for_a_quorum_over_mutual_tls(root, forking, tmp_path):
     peers, authority = three_peers(), Authority(tmp_path)
     certificate, key = authority.issue("peer")
     tls = PeerTls(ca=authority.file, certificate=certificate, key=key)
@@ -266,7 +266,7 @@ def test_the_first_example_of_the_guide(root, capfd):
     assert len(set(printed)) == len({token for _, token in printed}), "each term belongs to one copy"
 
 
-def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(root):
+def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(root, forking):
     peers = three_peers()
 
     def new_copies_log(words):
@@ -282,7 +282,7 @@ def test_new_copies_found_no_second_cluster_whether_or_not_the_first_copy_runs(r
 
 
 @pytest.mark.parametrize("name", ["long" * 50, "a b%2F?#é"], ids=["long", "odd"])
-def test_a_data_directory_may_have_an_awkward_path(root, name):
+def test_a_data_directory_may_have_an_awkward_path(root, forking, name):
     data, path = root / name, RunDirectory.of(root / name).socket
     with member(data) as client:
         client.put("k", "v")
@@ -295,7 +295,7 @@ def test_a_data_directory_may_have_an_awkward_path(root, name):
     assert "/proc/" not in RunDirectory.of(data).log.read_text()
 
 
-def test_a_cancelled_block_detaches_although_the_executor_is_busy(root):
+def test_a_cancelled_block_detaches_although_the_executor_is_busy(root, forking):
     async def run():
         loop, release = asyncio.get_running_loop(), threading.Event()
         loop.set_default_executor(ThreadPoolExecutor(1))
@@ -352,7 +352,7 @@ signal.signal(signal.SIGTERM + 1, Handler())
     assert '"stopped"' in RunDirectory.of(root / "data").log.read_text().splitlines()[-1]
 
 
-def test_the_member_compacts_its_history(root):
+def test_the_member_compacts_its_history(root, forking):
     def is_compacted():
         try:
             client.get("k", revision=2)

@@ -14,6 +14,8 @@ from tests.integration.embed.observing import member, member_pids, runs_with, th
 from tests.support.certificates import Authority
 from tests.support.programs.processes import free_ports
 
+pytestmark = pytest.mark.usefixtures("forking")
+
 
 class Copies:
     """Three copies, each of which stays attached with all its deployments."""

@@ -14,6 +14,8 @@ from tests.support.folders import on_loopback, prepare
 from tests.support.paths import ROOT
 from tests.support.programs.processes import START_SECONDS, free_ports
 
+pytestmark = pytest.mark.usefixtures("forking")
+
 CRON = re.search(r"## Scripts.*?```python\n(.*?)```", (ROOT / "docs/embed.md").read_text(), re.DOTALL)[1]
 
 

@@ -66,7 +66,7 @@ def test_the_next_run_gets_the_lock_of_a_script_that_was_killed(root: Path, kill
     assert run_script(root, CHECK) == 42
 
 
-def test_history_is_compacted_between_runs(root: Path) -> None:
+def test_history_is_compacted_between_runs(root: Path, forking: None) -> None:
     # With these ticks, a run ends before the first one on a slow machine too.
     flags = ["--auto-compaction-retention=5s", "--heartbeat-interval=5000", "--election-timeout=50000"]
     with member(root / "a", flags=flags) as client:
@@ -80,7 +80,7 @@ def test_history_is_compacted_between_runs(root: Path) -> None:
 
 
 @pytest.mark.parametrize("clock", WRONG_CLOCKS)
-def test_neither_the_wall_clock_nor_that_of_another_boot_ends_a_lease(root: Path, clock: str) -> None:
+def test_neither_the_wall_clock_nor_that_of_another_boot_ends_a_lease(root: Path, forking: None, clock: str) -> None:
     with member(root / "a") as client:
         client.put("long", "", ttl=3600)
     for path in (root / "a").rglob("*"):
@@ -93,7 +93,7 @@ def test_neither_the_wall_clock_nor_that_of_another_boot_ends_a_lease(root: Path
     assert run_script(root, job, PYTHONPATH=path) == 42
 
 
-def test_stopped_time_does_not_count_while_a_process_is_attached(root: Path) -> None:
+def test_stopped_time_does_not_count_while_a_process_is_attached(root: Path, forking: None) -> None:
     data = root / "a"
     with member(data) as client, client.lock("job", ttl=60) as held:
         supervisor = supervisor_pid(data)

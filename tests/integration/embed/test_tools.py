@@ -18,6 +18,8 @@ from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.zygote import raftctl
 from tests.support.users import CHEAP, PASSWORD, set_up
 
+pytestmark = pytest.mark.usefixtures("forking")
+
 
 class Tools:
     """The tools on the machine of one copy."""
