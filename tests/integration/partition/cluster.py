@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from raftkv.testing import Cluster, MemberProcess
+from raftkv.testing import MemberProcess
 from tests.integration.partition.disks import Ext4, Small
 from tests.support import secrets
 from tests.support.paths import ROOT
+from tests.support.programs.forking import ForkingCluster
 
 WHOLE_LOG = ("--snapshot-count", "10000000", "--snapshot-catchup-entries", "5")
 """A --snapshot-count that is never reached, because the checks replay the log from its beginning."""
@@ -32,7 +33,7 @@ def in_background(work: Callable[[threading.Event], None]) -> Iterator[None]:
         thread.join()
 
 
-class FaultyCluster(Cluster):
+class FaultyCluster(ForkingCluster):
     """A cluster that has not started yet.
 
     It uses namespaces unless they are not permitted, `proxies` is set, or RAFTKV_PARTITION=proxies.

@@ -37,14 +37,14 @@ async def write(running: FaultyCluster, user: str, name: str, done: asyncio.Even
     while not done.is_set():
         member = running.members[number % len(running.members)]
         async with AsyncClient(member.endpoint, timeout=1.0, **login) as client:  # type: ignore[arg-type]
-            for _ in range(60):
+            for _ in range(20):
                 number += 1
                 try:
                     await client.put(f"/{name}/{number % 10}", str(number))
                     outcomes.add(f"{user or 'nobody'} wrote /{name}")
                 except ClientError as error:
                     outcomes.add(f"{user or 'nobody'}: {error}")
-                    await asyncio.sleep(0)
+                await asyncio.sleep(0.02)
                 if done.is_set():
                     break
 

@@ -13,11 +13,12 @@ import pytest
 from raftkv import errors
 from raftkv.client import Client, ClientError
 from raftkv.testing import CLIENTS, Cluster, Envelope, MemberExited, MemberProcess, until
+from tests.support.programs.forking import ForkingCluster
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Cluster]:
-    with Cluster(flags=["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]) as cluster:
+    with ForkingCluster(flags=["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]) as cluster:
         yield cluster
 
 
@@ -227,7 +228,7 @@ def test_mistakes_are_explained(cluster: Cluster, mistake: Callable, message: st
 
 
 def test_the_exception_of_an_observer_is_raised_at_the_end() -> None:
-    with Cluster(2) as cluster:
+    with ForkingCluster(2) as cluster:
         cluster.observe(lambda _: 1 / 0)
         write(cluster.leader())
         with pytest.raises(ZeroDivisionError):
