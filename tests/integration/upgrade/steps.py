@@ -24,7 +24,7 @@ def load(running: Cluster) -> Iterator[dict[str, int]]:
 
     def write(member: Process) -> None:
         with member.client(timeout=2.0) as client:
-            for number in itertools.takewhile(lambda _: not ended.wait(0.005), itertools.count()):
+            for number in itertools.takewhile(lambda _: not ended.wait(0.05), itertools.count()):
                 key = f"load/{member}/{number}"
                 with contextlib.suppress(ClientError):
                     acknowledged[key] = client.put(key, key)

@@ -23,9 +23,9 @@ from raftkv.testing import until
 from tests.integration.upgrade.steps import wait_version
 from tests.support.builders.restoring import history_of, restored, start_with_auth
 from tests.support.folders import manage
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS, Cluster, cluster, free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS
-from tests.support.programs.zygote import raftctl
 from tests.support.released.builds import LAST_RELEASE
 from tests.support.released.record import record
 from tests.support.released.redating import redate

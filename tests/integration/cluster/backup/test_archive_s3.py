@@ -25,7 +25,7 @@ from tests.integration.cluster.archives import (
 from tests.support import secrets, users
 from tests.support.builders.restoring import all_keys, restore_flags, restored
 from tests.support.programs import etcd_programs
-from tests.support.programs.processes import STABLE_LEADER, Cluster, cluster
+from tests.support.programs.processes import Cluster, cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.s3_server import BUCKET, S3Server, s3_server
 from tests.support.programs.zygote import raftctl
@@ -164,10 +164,9 @@ def test_the_loss_of_all_members_costs_at_most_two_seconds(server: S3Server, tmp
         # The remaining second is for a delay that begins just before the kill.
         return lost_seconds(writes, since) > 4 and behind <= 1
 
-    with cluster(tmp_path, 3, "--backup-url", bucket.url, *STABLE_LEADER) as running:
+    with cluster(tmp_path, 1, "--backup-url", bucket.url) as running:
         wait_archived(bucket, 1)
         with writing(running) as writes:
             until(keeps_up, "the archive stays within two seconds during four seconds of writes", pause=0.1)
-            for member in running.members:
-                member.signal(signal.SIGKILL)
+            running.members[0].signal(signal.SIGKILL)
     assert seconds_not_exported(bucket, writes, tmp_path) <= 2

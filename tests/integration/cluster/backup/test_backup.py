@@ -2,20 +2,20 @@
 
 import json
 import shutil
-import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from raftkv import ETCD_API_VERSION, testing
+from raftkv import ETCD_API_VERSION
 from tests.integration.cluster.store_files import wait_tidy
 from tests.support.builders.restoring import history_of
+from tests.support.programs import raftctl as programs
+from tests.support.programs.forking import ForkingCluster
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS, Cluster, cluster
-
-RAFTCTL = [sys.executable, "-m", "raftctl"]
+from tests.support.programs.raftctl import Result
 
 
 @pytest.fixture(scope="module")
@@ -30,10 +30,8 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-def run(*arguments: str, program: list[str] = RAFTCTL) -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run(
-        [*program, "--command-timeout", "60s", *arguments], capture_output=True, timeout=120, check=False
-    )
+def run(*arguments: str) -> Result:
+    return raftctl("--command-timeout", "60s", *arguments)
 
 
 def test_a_backup_contains_the_history_of_the_member(one: Cluster, tmp_path: Path) -> None:
@@ -64,7 +62,7 @@ def test_a_backup_during_writes_is_consistent(one: Cluster, tmp_path: Path) -> N
     writer.start()
     try:
         path = str(tmp_path / "s.db")
-        assert run("--endpoints", one.endpoints, "snapshot", "save", path).returncode == 0
+        assert run("--endpoints", one.endpoints, "snapshot", "save", path).status == 0
     finally:
         stop.set()
         writer.join()
@@ -86,30 +84,30 @@ def test_a_damaged_backup_is_detected(one: Cluster, tmp_path: Path, damage: Call
     run("--endpoints", one.endpoints, "snapshot", "save", str(path))
     path.write_bytes(damage(path.read_bytes()))
     done = run("snapshot", "status", str(path))
-    assert done.returncode == 1
-    assert b"damaged, incomplete or not a snapshot" in done.stderr
+    assert done.status == 1
+    assert "damaged, incomplete or not a snapshot" in done.stderr
 
 
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 def test_etcdctl_saves_the_same_backup(one: Cluster, tmp_path: Path) -> None:
-    etcdctl = ["env", "ETCDCTL_API=3", "etcdctl"]
     ours, theirs = (str(tmp_path / name) for name in ("ours", "theirs"))
-    assert run("--endpoints", one.endpoints, "snapshot", "save", theirs, program=etcdctl).returncode == 0
+    etcdctl = ["etcdctl", "--command-timeout", "60s", "--endpoints", one.endpoints]
+    assert programs.run([*etcdctl, "snapshot", "save", theirs], ETCDCTL_API="3").status == 0
     run("--endpoints", one.endpoints, "snapshot", "save", ours)
     outputs = [run("snapshot", "status", path, "-w", form) for path in (ours, theirs) for form in ("json", "table")]
     assert [one.stdout for one in outputs[:2]] == [one.stdout for one in outputs[2:]]
-    assert all(one.returncode == 0 for one in outputs)
+    assert all(one.status == 0 for one in outputs)
 
 
 def test_a_failed_backup_leaves_no_file(tmp_path: Path) -> None:
     done = run("--endpoints", "127.0.0.1:1", "--command-timeout", "300ms", "snapshot", "save", str(tmp_path / "s.db"))
-    assert done.returncode == 5
+    assert done.status == 5
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_backup_of_a_follower_that_lags_has_every_acknowledged_write(tmp_path: Path) -> None:
     path = tmp_path / "s.db"
-    with testing.Cluster(3, network="proxies") as running:
+    with ForkingCluster(3) as running:
         leader = running.leader()
         follower = next(member for member in running.members if member is not leader)
         with leader.client(timeout=CALL_SECONDS) as writer, follower.client(timeout=CALL_SECONDS) as reader:

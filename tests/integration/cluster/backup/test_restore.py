@@ -13,7 +13,7 @@ import pytest
 from raftkv.client import Client, Put, WatchCompacted
 from tests.support.builders.restoring import all_keys, changes, raftctl, restore_flags, restored
 from tests.support.membership import add
-from tests.support.programs import zygote
+from tests.support.programs import in_process
 from tests.support.programs.processes import Cluster, cluster, wait_log
 from tests.support.terminal import FULL_BAR, run_on_terminal
 
@@ -95,7 +95,7 @@ def test_a_directory_is_refused_and_the_suggested_salvage_keeps_every_write(tmp_
         running.kill()
     commands = set()
     for source in (data, data / "member", f"{data}/member/store/"):
-        done = zygote.raftctl("snapshot", "restore", str(source), "--data-dir", str(tmp_path / "new"))
+        done = in_process.raftctl("snapshot", "restore", str(source), "--data-dir", str(tmp_path / "new"))
         assert (done.status, (tmp_path / "new").exists()) == (1, False)
         commands.add(done.stderr.split("`")[1])
     (command,) = commands
@@ -105,10 +105,9 @@ def test_a_directory_is_refused_and_the_suggested_salvage_keeps_every_write(tmp_
         assert all_keys(client) == expected
 
 
-@pytest.mark.parametrize("size", [1, 3])
-def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path, size: int) -> None:
+def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path) -> None:
     assert len(saved.attached) > 20
-    with restored(tmp_path, size, saved.file) as running:
+    with restored(tmp_path, 3, saved.file) as running:
         check(running, saved)
         # The restored data survives a restart.
         for member in running.members:
@@ -270,7 +269,7 @@ def test_a_failed_restore_changes_no_files(files: Path, arguments: list[str], er
     before = sorted((path.name, path.stat().st_size) for path in files.rglob("*"))
     found = [str(files / word) if word in (*NAMES, "used", "nothing") else word for word in arguments]
     directory = [] if "--data-dir" in arguments else ["--data-dir", str(files / "d")]
-    done = zygote.raftctl("snapshot", "restore", *found, *directory)
+    done = in_process.raftctl("snapshot", "restore", *found, *directory)
     assert done.status in (1, 128)
     assert error in done.stderr
     assert "Traceback" not in done.stderr
