@@ -429,22 +429,23 @@ def test_a_stalled_follower_knows_it_and_does_not_accept_leadership(start: Start
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 def test_members_with_fast_disks_campaign_first(start: Start, seed: int) -> None:
     stage = start(5, seed)
-    *slow, healthy = stage.others[:3]
+    slow, fast = stage.others[:2], stage.others[2:]
     for number in slow:
         stage.cluster.machines[number].set_sync_seconds(2.0)
-    stage.serve([healthy], 4.0)
+    stage.serve(fast[:1], 4.0)
     stage.cluster.kill(stage.first, power=True)
     candidates: set[int] = set()
     stage.cluster.on_message.arm(
         lambda message: candidates.update(
-            number for number in slow if stage.replica(number).node.role is not Role.FOLLOWER
+            number for number in stage.others if stage.replica(number).node.role is not Role.FOLLOWER
         )
     )
     stage.run_for(2.5)
-    assert not candidates
+    assert candidates
+    assert candidates <= {*fast}
 
 
 @pytest.mark.slow

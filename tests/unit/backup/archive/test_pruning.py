@@ -7,12 +7,15 @@ import pytest
 
 from raftkv.backup.archive import ArchiveError, BlockEncoder, Catalog, RestorePoint, pruning
 from raftkv.backup.archive.directory import DirectoryBucket
-from raftkv.backup.archive.manifests import write_label, write_message
+from raftkv.backup.archive.manifests import GRACE_SECONDS, UNKNOWN_SILENCE_SECONDS, write_label, write_message
 from raftkv.backup.archive.names import DAMAGED, LABEL, ArchiveSegment, BaseBackup, ManifestName, RestoreRecord, Verdict
 from raftkv.backup.archive.revisions import highest_revision
 from raftkv.pb.archive_pb2 import TimelineManifest
 
 OLD, NEW, OTHER = "a" * 16, "b" * 16, "c" * 16
+SILENCE_SECONDS = 30
+"""Longest pause between two uploads of a healthy cluster, according to the manifests."""
+WATCH_SECONDS = SILENCE_SECONDS + GRACE_SECONDS
 
 
 def point(index: int) -> RestorePoint:
@@ -35,7 +38,8 @@ class Archive(DirectoryBucket):
         self.new_base = self.begin(NEW, **{OLD: 4})
 
     def begin(self, timeline: str, **supersedes: int) -> str:
-        write_message(self, ManifestName(timeline).name, TimelineManifest(supersedes=supersedes, silence_ms=30_000))
+        manifest = TimelineManifest(supersedes=supersedes, silence_ms=1000 * SILENCE_SECONDS)
+        write_message(self, ManifestName(timeline).name, manifest)
         return self.base(timeline, 1)
 
     def base(self, timeline: str, index: int, elapsed_ms: int = 0) -> str:
@@ -55,13 +59,13 @@ class Archive(DirectoryBucket):
                 raise ArchiveError("interrupted")
             super().delete([name])
 
-    def prune(self, *named: str, force: bool = False, after_30_s: Callable[[], object] = str) -> set[str]:
+    def prune(self, *named: str, force: bool = False, after_the_silence: Callable[[], object] = str) -> set[str]:
         """Prune in virtual time, and return the timelines that are left."""
 
         def sleep(seconds: float) -> None:
             self.watched_seconds += seconds
-            if self.watched_seconds >= 30:
-                after_30_s()
+            if self.watched_seconds >= SILENCE_SECONDS:
+                after_the_silence()
 
         run = pruning.Pruning(self, named, force=force)
         run.delete(run.confirm(run.plan(), sleep))
@@ -114,7 +118,7 @@ def test_the_last_restorable_timeline_needs_force(archive: Archive, how: str) ->
 def test_an_idle_cluster_keeps_its_timeline_even_with_force(archive: Archive, named: tuple[str, ...]) -> None:
     before = {*archive.list()}
     with pytest.raises(ArchiveError, match=f"timeline {OLD} still grows"):
-        archive.prune(*named, force=True, after_30_s=lambda: archive.grow(OLD, 5))
+        archive.prune(*named, force=True, after_the_silence=lambda: archive.grow(OLD, 5))
     assert before < {*archive.list()}
 
 
@@ -122,16 +126,29 @@ def test_an_idle_cluster_keeps_its_timeline_even_with_force(archive: Archive, na
 def test_nothing_is_deleted_if_the_successor_is_pruned_meanwhile(archive: Archive, named: tuple[str, ...]) -> None:
     before = archive.list(OLD)
     with pytest.raises(ArchiveError, match="nothing"):
-        archive.prune(*named, after_30_s=lambda: archive.delete([*archive.list(NEW)]))
+        archive.prune(*named, after_the_silence=lambda: archive.delete([*archive.list(NEW)]))
     assert archive.list(OLD) == before
 
 
-@pytest.mark.parametrize(("manifest", "elapsed_ms", "seconds"), [(True, 1, 35), (True, 36_000, 0), (False, 36_000, 65)])
-def test_the_duration_of_the_watch(archive: Archive, manifest: bool, elapsed_ms: int, seconds: int) -> None:
-    archive.base(NEW, 2, elapsed_ms)
-    if not manifest:
-        archive.delete([ManifestName(OLD).name])
+def test_a_timeline_is_watched_for_the_longest_pause_of_its_cluster(archive: Archive) -> None:
+    """A running cluster writes within the pause in its manifest, unless an election or an upload delays it."""
+    assert (archive.prune(), archive.watched_seconds) == ({NEW}, WATCH_SECONDS)
+
+
+@pytest.mark.parametrize(("extra_ms", "seconds"), [(0, WATCH_SECONDS), (1, 0)])
+def test_a_timeline_is_not_watched_once_its_successor_has_run_for_longer(
+    archive: Archive, extra_ms: int, seconds: float
+) -> None:
+    """The successor's base backups prove that the timeline has not grown for the time between them."""
+    archive.base(NEW, 2, round(1000 * WATCH_SECONDS) + extra_ms)
     assert (archive.prune(), archive.watched_seconds) == ({NEW}, seconds)
+
+
+def test_a_timeline_without_a_manifest_is_watched_until_a_leader_would_have_replaced_it(archive: Archive) -> None:
+    """The successor has run for long enough only by the pause in the lost manifest."""
+    archive.base(NEW, 2, round(1000 * WATCH_SECONDS) + 1)
+    archive.delete([ManifestName(OLD).name])
+    assert (archive.prune(), archive.watched_seconds) == ({NEW}, UNKNOWN_SILENCE_SECONDS + GRACE_SECONDS)
 
 
 @pytest.mark.slow
